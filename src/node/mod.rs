@@ -330,7 +330,7 @@ impl Core<'_> {
     /// Handles one input.
     fn step(&mut self, now: Instant, incoming: Incoming) {
         self.advance_clock(now);
-        if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::Stamp(_))) = incoming {
+        if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) = incoming {
             return self.handle_local(input);
         }
         if self.halted.is_some() {
@@ -348,9 +348,7 @@ impl Core<'_> {
         }
         let soft_state = self.cx.soft_state();
         match incoming {
-            Incoming::Message { from, stamp: lineage, message } => {
-                self.handle_message(from, lineage, message)
-            }
+            Incoming::Message { from, lineage, message } => self.handle_message(from, lineage, message),
             Incoming::Request { id, from, request } => self.handle_request(id, from, request),
             Incoming::Local(input) => self.handle_local(input),
             Incoming::JobDone(result) => self.handle_job_result(result),
@@ -398,25 +396,33 @@ impl Core<'_> {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
         }
-        if self.cx.outputs.is_empty() && self.halted.is_none() {
+        if self.may_produce_more() {
             self.route();
         }
-        if self.cx.outputs.is_empty() && self.halted.is_none() {
+        if self.may_produce_more() {
             self.repeat_released_queries();
             self.answer_queued_reads();
         }
-        if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.driver.runs_executor {
+        if self.may_produce_more() && self.cx.driver.runs_executor {
             self.schedule_task();
         }
         self.cx.outputs.pop_front()
     }
 
+    /// Returns whether the driver has taken all outputs, and the node has not halted.
+    fn may_produce_more(&self) -> bool {
+        self.cx.outputs.is_empty() && self.halted.is_none()
+    }
+
     /// Takes the next background job that does not need the state machine.
     fn take_work(&mut self) -> Option<Work> {
         self.cx.driver.runs_jobs = true;
-        let work = self.cx.jobs.background.pop_front();
-        let work = work.or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers));
-        work.or_else(|| self.state.control.take_search(&self.cx))
+        self.cx
+            .jobs
+            .background
+            .pop_front()
+            .or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers))
+            .or_else(|| self.state.control.take_search(&self.cx))
     }
 
     fn next_deadline(&self) -> Option<Instant> {

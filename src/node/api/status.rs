@@ -153,9 +153,9 @@ impl Status {
         }
         let raft = self.raft.as_ref().ok_or(NotReady::NoCluster)?;
         raft.leader.ok_or(NotReady::NoLeader)?;
-        match raft.indexes.commit.value().saturating_sub(raft.indexes.applied.value()) {
-            behind @ 0..=BEHIND_MAX => _ = behind,
-            behind => return Err(NotReady::Behind(behind)),
+        let behind = raft.indexes.commit.value().saturating_sub(raft.indexes.applied.value());
+        if behind > BEHIND_MAX {
+            return Err(NotReady::Behind(behind));
         }
         Ok(())
     }

@@ -110,8 +110,10 @@ impl Export {
             self.next = Some(number + 1);
             self.last = Some(fragment);
         }
-        let last = self.last.clone().filter(|_| self.next == number.checked_add(1));
-        last.unwrap_or((ExportResult::Released, Bytes::new()))
+        match &self.last {
+            Some(fragment) if self.next == number.checked_add(1) => fragment.clone(),
+            Some(_) | None => (ExportResult::Released, Bytes::new()),
+        }
     }
 
     fn next_fragment(&mut self, bytes: usize) -> Result<(ExportResult, Bytes), CallError> {
@@ -134,7 +136,7 @@ impl Export {
             return Ok(Some(StatePart::Entries(entries)));
         }
         self.entries = None;
-        let part = self.database.as_mut().map_or(Ok(None), |database| database.next_part(bytes))?;
-        Ok(part.map(StatePart::Database))
+        let Some(database) = &mut self.database else { return Ok(None) };
+        Ok(database.next_part(bytes)?.map(StatePart::Database))
     }
 }

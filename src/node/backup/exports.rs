@@ -33,8 +33,9 @@ use crate::raft::Position;
 
 /// Maximum number of exports at a time. Each one can hold a snapshot that the node has replaced.
 const SESSIONS_MAX: usize = 4;
-/// Time without a request after which an export is released, and after which a new one may take its place.
+/// Time without a request after which an export is released.
 const IDLE_MAX: Duration = Duration::from_secs(120);
+/// Time without a request after which a new export may take its place.
 const IDLE_MIN: Duration = Duration::from_secs(10);
 /// Size of a part, in chunks of a snapshot, and its maximum in bytes.
 const CHUNKS_PER_PART: u64 = 4;
@@ -42,7 +43,9 @@ const PART_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The exports in progress, by the random ID that each client has chosen.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Exports(SortedMap<u64, Session>);
+pub(in crate::node) struct Exports {
+    sessions: SortedMap<u64, Session>,
+}
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Session {
@@ -63,10 +66,10 @@ impl Exports {
         key: u64,
         request: ExportRequest,
     ) {
-        if self.0.get(&key).is_some_and(|session| session.waiting.is_some()) {
+        if self.sessions.get(&key).is_some_and(|session| session.waiting.is_some()) {
             return cx.reject_request(id, Rejection::Busy);
         }
-        match (request, self.0.get_mut(&key)) {
+        match (request, self.sessions.get_mut(&key)) {
             (ExportRequest::Begin { includes }, _) => self.begin(cx, id, key, includes),
             (ExportRequest::Read(number), Some(session)) => {
                 session.waiting = Some(id);
@@ -82,21 +85,26 @@ impl Exports {
     }
 
     fn begin(&mut self, cx: &mut Context, id: RequestId, key: u64, includes: LogIndex) {
-        let has_capacity = |all: &Exports| all.0.len() < SESSIONS_MAX || all.0.contains_key(&key);
-        if let Some((_, idle)) = self
-            .oldest()
-            .filter(|(last_used_at, _)| !has_capacity(self) && *last_used_at + IDLE_MIN <= cx.now)
+        if !self.has_capacity(key)
+            && let Some((last_used_at, idle)) = self.oldest()
+            && last_used_at + IDLE_MIN <= cx.now
         {
             self.release(cx, idle);
         }
-        let Some(snapshot) =
-            cx.snapshot.as_ref().map(|latest| latest.at).filter(|_| has_capacity(self) && !cx.lacks_state)
-        else {
+        if !self.has_capacity(key) || cx.lacks_state {
+            return cx.reject_request(id, Rejection::Busy);
+        }
+        let Some(snapshot) = cx.snapshot.as_ref().map(|latest| latest.at) else {
             return cx.reject_request(id, Rejection::Busy);
         };
-        self.0.insert(key, Session { snapshot, includes, waiting: Some(id), last_used_at: cx.now });
+        self.sessions.insert(key, Session { snapshot, includes, waiting: Some(id), last_used_at: cx.now });
         let database = cx.jobs.database.clone();
         run(cx, key, move |export| export.open(database.as_ref(), snapshot.index));
+    }
+
+    /// Returns whether an export with this key may begin.
+    fn has_capacity(&self, key: u64) -> bool {
+        self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&key)
     }
 
     /// Answers the request for which a job has run.
@@ -107,7 +115,10 @@ impl Exports {
         result: ExportResult,
         data: &[u8],
     ) {
-        let Some(session) = self.0.get_mut(&key).filter(|_| result != ExportResult::Dropped) else { return };
+        if result == ExportResult::Dropped {
+            return;
+        }
+        let Some(session) = self.sessions.get_mut(&key) else { return };
         let Some(id) = session.waiting.take() else { return };
         session.last_used_at = cx.now;
         match result {
@@ -129,7 +140,7 @@ impl Exports {
 
     /// Returns the export that has been idle for the longest time, with the time of its last answer.
     fn oldest(&self) -> Option<(Instant, u64)> {
-        self.0
+        self.sessions
             .iter()
             .filter(|(_, session)| session.waiting.is_none())
             .map(|(key, session)| (session.last_used_at, *key))
@@ -137,7 +148,7 @@ impl Exports {
     }
 
     fn release(&mut self, cx: &mut Context, key: u64) {
-        if self.0.remove(&key).is_some() {
+        if self.sessions.remove(&key).is_some() {
             run(cx, key, |_| (ExportResult::Dropped, Bytes::new()));
             cx.jobs.exports.remove(&key);
         }
@@ -194,7 +205,7 @@ impl Part for Exports {
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        let waiting = self.0.values_mut().filter_map(|session| session.waiting.take());
+        let waiting = self.sessions.values_mut().filter_map(|session| session.waiting.take());
         for id in waiting {
             cx.reject_request(id, Rejection::Halted);
         }

@@ -51,7 +51,7 @@ pub(super) enum Tagged {
     AwaitApplied(LogIndex),
     /// The data is the next request of a state transfer.
     DatabaseMaintained(Option<Report>),
-    /// The data is the piece.
+    /// The data is the chunk.
     ChunkRead(NodeId),
     /// The data is the error.
     DatabaseFailed,

@@ -42,7 +42,7 @@ pub(super) fn decode_request(query: &[u8]) -> Option<(Direction, Exchange)> {
     Some((direction(query)?, decode(query)?))
 }
 
-/// Encodes an exchange or its reply once more, so that an active [disguise](crate::payload) replaces its records.
+/// Encodes an exchange or its reply once more, so that an active [redaction](crate::payload) replaces its records.
 pub(super) fn encode_again(bytes: &[u8]) -> Option<Bytes> {
     match envelope::kind(bytes)? {
         EXCHANGED => Some(encode(EXCHANGED, &decode::<Exchanged>(bytes)?)),
@@ -102,8 +102,10 @@ impl Request {
 
 impl Reply {
     pub(crate) fn of_exchanged(exchanged: &Exchanged) -> Reply {
-        let has_denial =
-            exchanged.answers.iter().any(|(_, it)| matches!(it, Err(PartitionRequestError::Denied(_))));
+        let has_denial = exchanged
+            .answers
+            .iter()
+            .any(|(_, answer)| matches!(answer, Err(PartitionRequestError::Denied(_))));
         let applied = if has_denial { HAS_DENIAL } else { LogIndex::default() };
         Reply::Answer { applied, answer: encode(EXCHANGED, exchanged) }
     }
@@ -136,6 +138,6 @@ impl Reply {
     #[must_use]
     pub fn exchanged(&self) -> Option<Exchanged> {
         let Reply::Answer { answer, .. } = self else { return None };
-        self.is_exchanged().then(|| decode(answer))?
+        if self.is_exchanged() { decode(answer) } else { None }
     }
 }

@@ -57,6 +57,7 @@ impl Health {
         }
     }
 
+    /// The numbers are positions in [`to_fields`](Health::to_fields). Field 1 is the readiness as text.
     #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Health> {
         let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));

@@ -57,7 +57,7 @@ fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Optio
     Some(Incoming::Local(match tagged_in(request)? {
         Tagged::SpaceFreed => LocalInput::Store(StoreResult::SpaceFreed),
         Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
-        Tagged::Stamp(lineage) => LocalInput::Stamp(lineage),
+        Tagged::Stamp(lineage) => LocalInput::PeerLineage(lineage),
         _ => return None,
     }))
 }

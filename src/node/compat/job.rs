@@ -74,7 +74,7 @@ pub(super) fn decode(job: JobId, request: &Request) -> Option<JobResult> {
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is the result of a job")]
 fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
     if let Some(metadata) = envelope::decode_verbatim(bytes) {
-        let metadata = Some(metadata).filter(|metadata| !metadata.is_empty());
+        let metadata = (!metadata.is_empty()).then_some(metadata);
         return Some(JobResult::MetadataEncoded { job, metadata });
     }
     if let Some((tagged, data)) = Tagged::decode_with_data(bytes) {

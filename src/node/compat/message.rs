@@ -227,7 +227,10 @@ fn encode_state_message(message: StateMessage) -> SnapshotMessage {
 
 fn decode_state_message(message: &SnapshotMessage) -> Option<StateMessage> {
     let SnapshotMessage::Part { parcel: meta, offset, bytes } = message else { return None };
-    match (meta.at == Position::default()).then_some(meta.length)? {
+    if meta.at != Position::default() {
+        return None;
+    }
+    match meta.length {
         STATE_REQUEST => Some(StateMessage::Request(*offset, bytes.clone())),
         STATE_CHUNK => Some(StateMessage::Chunk(*offset, bytes.clone())),
         WANTS_SNAPSHOT => Some(StateMessage::WantsSnapshot(LogIndex::new(*offset))),

@@ -30,7 +30,7 @@
 //! ignore it, and otherwise a job or a task of the store.
 //!
 //! * New variants and fields come last, and none is ever removed or reordered.
-//! * Up to feature level 4, a node passes a request that it does not know to its state machine. So a question that is asked
+//! * Up to feature level 4, a node passes a request that it does not know to its state machine. So a request that is sent
 //!   during an upgrade must be a field of an existing answer, not a new request.
 //! * An addition that enters the log or a snapshot, or that a peer must not drop, also needs a feature level.
 //!

@@ -71,7 +71,7 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
     }
 }
 
-/// Returns the released form of a message. It has no room for tombstones, so a node sends those as an extension.
+/// Returns the released form of a message. It has no space for tombstones, so a node sends those as an extension.
 pub(super) fn encode_traffic(traffic: Traffic) -> Message {
     let fetch = |probe: WindowProbe| Fetch {
         session: probe.session,

@@ -39,8 +39,8 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
         // The server and the audit log go by the direction alone, so it must fit the questions.
         let mut questions = exchange.questions.iter();
-        let is_misplaced =
-            questions.any(|(_, it)| it.question.is_of_producer() != (direction == Direction::Write));
+        let is_misplaced = questions
+            .any(|(_, addressed)| addressed.question.is_of_producer() != (direction == Direction::Write));
         return if is_misplaced {
             RemoteRequest::Illegal
         } else {

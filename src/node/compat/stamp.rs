@@ -25,8 +25,8 @@ pub(in crate::node) struct MessageWithLineage {
 impl MessageWithLineage {
     #[inline]
     pub(in crate::node) fn into_incoming(self, from: NodeId) -> Incoming {
-        let stamp = self.stamp.map(|(_, lineage)| lineage);
-        Incoming::Message { from, stamp, message: message::decode(from, self.message) }
+        let lineage = self.stamp.map(|(_, lineage)| lineage);
+        Incoming::Message { from, lineage, message: message::decode(from, self.message) }
     }
 }
 

@@ -285,7 +285,7 @@ fn stamp_contains_a_message_unless_that_is_for_other_clusters() {
         );
         let received: MessageWithLineage =
             codec::decode(&codec::encode(&MessageWithLineage { stamp, message: message.clone() })).unwrap();
-        let stamp = stamp.filter(|_| !sent.may_cross_lineages());
+        let stamp = if sent.may_cross_lineages() { None } else { stamp };
         assert_eq!(received, MessageWithLineage { stamp, message }, "{name}");
     }
 }

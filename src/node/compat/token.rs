@@ -10,7 +10,7 @@ pub(super) fn encode(token: Option<Token>) -> Token {
 }
 
 pub(super) fn decode(token: Token) -> Option<Token> {
-    Some(token).filter(|token| *token != NONE)
+    (token != NONE).then_some(token)
 }
 
 impl Listing {

@@ -1,4 +1,4 @@
-//! What a node knows about its database between two rounds of maintenance: its room, and the reads that have failed.
+//! What a node knows about its database between two rounds of maintenance: its free space, and the reads that have failed.
 //!
 //! Each round measures the disk, and grants a *window* of commands that are sure to fit. A leader admits no more than that, and
 //! every node begins the next round when it has applied half of it.
@@ -19,8 +19,9 @@ const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 pub(in crate::node) struct DatabaseStatus {
     /// The findings of the last round.
     pub(in crate::node) resources: Resources,
-    /// Cost of the commands that were applied since that round began, and since the running one did.
+    /// Cost of the commands that were applied since that round began.
     unmeasured_cost: u64,
+    /// Cost of those that were applied since the running round began.
     cost_since_round_start: u64,
     /// Time of the last read of each kind, if it has failed.
     failures: SortedMap<DatabaseReader, Instant>,
@@ -65,11 +66,15 @@ impl DatabaseStatus {
 
     pub(in crate::node) fn problems(&self) -> impl Iterator<Item = Problem> {
         let Resources { usage, is_full, missing_bytes, .. } = self.resources;
-        let full =
-            usage.free_bytes.filter(|_| is_full).map(|free_bytes| Problem::DatabaseFull { free_bytes });
-        let room = missing_bytes.map(|missing_bytes| Problem::NoRoomForState { missing_bytes }).or(full);
+        let space = if let Some(missing_bytes) = missing_bytes {
+            Some(Problem::NoRoomForState { missing_bytes })
+        } else if is_full {
+            usage.free_bytes.map(|free_bytes| Problem::DatabaseFull { free_bytes })
+        } else {
+            None
+        };
         let unreadable =
             self.failures.keys().next().map(|reader| Problem::DatabaseUnreadable { reader: *reader });
-        room.into_iter().chain(unreadable)
+        space.into_iter().chain(unreadable)
     }
 }

@@ -43,11 +43,11 @@ impl Context {
         self.fitness_of(node).obstacle == Some(Unfitness::Diverged)
     }
 
-    /// Returns the length of the longest command for which this node's database and the other voters have room.
+    /// Returns the length of the longest command for which this node's database and the other voters have space.
     pub(in crate::node) fn command_limit(&self) -> Option<u64> {
-        let counts =
+        let is_full_voter =
             |node: NodeId| self.fitness_of(node).obstacle == Some(Unfitness::DiskFull) && self.is_voter(node);
-        let reports = self.reports.peers.iter().filter(|(node, _)| counts(**node));
+        let reports = self.reports.peers.iter().filter(|(node, _)| is_full_voter(**node));
         let limits = reports.filter_map(|(_, report)| report.fitness?.command_limit);
         limits.chain(self.database.resources.command_limit).min()
     }

@@ -54,7 +54,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) cluster_state: ClusterState,
     /// Lineage of the only cluster that this node may join.
     pub(super) expected_lineage: Option<Lineage>,
-    /// Size of the hash ring, if this node founds a cluster and it is not the default.
+    /// Size of the hash ring, if this node bootstraps a cluster and it is not the default.
     pub(super) virtual_nodes: Option<u32>,
     pub(super) access: LoggedPolicy,
     /// Latest snapshot, once the cluster has formed.
@@ -66,15 +66,16 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Index of the last entry that may hold an operator's decision about which members vote. Before it is applied, the
     /// directory of this leader may be out of date.
     pub(super) last_decision_index: LogIndex,
-    /// Time at which this process has founded the cluster, together with others.
+    /// Time at which this process has bootstrapped the cluster, together with others.
     pub(super) bootstrapped_at: Option<Instant>,
-    /// Start of this node's leadership, and cluster time at that moment.
-    pub(super) leadership_start: Option<(Instant, ClusterTime)>,
+    /// `None` unless this node leads.
+    pub(super) leadership_start: Option<LeadershipStart>,
     /// Last term in which this node was asked to transfer its leadership.
     pub(super) transfer_term: Option<Term>,
     pub(super) driver: DriverCapabilities,
-    /// Whether the state is in a database, and whether that is not known to contain it.
+    /// Whether the state is in a database.
     pub(super) is_on_disk: bool,
+    /// Whether that database is not known to contain the state.
     pub(super) lacks_state: bool,
     pub(super) database: DatabaseStatus,
     /// Bytes of that state which were sent to other nodes.
@@ -90,6 +91,13 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) has_garbage: bool,
     pub(super) stats: Stats,
     pub(super) outputs: VecDeque<Output>,
+}
+
+/// The moment at which this node became the leader, on its own clock and in cluster time.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct LeadershipStart {
+    pub(super) at: Instant,
+    pub(super) cluster_time: ClusterTime,
 }
 
 impl<R, J> Context<R, J> {
@@ -220,8 +228,8 @@ impl Context {
 
     /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode that.
     pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
-        let is_stamped = self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
-        if is_stamped { self.lineage() } else { None }
+        let is_sent = self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
+        if is_sent { self.lineage() } else { None }
     }
 
     /// Checks that a node was removed, and that no joint change still counts its vote. So was each node that a lost log may have added.
@@ -279,8 +287,10 @@ impl Context {
 
     /// Returns the current cluster time by this leader's clock, or the time of the last applied entry on other nodes.
     pub(super) fn cluster_time(&self) -> ClusterTime {
-        self.leadership_start
-            .map_or(self.cluster_state.time(), |(since, time)| time.after(self.now.saturating_since(since)))
+        match self.leadership_start {
+            Some(start) => start.cluster_time.after(self.now.saturating_since(start.at)),
+            None => self.cluster_state.time(),
+        }
     }
 
     /// Returns the highest feature level that this node understands.

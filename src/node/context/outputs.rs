@@ -32,8 +32,8 @@ impl Context {
         let held_before = self.gate.held();
         if let Some(outbound) = self.gate.send_when_durable(self.encode(to, message), after) {
             self.send(outbound);
-        } else {
-            self.stats.held += u64::from(self.gate.held() > held_before);
+        } else if self.gate.held() > held_before {
+            self.stats.held += 1;
         }
     }
 
@@ -124,8 +124,8 @@ impl Context {
         if is_ahead && self.applied < self.last_index() {
             return self.reject(Rejection::Busy);
         }
-        let at =
-            Position { index: self.applied, term: self.soft_state().map(|it| it.term).unwrap_or_default() };
+        let term = self.soft_state().map(|soft_state| soft_state.term).unwrap_or_default();
+        let at = Position { index: self.applied, term };
         Reply::Ordered { at, answer: Box::new(Err(refusal)) }
     }
 

@@ -66,8 +66,12 @@ impl Context {
 
     fn best_link(&self, node: NodeId) -> Option<PeerName> {
         let listed = self.member_record(node).map(|listing| &listing.address);
+        // Lower is better: a link to this cluster, then the listed address, then one that is no mere hint.
         let rank = |name: &&PeerName| {
-            (self.links.is_foreign(name), Some(*name) != listed, self.config.peers.contains(*name))
+            let is_foreign = self.links.is_foreign(name);
+            let is_unlisted = Some(*name) != listed;
+            let is_hint = self.config.peers.contains(*name);
+            (is_foreign, is_unlisted, is_hint)
         };
         self.links.leading_to(node).min_by_key(rank).cloned()
     }
@@ -152,8 +156,8 @@ impl Context {
                 self.cluster_state.enrollment().predecessors(answering).any(|former| former == member);
             let is_elsewhere =
                 self.member_record(answering).is_none_or(|listing| listing.address != *address);
-            let is_wrong = self.links.is_foreign(address)
-                || (is_elsewhere || self.was_removed(answering)) && !is_replacing;
+            let is_unexpected = is_elsewhere || self.was_removed(answering);
+            let is_wrong = self.links.is_foreign(address) || (is_unexpected && !is_replacing);
             // A temporary peer may be a node of another cluster with the member's ID.
             let temporary = self.links.temporary_address(member);
             let is_reached = self.links.reaching(member).any(|name| Some(name) != temporary);

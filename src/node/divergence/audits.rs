@@ -36,8 +36,14 @@ const BYTES_PER_SECOND: u64 = 512 * 1024;
 /// Number of unapplied entries above which a node skips an audit.
 const BACKLOG_MAX: u64 = 4096;
 
-/// A leader, the versions that its binary supports, and its hash.
-pub(in crate::node) type Claim = (NodeId, (u16, u16), u64);
+/// The hash that a leader has put into the log.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(in crate::node) struct Claim {
+    pub(in crate::node) leader: NodeId,
+    /// The oldest and the latest version that its binary supports.
+    pub(in crate::node) versions: (u16, u16),
+    pub(in crate::node) hash: u64,
+}
 
 /// The last audit in which this node has taken part.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -58,8 +64,10 @@ pub(in crate::node) struct Audits {
     last_started_at: Option<Instant>,
     /// Whether a mark since then has found the state too large.
     is_wanted: bool,
-    /// Length of the state when it was last encoded, and the bytes of the commands since then.
-    size: (u64, u64),
+    /// Length of the state when it was last encoded.
+    encoded_bytes: u64,
+    /// Bytes of the commands since then.
+    command_bytes: u64,
     /// Size of its rows on disk.
     rows: u64,
 }
@@ -70,40 +78,41 @@ fn near_limit_bytes(cx: &Context) -> u64 {
 }
 
 impl Audits {
-    /// Notes whether the state was hashed at a mark.
+    /// Records whether the state was hashed at a mark.
     pub(in crate::node) fn on_mark(&mut self, is_hashed: bool) {
         self.is_wanted = !is_hashed;
     }
 
     pub(in crate::node) fn count_command(&mut self, length: usize) {
-        self.size.1 = self.size.1.saturating_add(to_u64(length));
+        self.command_bytes = self.command_bytes.saturating_add(to_u64(length));
     }
 
-    /// Notes the length of an encoded state, and warns if followers will soon refuse it.
+    /// Records the length of an encoded state, and warns if followers will soon refuse it.
     pub(in crate::node) fn record_length(&mut self, cx: &mut Context, length: usize) {
         let bytes = to_u64(length);
-        self.size = (bytes, 0);
+        self.encoded_bytes = bytes;
+        self.command_bytes = 0;
         if self.is_near_limit(cx) {
             cx.event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });
         }
     }
 
-    /// Notes the estimated size of a database that was opened or fetched. That is no reason to read it all.
+    /// Records the estimated size of a database that was opened or fetched. That is no reason to read it all.
     pub(in crate::node) fn record_row_bytes(&mut self, cx: &Context, bytes: u64) {
         self.rows = bytes;
-        self.last_started_at = self.last_started_at.or(Some(cx.now));
+        self.last_started_at.get_or_insert(cx.now);
     }
 
     /// Returns the size of the state when it was last measured.
     pub(in crate::node) fn state_bytes(&self) -> u64 {
-        self.size.0 + self.rows
+        self.encoded_bytes + self.rows
     }
 
     pub(in crate::node) fn is_near_limit(&self, cx: &Context) -> bool {
-        self.size.0 >= near_limit_bytes(cx)
+        self.encoded_bytes >= near_limit_bytes(cx)
     }
 
-    /// Notes that an audit was applied. Returns whether this node takes part in it.
+    /// Records that an audit was applied. Returns whether this node takes part in it.
     pub(in crate::node) fn on_audit_applied(&mut self, cx: &Context) -> bool {
         self.last_started_at = Some(cx.now);
         self.is_wanted = false;
@@ -149,7 +158,7 @@ impl Audits {
         cx.jobs.background.push_back(work);
     }
 
-    /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
+    /// Records the hash and the length of the state, if it could be read back. Returns the index of the audit.
     pub(in crate::node) fn end(
         &mut self,
         cx: &mut Context,
@@ -167,7 +176,7 @@ impl Audits {
         Some(at)
     }
 
-    /// Notes the hash of a leader, if it is for the last audit.
+    /// Records the hash of a leader, if it is for the last audit.
     pub(in crate::node) fn record_claim(&mut self, at: LogIndex, claim: Claim) {
         if let Some(audit) = self.last.as_mut().filter(|audit| audit.at == at) {
             audit.leader_claim = Some(claim);
@@ -183,8 +192,9 @@ impl Audits {
     /// Returns the last audit, if a leader has found another hash than this node.
     pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<(LogIndex, Claim)> {
         let audit = self.last?;
-        let (ours, claim) = audit.own_hash.zip(audit.leader_claim)?;
-        state_hash::differ(ours, claim.2, cx.metadata().feature_level()).then_some((audit.at, claim))
+        let own_hash = audit.own_hash?;
+        let claim = audit.leader_claim?;
+        state_hash::differ(own_hash, claim.hash, cx.metadata().feature_level()).then_some((audit.at, claim))
     }
 }
 
@@ -194,10 +204,10 @@ impl Part for Audits {
         if !self.is_wanted || !cx.leads() || cx.metadata().feature_level() < AUDITS {
             return None;
         }
-        let (measured, written) = self.size;
-        let may_be_near = !self.is_near_limit(cx)
-            && written
-                >= (near_limit_bytes(cx) - measured).max(cx.config.limits.snapshot_state_bytes_max / 16);
+        let headroom = near_limit_bytes(cx).saturating_sub(self.encoded_bytes);
+        // A minimum keeps a state just below the threshold from being audited all the time.
+        let growth_min = cx.config.limits.snapshot_state_bytes_max / 16;
+        let may_be_near = !self.is_near_limit(cx) && self.command_bytes >= headroom.max(growth_min);
         let interval = if may_be_near {
             Duration::ZERO
         } else {

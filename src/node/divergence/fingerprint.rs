@@ -21,12 +21,13 @@ impl Fingerprint {
         applied: LogIndex,
         feature_level: u16,
     ) -> Vec<Fingerprint> {
-        let open = (comparison.last, applied, Hashes { answers: comparison.answers, state: None });
+        let fingerprint = |after, until, hashes| Fingerprint { after, until, hashes, feature_level };
         let first = comparison.first_answers.map(|FirstAnswers { from, until, hash }| {
-            (from, until, Hashes { answers: Some(hash), state: None })
+            fingerprint(from, until, Hashes { answers: Some(hash), state: None })
         });
-        let ranges = first.into_iter().chain(comparison.marks.iter().copied()).chain([open]);
-        ranges.map(|(after, until, hashes)| Fingerprint { after, until, hashes, feature_level }).collect()
+        let marks = comparison.marks.iter().map(|mark| fingerprint(mark.previous, mark.index, mark.hashes));
+        let open = fingerprint(comparison.last, applied, Hashes { answers: comparison.answers, state: None });
+        first.into_iter().chain(marks).chain([open]).collect()
     }
 
     pub(crate) fn has_answers(&self) -> bool {

@@ -27,8 +27,12 @@ pub(in crate::node) fn change(
     };
     let answer = catch_panic(perform)?.map_err(|error| CallError::new(error.into_message()))?;
     // Only a command can return the error of a database.
-    let stored = machine.stored().filter(|_| !matches!(effect, Effect::Command(_)));
-    stored.map_or(Ok(()), |stored| stored.handle().check_failure()).map(|()| answer)
+    if !matches!(effect, Effect::Command(_))
+        && let Some(stored) = machine.stored()
+    {
+        stored.handle().check_failure()?;
+    }
+    Ok(answer)
 }
 
 /// What has changed in a state machine while it applied some entries.
@@ -72,14 +76,21 @@ pub(in crate::node) fn query(
     query: &[u8],
     services: QueryServices,
 ) -> QueryOutcome {
-    let find = || {
-        let may_wait = services.may_wait && context.seen.is_none();
-        let waits = || may_wait.then(|| machine.waits_for(query))?.map(QueryOutcome::Waits);
-        let later =
-            || services.runs_jobs.then(|| machine.freeze_query(context, query))?.map(QueryOutcome::Later);
-        waits().or_else(later).unwrap_or_else(|| QueryOutcome::Answer(machine.query_in(context, query)))
+    let run = || {
+        if services.may_wait
+            && context.seen.is_none()
+            && let Some(prefix) = machine.waits_for(query)
+        {
+            return QueryOutcome::Waits(prefix);
+        }
+        if services.runs_jobs
+            && let Some(frozen) = machine.freeze_query(context, query)
+        {
+            return QueryOutcome::Later(frozen);
+        }
+        QueryOutcome::Answer(machine.query_in(context, query))
     };
-    catch_panic(find).unwrap_or_else(QueryOutcome::Panicked)
+    catch_panic(run).unwrap_or_else(QueryOutcome::Panicked)
 }
 
 /// Asks whether a command makes the state larger. One that makes the state machine panic counts as such.
@@ -112,7 +123,12 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
     let HashOptions { version, feature_level, bytes_max, if_small, if_unknown } = hash_options;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
     let mut length = None;
-    if !is_large.map_or(if_unknown, |is_large| if_small && !is_large) {
+    let should_encode = match is_large {
+        Some(true) => false,
+        Some(false) => if_small,
+        None => if_unknown,
+    };
+    if !should_encode {
         return HashOutcome { length, hash: Ok(None) };
     }
     let hash = read_back::encode(|| machine.snapshot()).and_then(|state| {
@@ -155,11 +171,13 @@ pub(in crate::node) fn restore(
     is_initial: bool,
 ) -> Result<(), RestoreFailure> {
     let restored = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Panic)?;
-    machine
-        .stored()
-        .map_or(Ok(()), |stored| stored.handle().check_failure())
-        .map_err(RestoreFailure::Panic)?;
+    if let Some(stored) = machine.stored() {
+        stored.handle().check_failure().map_err(RestoreFailure::Panic)?;
+    }
     let is_present = || read_back::encode(|| machine.snapshot()).is_ok_and(|own| own == state);
-    restored
-        .or_else(|error| if is_initial && is_present() { Ok(()) } else { Err(RestoreFailure::Error(error)) })
+    match restored {
+        Ok(()) => Ok(()),
+        Err(_) if is_initial && is_present() => Ok(()),
+        Err(error) => Err(RestoreFailure::Error(error)),
+    }
 }

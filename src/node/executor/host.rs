@@ -192,7 +192,7 @@ impl Host<dyn Slot + '_> {
             return None;
         }
         let is_replaced = core::mem::take(&mut self.is_replaced);
-        let watched = watched.filter(|_| !is_replaced);
+        let watched = if is_replaced { None } else { watched };
         let progress = self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched));
         match &progress.deadline {
             Ok(deadline) => self.tap.deadline(*deadline),
@@ -231,7 +231,7 @@ impl Host<dyn Slot + '_> {
         grows
     }
 
-    /// Hashes the state at a mark. A recording also gets the hash of the answers: that of a disguised replay would differ.
+    /// Hashes the state at a mark. A recording also gets the hash of the answers: that of a redacted replay would differ.
     pub(in crate::node) fn hash_state(
         &mut self,
         hash_options: HashOptions,

@@ -72,8 +72,28 @@ pub(super) enum ReadOnlyCall {
     Grows(Submitted),
 }
 
-/// A read-only call, with its caller and the time at which it was queued.
-pub(super) type Queued = (Instant, RequestId, ReadOnlyCall);
+/// A read-only call that waits for the state machine.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct QueuedCall {
+    queued_at: Instant,
+    pub(super) id: RequestId,
+    pub(super) call: ReadOnlyCall,
+}
+
+/// A query that runs on a frozen copy.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct FrozenQuery {
+    pub(super) id: RequestId,
+    /// Index at which the copy was made.
+    pub(super) applied: LogIndex,
+}
+
+/// A committed index that is not applied yet.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct PendingIndex {
+    index: LogIndex,
+    applicable_since: Instant,
+}
 
 /// The kind of an [`ExecutorTask`](task::ExecutorTask). Its data is gathered when it begins.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -81,7 +101,7 @@ pub(super) enum TaskKind {
     /// Apply the next committed entries.
     Apply,
     /// Answer these read-only calls.
-    ReadOnly(Vec<Queued>),
+    ReadOnly(Vec<QueuedCall>),
     /// Hash the state at the mark that was just applied, if it is small.
     HashState,
     /// Freeze the state at the audit that was just applied.
@@ -107,17 +127,17 @@ pub(super) struct Executor {
     running: Option<Running>,
     /// Task that must see the state of the last applied entry, and so comes before all others.
     pub(super) next: Option<TaskKind>,
-    read_only_calls: VecDeque<Queued>,
+    read_only_calls: VecDeque<QueuedCall>,
     /// Bytes of the queries in `read_only_calls`.
     query_bytes: usize,
     pub(super) repeated: Repeated,
     /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
     read_time_debt: Duration,
-    /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
-    frozen: SortedMap<JobId, (RequestId, LogIndex)>,
+    /// Queries that run on frozen copies, by the number of their job.
+    frozen: SortedMap<JobId, FrozenQuery>,
     last_frozen: u64,
-    /// A committed index that is not applied yet, and the time at which it could first have been.
-    pending_index: Option<(LogIndex, Instant)>,
+    /// The index by which the lag is measured.
+    pending_index: Option<PendingIndex>,
     /// The entries that this leader has searched for renewals, which need not wait.
     pub(super) lookahead: Lookahead,
     /// Time before which this node does not tell its leader again that it is behind.
@@ -158,20 +178,20 @@ impl Executor {
         {
             return Some(TaskKind::Apply);
         }
-        let queued: Vec<Queued> =
+        let queued: Vec<QueuedCall> =
             core::iter::from_fn(|| self.pop()).take(capacity.min(READ_ONLY_CALLS_MAX)).collect();
         (!queued.is_empty()).then_some(TaskKind::ReadOnly(queued))
     }
 
     pub(super) fn push(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
         self.on_queued(&call);
-        self.read_only_calls.push_back((now, id, call));
+        self.read_only_calls.push_back(QueuedCall { queued_at: now, id, call });
     }
 
     /// Takes back the read-only calls that a task has not reached.
-    pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = Queued>) {
+    pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = QueuedCall>) {
         for queued in queued.rev() {
-            self.on_queued(&queued.2);
+            self.on_queued(&queued.call);
             self.read_only_calls.push_front(queued);
         }
     }
@@ -183,9 +203,9 @@ impl Executor {
         }
     }
 
-    fn pop(&mut self) -> Option<Queued> {
+    fn pop(&mut self) -> Option<QueuedCall> {
         let queued = self.read_only_calls.pop_front()?;
-        if let (.., ReadOnlyCall::Query(query)) = &queued {
+        if let ReadOnlyCall::Query(query) = &queued.call {
             self.query_bytes -= query.bytes.len();
             self.repeated.on_dequeued(query);
         }
@@ -194,8 +214,11 @@ impl Executor {
 
     /// Takes a read-only call that has not begun, because it has waited too long or because the node has halted.
     pub(super) fn take_abandoned(&mut self, now: Instant, is_halted: bool) -> Option<RequestId> {
-        self.read_only_calls.front().filter(|(since, ..)| is_halted || *since + WAIT_MAX <= now)?;
-        self.pop().map(|(_, id, _)| id)
+        let has_timed_out = self.read_only_calls.front()?.queued_at + WAIT_MAX <= now;
+        if !is_halted && !has_timed_out {
+            return None;
+        }
+        self.pop().map(|queued| queued.id)
     }
 
     /// Returns the number of read-only calls that wait, and the bytes of their queries.
@@ -219,20 +242,22 @@ impl Executor {
         if self.frozen.len() >= FROZEN_MAX {
             return false;
         }
-        self.frozen.insert(job, (id, applied));
+        self.frozen.insert(job, FrozenQuery { id, applied });
         true
     }
 
-    /// Returns the caller of a query on a frozen copy that has ended, and the index of the copy.
-    pub(super) fn end_frozen(&mut self, job: JobId) -> Option<(RequestId, LogIndex)> {
+    /// Removes the query whose job has ended.
+    pub(super) fn end_frozen(&mut self, job: JobId) -> Option<FrozenQuery> {
         self.frozen.remove(&job)
     }
 
     /// Measures how long committed entries wait. Returns whether some do.
     pub(super) fn track_backlog(&mut self, cx: &Context) -> bool {
         let applicable = cx.raft.as_ref().map(Raft::applicable).filter(|index| *index > cx.applied);
-        self.pending_index.take_if(|(index, _)| *index <= cx.applied);
-        self.pending_index = self.pending_index.or(applicable.map(|index| (index, cx.now)));
+        self.pending_index.take_if(|pending| pending.index <= cx.applied);
+        if let Some(index) = applicable {
+            self.pending_index.get_or_insert(PendingIndex { index, applicable_since: cx.now });
+        }
         applicable.is_some()
     }
 
@@ -242,7 +267,8 @@ impl Executor {
     }
 
     fn waits_since(&self, cx: &Context) -> Option<Instant> {
-        self.pending_index.filter(|(index, _)| *index > cx.applied).map(|(_, since)| since)
+        let pending = self.pending_index?;
+        (pending.index > cx.applied).then_some(pending.applicable_since)
     }
 
     /// Returns whether a new command would wait for long: behind other entries, or behind a call that has not returned.
@@ -263,14 +289,17 @@ impl Executor {
 
     /// Returns the time at which this follower tells its leader that it is behind.
     fn next_notification_at(&self, cx: &Context) -> Option<Instant> {
-        let since = self.waits_since(cx).filter(|_| cx.leader().is_some() && !cx.leads())?;
+        let since = self.waits_since(cx)?;
+        if cx.leader().is_none() || cx.leads() {
+            return None;
+        }
         Some(self.next_notification_at.max(since + cx.election_timeout()))
     }
 }
 
 impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let abandon_at = self.read_only_calls.front().map(|(since, ..)| *since + WAIT_MAX);
+        let abandon_at = self.read_only_calls.front().map(|queued| queued.queued_at + WAIT_MAX);
         let next_report_at = self.running.as_ref().map(|running| running.next_report_at);
         [abandon_at, next_report_at, self.next_notification_at(cx)].into_iter().flatten().min()
     }
@@ -284,8 +313,8 @@ impl Part for Executor {
             let duration = cx.now.saturating_since(running.since);
             cx.event(Event::StateMachineBusy { applied, duration });
         }
-        if let Some(leader) =
-            cx.leader().filter(|_| self.next_notification_at(cx).is_some_and(|due| due <= cx.now))
+        if self.next_notification_at(cx).is_some_and(|due| due <= cx.now)
+            && let Some(leader) = cx.leader()
         {
             self.next_notification_at = cx.now + cx.election_timeout() / 4;
             cx.send_to(leader, PeerMessage::Behind);
@@ -297,7 +326,7 @@ impl Part for Executor {
         if let Some((TaskKind::ReadOnly(queued), _)) = self.end(cx.now) {
             self.push_back_unanswered(queued.into_iter());
         }
-        for (id, _) in core::mem::take(&mut self.frozen).into_values() {
+        for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen).into_values() {
             cx.reject_request(id, Rejection::Halted);
         }
     }

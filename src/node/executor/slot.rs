@@ -99,13 +99,21 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
 
 /// The place to which a job returns the state machine.
 struct ReturnSlot<S> {
-    returned: Mutex<(Option<S>, Results)>,
+    returned: Mutex<Returned<S>>,
     is_filled: Condvar,
+}
+
+struct Returned<S> {
+    machine: Option<S>,
+    results: Results,
 }
 
 impl<S> Default for ReturnSlot<S> {
     fn default() -> ReturnSlot<S> {
-        ReturnSlot { returned: Mutex::new((None, Results::default())), is_filled: Condvar::new() }
+        ReturnSlot {
+            returned: Mutex::new(Returned { machine: None, results: Results::default() }),
+            is_filled: Condvar::new(),
+        }
     }
 }
 
@@ -114,7 +122,7 @@ impl<S> ReturnSlot<S> {
     fn take_machine(&self) -> S {
         let mut returned = lock(&self.returned);
         loop {
-            if let Some(machine) = returned.0.take() {
+            if let Some(machine) = returned.machine.take() {
                 return machine;
             }
             returned = unpoisoned(self.is_filled.wait(returned));
@@ -122,7 +130,7 @@ impl<S> ReturnSlot<S> {
     }
 
     fn take_results(&self) -> Results {
-        core::mem::take(&mut lock(&self.returned).1)
+        core::mem::take(&mut lock(&self.returned).results)
     }
 }
 
@@ -135,7 +143,7 @@ struct Loan<S> {
 
 impl<S> Drop for Loan<S> {
     fn drop(&mut self) {
-        let returned = (self.machine.take(), core::mem::take(&mut self.results));
+        let returned = Returned { machine: self.machine.take(), results: core::mem::take(&mut self.results) };
         *lock(&self.return_slot.returned) = returned;
         self.return_slot.is_filled.notify_one();
     }

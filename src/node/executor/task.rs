@@ -100,8 +100,15 @@ fn each_while<T>(
     continues: &mut dyn FnMut() -> bool,
     mut work: impl FnMut(&T) -> bool,
 ) -> usize {
-    let is_last = |(done, item): (usize, &T)| !work(item) || done == items.len() || !continues();
-    (1..).zip(items).position(is_last).map_or(0, |last| last + 1)
+    let mut done = 0;
+    for item in items {
+        done += 1;
+        let wants_more = work(item);
+        if !wants_more || done == items.len() || !continues() {
+            break;
+        }
+    }
+    done
 }
 
 fn apply(

@@ -346,7 +346,7 @@ fn without_superseded(messages: impl DoubleEndedIterator<Item = OutboundMessage>
     kept
 }
 
-/// Builds the first durable Raft state of a new cluster. All founding members share it.
+/// Builds the first durable Raft state of a new cluster. All initial members share it.
 pub(super) fn birth(snapshot: Snapshot) -> Persist {
     let hard_state = crate::raft::HardState { term: snapshot.at.term, vote: None, commit: snapshot.at.index };
     Persist { snapshot: Some(snapshot), hard_state: Some(hard_state), must_sync: true, ..Persist::default() }

@@ -67,10 +67,23 @@ struct Symptoms {
     disconnected_reviews: u32,
     /// Reviews with a message, but without a connection. They need not be consecutive, but a long silence resets them.
     one_way_reviews: u32,
-    /// The peer's gossip address, and the time since which it is known to gossip there without being heard.
-    gossip_silence: Option<(SocketAddr, Instant)>,
-    /// A committed index that the follower lacks, and the reviews for which it has.
-    missing_index: Option<(LogIndex, u32)>,
+    gossip_silence: Option<GossipSilence>,
+    missing_index: Option<MissingIndex>,
+}
+
+/// A peer gossips at an address, but this node does not hear it.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct GossipSilence {
+    address: SocketAddr,
+    since: Instant,
+}
+
+/// A committed index that a follower lacks.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct MissingIndex {
+    index: LogIndex,
+    /// Reviews for which the follower has lacked it.
+    reviews: u32,
 }
 
 impl Diagnosis {
@@ -78,7 +91,7 @@ impl Diagnosis {
     pub(in crate::node) fn problems(&self, cx: &Context) -> Vec<Problem> {
         self.problems
             .iter()
-            .filter(|it| it.peer().is_none_or(|node| !cx.was_removed(node)))
+            .filter(|problem| problem.peer().is_none_or(|node| !cx.was_removed(node)))
             .cloned()
             .collect()
     }
@@ -142,9 +155,11 @@ impl Diagnosis {
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
         if !cx.is_stalled() {
             problems.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
-            problems.extend(
-                ready.err().filter(|_| self.unready_reviews >= UNREADY_REVIEWS).map(Problem::NotReady),
-            );
+            if self.unready_reviews >= UNREADY_REVIEWS
+                && let Err(reason) = ready
+            {
+                problems.push(Problem::NotReady(reason));
+            }
         }
         let subjects = |all: &[Problem]| -> BTreeSet<_> { all.iter().map(subject).collect() };
         let before = subjects(&self.problems);
@@ -188,14 +203,23 @@ impl Diagnosis {
                 send_probe(cx, node);
             }
         }
-        let Some(raft) = cx.raft.as_ref().filter(|_| cx.leads()) else { return };
+        if cx.leads() {
+            self.observe_followers(cx);
+        }
+    }
+
+    fn observe_followers(&mut self, cx: &Context) {
+        let Some(raft) = &cx.raft else { return };
         for Progress { node, matched, .. } in raft.progress() {
             let Some(symptoms) = self.peers.get_mut(&node) else { continue };
             let is_responsive = symptoms.connected_reviews > 0 && symptoms.silent_reviews <= QUIET_REVIEWS;
-            let earlier = symptoms.missing_index.filter(|(index, _)| matched < *index);
-            let (index, reviews) = earlier.unwrap_or((raft.indexes().commit, 0));
+            let MissingIndex { index, reviews } = match symptoms.missing_index {
+                Some(earlier) if matched < earlier.index => earlier,
+                Some(_) | None => MissingIndex { index: raft.indexes().commit, reviews: 0 },
+            };
+            let is_lagging = is_responsive && matched < index;
             symptoms.missing_index =
-                (is_responsive && matched < index).then_some((index, reviews.saturating_add(1)));
+                is_lagging.then_some(MissingIndex { index, reviews: reviews.saturating_add(1) });
         }
     }
 }
@@ -208,7 +232,8 @@ fn subject(problem: &Problem) -> (&'static str, Option<NodeId>) {
 impl Symptoms {
     fn observe(&mut self, is_connected: bool, can_send: bool) {
         let count = |reviews: u32, holds: bool| if holds { reviews.saturating_add(1) } else { 0 };
-        self.silent_reviews = count(self.silent_reviews, !core::mem::take(&mut self.is_heard));
+        self.silent_reviews = count(self.silent_reviews, !self.is_heard);
+        self.is_heard = false;
         self.connected_reviews = count(self.connected_reviews, is_connected && can_send);
         self.disconnected_reviews = count(self.disconnected_reviews, !is_connected);
         if is_connected || self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
@@ -219,7 +244,8 @@ impl Symptoms {
     }
 
     fn record_gossip_silence(&mut self, address: SocketAddr, now: Instant) {
-        self.gossip_silence = Some((address, self.gossip_silence.map_or(now, |(_, since)| since)));
+        let since = self.gossip_silence.map_or(now, |silence| silence.since);
+        self.gossip_silence = Some(GossipSilence { address, since });
     }
 
     fn problems(&self, cx: &Context, node: NodeId) -> impl Iterator<Item = Problem> {
@@ -242,7 +268,8 @@ impl Symptoms {
     }
 
     fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        let ((address, since), gossip) = self.gossip_silence.zip(cx.config.gossip.as_ref())?;
+        let GossipSilence { address, since } = self.gossip_silence?;
+        let gossip = cx.config.gossip.as_ref()?;
         let has_lasted = self.connected_reviews >= PROBLEM_AFTER_REVIEWS
             && self.silent_reviews < PROBLEM_AFTER_REVIEWS
             && since + gossip.timing.period.saturating_mul(GOSSIP_PERIODS) <= cx.now;
@@ -250,7 +277,9 @@ impl Symptoms {
     }
 
     fn lag(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        self.missing_index.filter(|(_, reviews)| *reviews >= PROBLEM_AFTER_REVIEWS)?;
+        if self.missing_index?.reviews < PROBLEM_AFTER_REVIEWS {
+            return None;
+        }
         let raft = cx.raft.as_ref()?;
         let matched = raft.progress().into_iter().find(|progress| progress.node == node)?.matched;
         let entries = raft.indexes().commit.value().saturating_sub(matched.value());

@@ -1,5 +1,6 @@
 //! Collects the status and the health of a node from the parts.
 
+use crate::application::state_machine::StateGap;
 use crate::base::id::LogIndex;
 use crate::node::membership::changes::enrolling::pending_joins;
 use crate::node::membership::gossip::{gossip_status, has_left_gossip};
@@ -11,14 +12,13 @@ use crate::raft::{self, Raft};
 
 impl Core<'_> {
     pub(in crate::node) fn health(&self) -> Health {
-        let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());
         Health {
             ready: self.readiness(),
             unreadable_state: self.state.snapshots.unreadable,
             apply_lag: self.state.executor.lag(&self.cx),
             state_bytes: self.state.audits.state_bytes(),
             is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
-            state_bytes_fetched: fetching.map(|(_, bytes)| bytes),
+            state_bytes_fetched: self.state_fetch_progress().map(|(_, bytes)| bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
             problems: self.state.diagnosis.problems(&self.cx),
             write_time: self.state.diagnosis.write_time(&self.cx),
@@ -30,6 +30,11 @@ impl Core<'_> {
             database: self.cx.is_on_disk.then_some(self.cx.database.resources.usage),
             vitals: None,
         }
+    }
+
+    /// Returns why this member is fetching its state, and the bytes that it has received.
+    fn state_fetch_progress(&self) -> Option<(StateGap, u64)> {
+        if self.cx.raft.is_some() { self.state.state_transfer.progress() } else { None }
     }
 
     pub(in crate::node) fn machine_status(&self) -> MachineStatus {
@@ -67,20 +72,19 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn halted(&self) -> Option<&Halt> {
-        self.halted.as_ref().filter(|_| !self.cx.gate.awaits_final_batch())
+        if self.cx.gate.awaits_final_batch() { None } else { self.halted.as_ref() }
     }
 
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
         let State { forwards, leaving, proposals, tracker, .. } = &self.state;
-        let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
+        if leaving.since.is_none() {
+            return false;
+        }
         let has_answered = proposals.in_flight() == 0 && forwards.waiting() == 0;
-        leaving.since.is_some()
-            && has_answered
-            && self.state.lease_timer.is_durable(cx)
-            && has_left_partitions(cx)
-            && has_left_gossip(cx)
-            && !is_needed()
+        let has_left_groups = has_left_partitions(cx) && has_left_gossip(cx);
+        let must_hand_over = || cx.leads() && tracker.successor(cx, None).is_some();
+        has_answered && has_left_groups && self.state.lease_timer.is_durable(cx) && !must_hand_over()
     }
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
@@ -98,13 +102,16 @@ impl Core<'_> {
         if self.state.verdict.is_outvoted(&self.cx) || self.state.verdict.is_suspect(&self.cx) {
             return Err(NotReady::Diverged);
         }
-        let fetching = self.state.state_transfer.progress().filter(|_| self.cx.raft.is_some());
-        let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
-        let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);
-        match hangs.or_else(|| self.state.snapshots.refusal()).or(lacks) {
-            Some(reason) => Err(reason),
-            None => self.state.readiness.check(&self.cx, self.state.snapshots.is_store_full()),
+        if self.cx.is_stalled() {
+            return Err(NotReady::DiskHung);
         }
+        if let Some(reason) = self.state.snapshots.refusal() {
+            return Err(reason);
+        }
+        if let Some((gap, bytes)) = self.state_fetch_progress() {
+            return Err(NotReady::FetchingState { gap, bytes });
+        }
+        self.state.readiness.check(&self.cx, self.state.snapshots.is_store_full())
     }
 }
 

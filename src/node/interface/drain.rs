@@ -87,8 +87,11 @@ impl Duties {
     }
 
     pub(super) fn handle(&mut self, node: &mut Core<'_>, now: Instant, input: NodeInput) {
-        if input.receipt.is_some_and(|receipt| !self.accept(now, &receipt)) {
-            return;
+        if let Some(receipt) = input.receipt {
+            let is_own = self.accept(now, &receipt);
+            if !is_own {
+                return;
+            }
         }
         let incoming = match input.content {
             Content::Authenticated(incoming) => incoming,
@@ -113,7 +116,7 @@ impl Duties {
         self.watchdog.has_issued(&job.receipt)
     }
 
-    /// Notes the result of a task or a job. Returns whether it is for this node.
+    /// Records the result of a task or a job. Returns whether it is for this node.
     fn accept(&mut self, now: Instant, receipt: &Receipt) -> bool {
         let is_own = self.watchdog.accept(receipt);
         if is_own && receipt.kind == WorkKind::Task {
@@ -230,7 +233,9 @@ impl Duties {
     pub(super) fn task(&mut self, operation: StoreOperation) -> StoreTask {
         self.maintenance.on_task_started();
         let task = StoreTask { operation, after: self.changes, receipt: self.watchdog.issue(WorkKind::Task) };
-        self.changes += u64::from(!task.is_read());
+        if !task.is_read() {
+            self.changes += 1;
+        }
         task
     }
 
@@ -274,7 +279,8 @@ impl Duties {
 
     fn poll_work(&mut self, node: &mut Core<'_>) -> Option<NodeOutput> {
         let revision = node.cx.access.revision;
-        if self.policy.replace(revision) != Some(revision) {
+        if self.policy != Some(revision) {
+            self.policy = Some(revision);
             return Some(NodeOutput::Policy(node.cx.cluster_state.policy().clone()));
         }
         if let Some(work) = node.take_work() {
@@ -285,8 +291,11 @@ impl Duties {
 
     fn poll_stop(&mut self, node: &Core<'_>) -> Option<NodeOutput> {
         if let Some(halt) = node.halted() {
-            let is_reported = core::mem::replace(&mut self.is_halt_reported, true);
-            return (!is_reported).then(|| NodeOutput::Stop(Err(halt.clone())));
+            if self.is_halt_reported {
+                return None;
+            }
+            self.is_halt_reported = true;
+            return Some(NodeOutput::Stop(Err(halt.clone())));
         }
         if node.cx.now < self.shutdown_deadline(node)? && !node.has_left() {
             return None;

@@ -141,7 +141,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the lineage once a restart would keep it. After a forced recovery, each start draws one until its first write is durable.
     #[cfg(feature = "quic-base")]
     pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {
-        self.lineage().filter(|_| self.core.cx.gate.is_open())
+        if self.core.cx.gate.is_open() { self.lineage() } else { None }
     }
 
     /// Returns the role, term and leader, or `None` until the node belongs to a cluster.

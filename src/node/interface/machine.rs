@@ -106,7 +106,7 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// # Errors
     ///
-    /// Also fails if the node can neither found a cluster nor ask a peer to join one.
+    /// Also fails if the node can neither bootstrap a cluster nor ask a peer to join one.
     pub fn start_with(
         options: &StartOptions,
         config: Config,
@@ -149,10 +149,10 @@ impl<S: StateMachine> NodeMachine<S> {
     #[must_use]
     pub fn run_local(&mut self, job: NodeJob, mut continues: impl FnMut() -> bool) -> NodeInput {
         let is_local = job.uses_state_machine() && self.duties.has_issued(&job);
-        match is_local.then(|| self.node.core_mut().run_local(&mut continues)).flatten() {
-            Some(result) => NodeInput::result(job.receipt, Some(result)),
-            None => job.run_while(continues),
+        if is_local && let Some(result) = self.node.core_mut().run_local(&mut continues) {
+            return NodeInput::result(job.receipt, Some(result));
         }
+        job.run_while(continues)
     }
 
     /// Wraps a node that has had no input yet.

@@ -55,7 +55,7 @@ impl MaintenanceSchedule {
         self.running += 1;
     }
 
-    /// Notes the end of a task, which may have found out whether the store is tidy.
+    /// Records the end of a task, which may have found out whether the store is tidy.
     pub(super) fn on_task_ended(&mut self, now: Instant, is_tidy: Option<bool>) {
         self.running -= 1;
         self.idle_since = now;

@@ -52,7 +52,7 @@ impl Origin {
         }
     }
 
-    /// Notes that a task begins, which is to follow this many changes. Returns whether it is its turn.
+    /// Records that a task begins, which is to follow this many changes. Returns whether it is its turn.
     pub(super) fn begin_task(&self, after: u64, is_read: bool) -> bool {
         if is_read {
             return self.changes_begun.load(Ordering::Relaxed) >= after;

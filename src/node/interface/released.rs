@@ -47,9 +47,11 @@ impl<S: StateMachine> Node<S> {
             return Some(Job::Snapshot(job));
         }
         let core = self.core_mut();
-        let work = core
-            .take_work()
-            .or_else(|| core.host.slot.allows_lending().then(|| core.lend_state_machine())?)?;
+        let work = match core.take_work() {
+            Some(work) => work,
+            None if core.host.slot.allows_lending() => core.lend_state_machine()?,
+            None => return None,
+        };
         Some(Job::Background(BackgroundJob::new(self.core.cx.config.id, work)))
     }
 
@@ -76,7 +78,9 @@ impl<S: StateMachine> Node<S> {
 
     /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
-        while self.core.cx.driver.runs_jobs && self.core_mut().take_work().is_some() {}
+        if self.core.cx.driver.runs_jobs {
+            while self.core_mut().take_work().is_some() {}
+        }
     }
 
     /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.

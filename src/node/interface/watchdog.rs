@@ -91,7 +91,7 @@ impl Watchdog {
         Arc::ptr_eq(&receipt.origin, &self.origin)
     }
 
-    /// Notes a result. Returns `false` if it is that of another node, or of an earlier start.
+    /// Records a result. Returns `false` if it is that of another node, or of an earlier start.
     pub(super) fn accept(&mut self, receipt: &Receipt) -> bool {
         if !self.has_issued(receipt) {
             let node = receipt.origin.node;
@@ -113,7 +113,7 @@ impl Watchdog {
         true
     }
 
-    /// Notes that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
+    /// Records that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
     pub(super) fn on_wall_clock_requested(&mut self) {
         let mut overdue =
             (self.unanswered_readings + 1 >= OVERDUE_AFTER_READINGS).then_some("`ReadWallClock`");

@@ -65,7 +65,7 @@ impl Part for Leaving {
             Some(closed) => closed + COMMANDS_TIMEOUT,
             None => self.since? + PARTITIONS_TIMEOUT,
         };
-        Some(timeout).filter(|timeout| *timeout > cx.now)
+        (timeout > cx.now).then_some(timeout)
     }
 
     /// The next step depends on other parts, so the node asks for it after each input and timeout.

@@ -44,16 +44,27 @@ const TEMPORARY_PEERS_MAX: usize = 32;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::node) struct Links {
     hints: Hints,
-    /// Last state of each link, and the ID of the node that last answered there.
-    by_address: SortedMap<PeerName, (Option<NodeId>, LinkState)>,
+    by_address: SortedMap<PeerName, Link>,
     /// Links that are up, and at which another lineage has answered.
     foreign: BTreeSet<PeerName>,
     /// IDs to which several links lead.
     ambiguous: BTreeSet<NodeId>,
-    /// Temporary peers, each with its address and the time at which it expires.
-    temporary_peers: SortedMap<NodeId, (PeerName, Instant)>,
+    temporary_peers: SortedMap<NodeId, TemporaryPeer>,
     /// Links that lead to the wrong node, each with the time at which it is dialled again.
     misdirected: SortedMap<PeerName, Instant>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Link {
+    /// The node that last answered there.
+    node: Option<NodeId>,
+    state: LinkState,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct TemporaryPeer {
+    address: PeerName,
+    expires_at: Instant,
 }
 
 /// Whether the configured peers are dialled.
@@ -70,7 +81,7 @@ impl Links {
     pub(in crate::node) fn start(hints: &BTreeSet<PeerName>) -> Links {
         Links {
             hints: Hints::Needed,
-            by_address: hints.iter().map(|name| (name.clone(), (None, not_yet_connected()))).collect(),
+            by_address: hints.iter().map(|name| (name.clone(), not_yet_connected())).collect(),
             foreign: BTreeSet::new(),
             ambiguous: BTreeSet::new(),
             temporary_peers: SortedMap::new(),
@@ -81,7 +92,7 @@ impl Links {
     /// Returns the address at which `node` answered last.
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
         let answered =
-            self.by_address.iter().filter(|(_, (found, _))| *found == Some(node)).map(|(name, _)| name);
+            self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(name, _)| name);
         answered.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
     }
 
@@ -104,7 +115,7 @@ impl Links {
     pub(in crate::node) fn leading_to(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
         self.by_address
             .iter()
-            .filter(move |(_, (_, state))| *state == LinkState::Up { node })
+            .filter(move |(_, link)| link.state == LinkState::Up { node })
             .map(|(name, _)| name)
     }
 
@@ -128,15 +139,17 @@ impl Links {
 
     /// Extends the time of a temporary peer that is still needed.
     pub(in crate::node) fn extend_temporary_peer(&mut self, node: NodeId, now: Instant) {
-        if let Some((_, until)) = self.temporary_peers.get_mut(&node) {
-            *until = now + TEMPORARY_PEER_TIMEOUT;
+        if let Some(peer) = self.temporary_peers.get_mut(&node) {
+            peer.expires_at = now + TEMPORARY_PEER_TIMEOUT;
         }
     }
 
     /// Returns the addresses of all links that are up.
     pub(in crate::node) fn connected(&self) -> impl Iterator<Item = &PeerName> {
-        let is_up = |state: &LinkState| matches!(state, LinkState::Up { .. });
-        self.by_address.iter().filter(move |(_, (_, state))| is_up(state)).map(|(name, _)| name)
+        self.by_address
+            .iter()
+            .filter(|(_, link)| matches!(link.state, LinkState::Up { .. }))
+            .map(|(name, _)| name)
     }
 
     /// Returns the nodes that are connected.
@@ -146,13 +159,13 @@ impl Links {
 
     /// Returns the state of each link. One that leads to another cluster counts as down.
     pub(in crate::node) fn status(&self) -> Vec<PeerStatus> {
-        let status = |(name, (node, state)): (&PeerName, &(Option<NodeId>, LinkState))| PeerStatus {
+        let status = |(name, link): (&PeerName, &Link)| PeerStatus {
             name: name.clone(),
-            node: *node,
+            node: link.node,
             state: if self.is_foreign(name) {
                 LinkState::Down { reason: self.describe(name) }
             } else {
-                state.clone()
+                link.state.clone()
             },
         };
         self.by_address.iter().map(status).collect()
@@ -160,16 +173,16 @@ impl Links {
 
     /// Returns the node that is connected at an address.
     pub(in crate::node) fn node_at(&self, name: &PeerName) -> Option<NodeId> {
-        let (_, LinkState::Up { node }) = self.by_address.get(name)? else { return None };
+        let LinkState::Up { node } = &self.by_address.get(name)?.state else { return None };
         Some(*node)
     }
 
     /// Describes the state of a link that does not lead to the expected node.
     pub(in crate::node) fn describe(&self, name: &PeerName) -> String {
-        match self.by_address.get(name) {
+        match self.by_address.get(name).map(|link| &link.state) {
             Some(_) if self.is_foreign(name) => "a node of another cluster answers there".to_owned(),
-            Some((_, LinkState::Up { node })) => format!("node {node} answers there"),
-            Some((_, LinkState::Down { reason })) => reason.clone(),
+            Some(LinkState::Up { node }) => format!("node {node} answers there"),
+            Some(LinkState::Down { reason }) => reason.clone(),
             None => "it is not dialled".to_owned(),
         }
     }
@@ -179,11 +192,11 @@ impl Links {
     }
 
     pub(in crate::node) fn temporary_address(&self, node: NodeId) -> Option<&PeerName> {
-        self.temporary_peers.get(&node).map(|(address, _)| address)
+        self.temporary_peers.get(&node).map(|peer| &peer.address)
     }
 
     pub(in crate::node) fn temporary_addresses(&self) -> impl Iterator<Item = &PeerName> {
-        self.temporary_peers.values().map(|(address, _)| address)
+        self.temporary_peers.values().map(|peer| &peer.address)
     }
 
     pub(in crate::node) fn dials_hints(&self) -> bool {
@@ -201,7 +214,7 @@ impl Links {
     /// Returns the time at which the next link expires, or is dialled again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
         let hints = if let Hints::Until(until) = &self.hints { Some(until) } else { None };
-        let temporary = self.temporary_peers.values().map(|(_, until)| until);
+        let temporary = self.temporary_peers.values().map(|peer| &peer.expires_at);
         temporary.chain(hints).chain(self.misdirected.values()).min().copied()
     }
 
@@ -218,7 +231,7 @@ impl Links {
         let due: Vec<PeerName> =
             self.misdirected.extract_if(.., |_, at| *at <= now).map(|(name, _)| name).collect();
         for name in &due {
-            self.by_address.insert(name.clone(), (None, not_yet_connected()));
+            self.by_address.insert(name.clone(), not_yet_connected());
             self.foreign.remove(name);
             outputs.extend([Output::HangUp(name.clone()), Output::Dial(name.clone())]);
         }
@@ -227,11 +240,11 @@ impl Links {
 
     /// Updates the state of a link. Returns whether the link exists.
     pub(in crate::node) fn set_state(&mut self, name: &PeerName, state: LinkState) -> bool {
-        let Some((node, last)) = self.by_address.get_mut(name) else { return false };
-        if let LinkState::Up { node: identified } = &state {
-            *node = Some(*identified);
+        let Some(link) = self.by_address.get_mut(name) else { return false };
+        if let LinkState::Up { node } = &state {
+            link.node = Some(*node);
         }
-        *last = state;
+        link.state = state;
         self.foreign.remove(name);
         self.find_ambiguous();
         true
@@ -248,7 +261,7 @@ impl Links {
         }
         for name in wanted {
             if !self.by_address.contains_key(&name) {
-                self.by_address.insert(name.clone(), (None, not_yet_connected()));
+                self.by_address.insert(name.clone(), not_yet_connected());
                 outputs.push_back(Output::Dial(name));
             }
         }
@@ -274,14 +287,18 @@ impl Links {
         if is_reached || (!is_known && self.temporary_peers.len() >= TEMPORARY_PEERS_MAX) {
             return false;
         }
-        self.temporary_peers.insert(node, (address.clone(), now + TEMPORARY_PEER_TIMEOUT));
+        self.temporary_peers.insert(
+            node,
+            TemporaryPeer { address: address.clone(), expires_at: now + TEMPORARY_PEER_TIMEOUT },
+        );
         true
     }
 
     /// Keeps the link to a removed member for a while, so that the member can be notified of its removal.
     pub(in crate::node) fn keep_as_temporary_peer(&mut self, node: NodeId, address: PeerName, now: Instant) {
         if self.temporary_peers.len() < TEMPORARY_PEERS_MAX {
-            self.temporary_peers.insert(node, (address, now + TEMPORARY_PEER_TIMEOUT));
+            self.temporary_peers
+                .insert(node, TemporaryPeer { address, expires_at: now + TEMPORARY_PEER_TIMEOUT });
         }
     }
 
@@ -289,7 +306,7 @@ impl Links {
     pub(in crate::node) fn expire(&mut self, now: Instant) -> bool {
         let peers = self.temporary_peers.len();
         let hints = self.hints;
-        self.temporary_peers.retain(|_, (_, until)| *until > now);
+        self.temporary_peers.retain(|_, peer| peer.expires_at > now);
         if matches!(self.hints, Hints::Until(until) if until <= now) {
             self.hints = Hints::Unused;
         }
@@ -302,6 +319,6 @@ impl Links {
     }
 }
 
-fn not_yet_connected() -> LinkState {
-    LinkState::Down { reason: "not yet connected".to_owned() }
+fn not_yet_connected() -> Link {
+    Link { node: None, state: LinkState::Down { reason: "not yet connected".to_owned() } }
 }

@@ -57,7 +57,7 @@ pub(in crate::node) struct ReplicaHost {
     settled_in_turn: usize,
     /// Whether all partitions must be passed on, because the metadata or the record of this node was replaced.
     is_replaced: bool,
-    /// Bytes to delete before the disk has room for records; `None` if it has room.
+    /// Bytes to delete before the disk has space for records; `None` if it has.
     missing_free_bytes: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
     released_at: Option<LogIndex>,
@@ -94,7 +94,7 @@ impl ReplicaHost {
         ReplicaHost { replicas, missing_free_bytes, ..ReplicaHost::default() }
     }
 
-    /// Accepts no records until this many bytes are deleted, or the store has room again.
+    /// Accepts no records until this many bytes are deleted, or the store has free space again.
     pub(in crate::node) fn handle_full(&mut self, missing_bytes: u64) {
         self.missing_free_bytes = Some(missing_bytes);
         if let Some(replicas) = &mut self.replicas {
@@ -237,7 +237,9 @@ impl ReplicaHost {
         }
         *is_replaced = false;
         let changed = self.next_changed();
-        if let (false, Some(replicas)) = (changed.is_empty(), &mut self.replicas) {
+        if !changed.is_empty()
+            && let Some(replicas) = &mut self.replicas
+        {
             replicas.observe(cx.now, cx.cluster_state.metadata(), &changed);
         }
     }
@@ -293,9 +295,9 @@ impl ReplicaHost {
             return cx.reject_request(id, Rejection::NotFormed);
         }
         exchange.session = mailbox(cx, &sender, exchange.session);
-        let check = |it: &Addressed| {
-            let access = TopicAccess::of_question(&it.question);
-            check_records(cx, &sender, access, it.partition)
+        let check = |addressed: &Addressed| {
+            let access = TopicAccess::of_question(&addressed.question);
+            check_records(cx, &sender, access, addressed.partition)
         };
         if replicas.handle_exchange(cx.now, id, exchange, check) {
             self.readers.exchanges.insert(id, sender);
@@ -353,16 +355,15 @@ impl Part for ReplicaHost {
         for delta in &ordered.deltas {
             self.record_change(cx, delta);
         }
-        if let (Command::AlterPartitions(all), Ok(Outcome::Each(answers))) =
-            (&ordered.command, &ordered.answer)
+        if let Command::AlterPartitions(alterations) = &ordered.command
+            && let Ok(Outcome::Each(answers)) = &ordered.answer
+            && let Some(replicas) = &mut self.replicas
         {
-            let own = cx.config.id;
-            let refused = all.iter().zip(answers).filter(|(alteration, _)| alteration.leader == own);
-            let now = cx.now;
-            let replicas = &mut self.replicas;
-            for (alteration, answer) in refused {
-                if let (Some(replicas), Err(refusal)) = (replicas.as_mut(), answer) {
-                    replicas.refused(now, alteration, refusal);
+            for (alteration, answer) in alterations.iter().zip(answers) {
+                if alteration.leader == cx.config.id
+                    && let Err(refusal) = answer
+                {
+                    replicas.refused(cx.now, alteration, refusal);
                 }
             }
         }
@@ -406,7 +407,8 @@ fn lacks_id(cx: &Context) -> bool {
 /// Returns the epoch under which this process is registered in the metadata, if it is.
 pub(super) fn own_session(cx: &Context) -> Option<NodeEpoch> {
     let record = cx.metadata().node(cx.config.id)?;
-    ((record.token, record.boot) == (cx.own_member_record().token, cx.boot)).then_some(record.epoch)
+    let is_this_process = record.token == cx.own_member_record().token && record.boot == cx.boot;
+    is_this_process.then_some(record.epoch)
 }
 
 /// Replicas -> controller: proposes ISR changes. Replicas propose a change again if it is lost.

@@ -41,7 +41,7 @@ impl Scrub {
         Scrub { due: Some(now + INITIAL_DELAY), rate: SCRUB_RATE, ..Scrub::default() }
     }
 
-    /// Changes the rate, and ends the present pause. A step that is due already still runs, because it may be urgent.
+    /// Changes the rate, and ends the present delay. A step that is due already still runs, because it may be urgent.
     pub(super) fn set_rate(&mut self, now: Instant, rate: u64) {
         self.rate = rate;
         self.due = if rate > 0 { Some(now) } else { self.due.filter(|due| *due <= now) };

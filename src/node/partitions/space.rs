@@ -71,7 +71,9 @@ impl DiskSpace {
     /// Handles the result of that task. Returns the limit for the replicas.
     pub(in crate::node) fn handle_result(&mut self, space: Option<&Space>) -> Option<u64> {
         let Measurement { from, is_for_query } = self.running.take().unwrap_or_default();
-        self.is_awaited &= !is_for_query;
+        if is_for_query {
+            self.is_awaited = false;
+        }
         self.capacity = space.and_then(|space| space.capacity);
         self.sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
         let Some(space) = space else {

@@ -46,7 +46,7 @@ pub(super) trait Part {
     /// Messages to this node may have been lost.
     fn handle_unreachable(&mut self, _cx: &mut Context, _node: NodeId) {}
 
-    /// A disk that was full has room again.
+    /// A disk that was full has free space again.
     fn handle_space_freed(&mut self, _cx: &mut Context) {}
 
     /// The node is about to stop.

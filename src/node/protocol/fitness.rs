@@ -39,9 +39,15 @@ impl Fitness {
 
     /// Returns what makes this node a poor leader for `queued` commands.
     pub(crate) fn unfitness(&self, timing: &Timing, queued: usize) -> Option<Unfitness> {
-        let is_behind = self.apply_time(queued) >= timing.election_timeout.end;
-        let is_slow = is_disk_slow(self.sync_time, timing);
-        self.obstacle.or(is_behind.then_some(Unfitness::Behind)).or(is_slow.then_some(Unfitness::DiskSlow))
+        if self.obstacle.is_some() {
+            self.obstacle
+        } else if self.apply_time(queued) >= timing.election_timeout.end {
+            Some(Unfitness::Behind)
+        } else if is_disk_slow(self.sync_time, timing) {
+            Some(Unfitness::DiskSlow)
+        } else {
+            None
+        }
     }
 
     /// Returns whether this voter should take over from a leader that has `queued` commands.

@@ -24,7 +24,7 @@ pub(crate) enum JobResult {
     DatabaseMaintained(Option<Box<Round>>),
     /// An audit or a transfer could not read the database.
     DatabaseUnreadable { reader: DatabaseReader, reason: String },
-    /// A piece of the database was read for another node. It is empty if there is none.
+    /// A chunk of the database was read for another node. It is empty if there is none.
     ChunkRead { to: NodeId, chunk: Bytes },
     /// The database has failed, with this message.
     DatabaseFailed(String),

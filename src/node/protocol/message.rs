@@ -73,7 +73,7 @@ pub(crate) enum PeerMessage {
     },
     Beat(Box<Heartbeat>),
     Alterations(Vec<Alteration>),
-    /// Asks a node for the room on its disk, and for the sizes of partitions.
+    /// Asks a node for the space on its disk, and for the sizes of partitions.
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
     Replicas(Traffic),
@@ -83,7 +83,7 @@ pub(crate) enum PeerMessage {
     Behind,
     /// Tells the leader, or another voter, how well the sender would lead.
     Fitness(Fitness),
-    /// Follows the fitness of a node whose disk is full: the length of the longest command that it has room for, if limited.
+    /// Follows the fitness of a node whose disk is full: the length of the longest command that it has space for, if limited.
     CommandLimit(Option<u64>),
     /// The members that do not answer the sender. A leader tells its voters if there are any, and they respond with theirs.
     Unreached(BTreeSet<NodeId>),
@@ -101,7 +101,7 @@ pub(crate) enum PeerMessage {
         listing: Listing,
         applied: Position,
     },
-    /// Tells the leader of another cluster that the ages count as equal, so that the founding nodes decide.
+    /// Tells the leader of another cluster that the ages count as equal, so that the initial voters decide.
     EqualAges,
     /// Names the lineage of the sender on a link, or answers that.
     Greeting(Box<Greeting>),
@@ -151,10 +151,10 @@ pub(crate) struct Sighting {
     pub(crate) displaced: Option<NodeId>,
 }
 
-/// A message about a state on disk. The database decides what requests and pieces contain.
+/// A message about a state on disk. The database decides what requests and chunks contain.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum StateMessage {
-    /// A numbered request for the next piece.
+    /// A numbered request for the next chunk.
     Request(u64, Bytes),
     /// The answer to the request with this number.
     Chunk(u64, Bytes),
@@ -205,7 +205,7 @@ pub(crate) struct Introduction {
     pub(crate) boot: BootId,
     /// The name and versions that its binary supports.
     pub(crate) rules: Rules,
-    /// Hash of its initial state, if it may found a cluster.
+    /// Hash of its initial state, if it may bootstrap a cluster.
     pub(crate) initial_state: Option<u64>,
     /// Whether the recipient is asked to introduce itself, too.
     pub(crate) wants_reply: bool,

@@ -31,10 +31,10 @@ use crate::swim;
 /// A decoded input of a node.
 #[derive(Debug)]
 pub(crate) enum Incoming {
-    /// `stamp` is the lineage of the sender, if the message has it.
+    /// `lineage` is that of the sender, if the message has it.
     Message {
         from: NodeId,
-        stamp: Option<Lineage>,
+        lineage: Option<Lineage>,
         message: PeerMessage,
     },
     Request {
@@ -70,7 +70,7 @@ pub(crate) enum LocalInput {
     /// The following requests come from this sender.
     Sender(Arc<Sender>),
     /// The senders of the following messages have this lineage, or name none.
-    Stamp(Option<Lineage>),
+    PeerLineage(Option<Lineage>),
     Store(StoreResult),
 }
 
@@ -95,7 +95,7 @@ pub(crate) enum StoreResult {
         reason: String,
     },
     Upkeep(UpkeepResult),
-    /// The disk, which was full, has room again.
+    /// The disk, which was full, has free space again.
     SpaceFreed,
 }
 

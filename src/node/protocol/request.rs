@@ -114,7 +114,7 @@ pub(crate) enum NodeRequest {
     VirtualNodes,
 }
 
-/// A question about callers and their access. New variants come last.
+/// A request about callers and their access. New variants come last.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum AccessQuery {
     /// The grants of the sender, with a linearizable read.

@@ -29,7 +29,7 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// Returns the batch that writes the founding record into an empty store: `node` pledges to found a cluster alone.
+    /// Returns the batch that writes the founding record into an empty store: `node` pledges to bootstrap a cluster alone.
     ///
     /// Write it only when you set up a new cluster, never at a start, and then open the store again. See
     /// [`StartOptions::founding`](crate::node::StartOptions::founding).
@@ -95,7 +95,7 @@ impl Durable {
         members: &crate::raft::Membership,
     ) -> Result<Vec<PeerName>, StartError> {
         let cluster_state = self.cluster_state()?;
-        // A founder that is still alone is not in the directory yet.
+        // An initial member that is still alone is not in the directory yet.
         let address_of = |node| {
             let listed = cluster_state.directory().find(node).map(|listing| &listing.address);
             listed.or_else(|| Some(&cluster_state.metadata().node(node)?.address)).cloned()
@@ -126,7 +126,7 @@ impl Durable {
         self.superseded()?;
         // A batch removes entries only by replacing what precedes them.
         let previous = self.entries.iter().nth_back(1).cloned();
-        let snapshot = self.snapshot.clone().filter(|_| previous.is_none());
+        let snapshot = if previous.is_none() { self.snapshot.clone() } else { None };
         Some(WriteBatch {
             id: WriteId::new(1),
             snapshot,
@@ -161,8 +161,7 @@ impl Durable {
             return Ok(());
         }
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let hard_state = self.hard_state;
-        let entries = self.entries.clone();
-        Ok(Recovered { snapshot, hard_state, entries }.check(node)?)
+        let recovered = Recovered { snapshot, hard_state: self.hard_state, entries: self.entries.clone() };
+        Ok(recovered.check(node)?)
     }
 }

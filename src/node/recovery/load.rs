@@ -1,7 +1,6 @@
 //! Loads a backup into the state machine of the binary that restores it, before anything is written.
 
 use super::{ForcedRecovery, apply_all, restore_machine};
-use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::executor::calls;
@@ -24,9 +23,15 @@ impl Durable {
             Recovered { snapshot, hard_state: self.hard_state, entries: self.entries.clone() };
         check_log_versions(&machine.rules(), &recovered_log, true)?;
         let database = machine.stored().map(|stored| stored.handle().clone());
-        database.as_ref().map_or(Ok(()), DatabaseHandle::check_directory)?;
-        let Some(database) = database.filter(|_| is_in_memory) else {
-            return restore_machine(&recovered_log.snapshot, machine).map(|_| None);
+        if let Some(database) = &database {
+            database.check_directory()?;
+        }
+        let database = match database {
+            Some(database) if is_in_memory => database,
+            Some(_) | None => {
+                restore_machine(&recovered_log.snapshot, machine)?;
+                return Ok(None);
+            }
         };
         database.begin_import();
         let mut cluster_state = restore_machine(&recovered_log.snapshot, machine)?;

@@ -38,13 +38,14 @@ pub(super) fn of_resumption(index: LogIndex) -> Bytes {
 }
 
 pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
-    Some(LogIndex::new(u64::from_le_bytes(after(entries.last()?, RESUMPTION)?.try_into().ok()?)))
+    let bytes = after(entries.last()?, RESUMPTION)?.try_into().ok()?;
+    Some(LogIndex::new(u64::from_le_bytes(bytes)))
 }
 
 /// Returns the index of the last entry that is not a mark of a forced recovery.
 pub(super) fn last_unmarked(entries: &[Entry]) -> Option<LogIndex> {
     let is_mark =
-        |entry: &Entry| [RESUMPTION, COPIES, SUCCESSION].iter().any(|it| after(entry, it).is_some());
+        |entry: &Entry| [RESUMPTION, COPIES, SUCCESSION].iter().any(|prefix| after(entry, prefix).is_some());
     entries.iter().rfind(|entry| !is_mark(entry)).map(|entry| entry.at.index)
 }
 

@@ -44,7 +44,6 @@ use super::upgrades::versions::check_log_versions;
 use super::{Event, StartError, StateMachineFailure, WriteBatch};
 use crate::application::access::Policy;
 use crate::application::state_machine::CallError;
-use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{
     self, DatabaseError, RestoreError, Rules, RulesInForce, StateMachine, catch_panic,
 };
@@ -163,7 +162,8 @@ impl Durable {
         let mut members = snapshot.membership.clone();
         let mut final_membership = members.of_survivor(node);
         let stop = self.superseded();
-        let log = &self.entries[..self.entries.len() - usize::from(stop.is_some())];
+        // The mark of a stop is the last entry.
+        let log = if stop.is_some() { &self.entries[..self.entries.len() - 1] } else { &self.entries[..] };
         let mut entries = Vec::with_capacity(log.len() + 2);
         for Entry { at, content } in log.iter().cloned() {
             let content = match content {
@@ -295,7 +295,10 @@ pub(super) fn complete(
     // A recovery also applies entries that are not known to be committed.
     check_log_versions(rules, &recovered_log, resumes_at.is_some())?;
     let is_alone = recovered_log.snapshot.membership.members().eq([own]);
-    let Some(index) = resumes_at.filter(|_| is_alone) else { return Ok(recovered_log) };
+    if !is_alone {
+        return Ok(recovered_log);
+    }
+    let Some(index) = resumes_at else { return Ok(recovered_log) };
     recovered_log.clone().check(own)?;
     let Recovered { snapshot, hard_state, entries } = recovered_log;
     let mut cluster_state = restore_machine(&snapshot, state_machine)?;
@@ -310,7 +313,9 @@ pub(super) fn complete(
     apply_all(&mut cluster_state, &entries, state_machine)?;
     if let Some(database) = &database {
         // Rows that are newer than the log may have the schema of a later version.
-        if let Some(name) = rules.name().filter(|_| database.version() > cluster_state.version()) {
+        if let Some(name) = rules.name()
+            && database.version() > cluster_state.version()
+        {
             let later = RulesInForce::new(name, database.version());
             rules.check(&later)?;
             let entry = Entry::of_command(end, ControlEntry::InForce(later).seal(cluster_state.time()));
@@ -334,7 +339,9 @@ pub(super) fn complete(
     }
     let recovered = catch_panic(|| cluster_state.keep_only(index, own, &cx.config.address, state_machine));
     recovered.map_err(|panic| failure(index, cluster_state.version(), false, panic))?;
-    database.as_ref().map_or(Ok(()), DatabaseHandle::sync).map_err(DatabaseError::from)?;
+    if let Some(database) = &database {
+        database.sync().map_err(DatabaseError::from)?;
+    }
     let state = verified_snapshot(&cluster_state, calls::freeze(state_machine))()?;
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };

@@ -1,4 +1,4 @@
-//! Keeps a leader without room from rejecting the same proposal for ever.
+//! Keeps a leader without a free slot from rejecting the same proposal for ever.
 //!
 //! A free slot goes to whichever proposal arrives next, and a caller that was just answered is back sooner than one that pauses
 //! between its retries. So the leader remembers the proposals that it has rejected, and keeps its last free slot for the one
@@ -22,11 +22,18 @@ const STARVES_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of proposals that are remembered. The others get a place when these have had their turns.
 const WAITING_MAX: usize = 64;
 
-/// The proposals that were rejected for lack of room.
+/// The proposals that were rejected for lack of a free slot.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Fairness {
-    /// Times of the first and the last rejection, by the [number](retry_key) of the proposal.
-    waiting: SortedMap<u64, (Instant, Instant)>,
+    /// By the [key](retry_key) of the proposal.
+    waiting: SortedMap<u64, Rejections>,
+}
+
+/// The times of the first and the last rejection of a proposal.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Rejections {
+    first: Instant,
+    last: Instant,
 }
 
 impl Fairness {
@@ -35,16 +42,17 @@ impl Fairness {
         if free > 1 && self.waiting.is_empty() {
             return true;
         }
-        self.waiting.retain(|_, (_, last)| now < *last + RETRY_INTERVAL_MAX);
+        self.waiting.retain(|_, rejections| now < rejections.last + RETRY_INTERVAL_MAX);
         let key = retry_key(proposal);
-        let starving = self.waiting.iter().filter(|(_, (first, last))| *first + STARVES_AFTER <= *last);
-        let next = starving.min_by_key(|(_, (first, _))| *first).map(|(hash, _)| *hash);
+        let starving =
+            self.waiting.iter().filter(|(_, rejections)| rejections.first + STARVES_AFTER <= rejections.last);
+        let next = starving.min_by_key(|(_, rejections)| rejections.first).map(|(key, _)| *key);
         if free > 1 || (free == 1 && next.is_none_or(|next| next == key)) {
             self.waiting.remove(&key);
             return true;
         }
         if self.waiting.len() < WAITING_MAX || self.waiting.contains_key(&key) {
-            self.waiting.entry(key).or_insert((now, now)).1 = now;
+            self.waiting.entry(key).or_insert(Rejections { first: now, last: now }).last = now;
         }
         false
     }

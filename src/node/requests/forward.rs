@@ -6,7 +6,7 @@
 //! A message between nodes may be duplicated or delayed, but *rejected* must mean that the command was not appended and
 //! never will be. A forwarded proposal therefore names the leader's term, and that leader drops duplicates within its
 //! term. Only that leader replies *rejected*, and only to the first copy. Any other node that the proposal reaches
-//! cannot know the fate of another copy, and replies that the outcome is unknown.
+//! cannot know the outcome of another copy, and replies that the outcome is unknown.
 //!
 //! With access control, the leader must know each caller, so each proposal of a batch has its sender.
 
@@ -37,25 +37,48 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Forwards {
     last_call: u64,
-    /// Forwarded proposals by call number: request to answer, leader, and deadline.
-    sent: SortedMap<u64, (RequestId, NodeId, Instant)>,
+    /// Forwarded proposals by call number.
+    sent: SortedMap<u64, PendingForward>,
     /// Proposals to forward with the next drain, to the leader and in the term of `destination`.
     batch: Vec<(CallId, Submitted)>,
     destination: Option<(NodeId, Term)>,
-    /// Call numbers that were received in a term, for each store of a node, with its last known boot number.
-    heard: (Term, SortedMap<Store, (BootId, BTreeSet<u64>)>),
+    /// Term in which the calls in `received` arrived.
+    received_term: Term,
+    received: SortedMap<StoreId, ReceivedCalls>,
 }
 
-/// A node, and the upper half of its boot numbers. A node that has lost its store draws a new boot number, which may be lower.
-type Store = (NodeId, u64);
+/// A forwarded proposal that waits for the leader's reply.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct PendingForward {
+    id: RequestId,
+    leader: NodeId,
+    expires_at: Instant,
+}
+
+/// Identifies the store of a node. A node that has lost its store draws a new boot number, which may be lower.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+struct StoreId {
+    node: NodeId,
+    /// The upper half of its boot numbers.
+    boot_prefix: u64,
+}
+
+/// The call numbers of the last known process of a node.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct ReceivedCalls {
+    boot: BootId,
+    numbers: BTreeSet<u64>,
+}
 
 impl Forwards {
     /// Records a forwarded proposal of this term. Returns whether it is the first copy.
     pub(in crate::node) fn is_new(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
-        if self.heard.0 != term {
-            self.heard = (term, SortedMap::new());
+        if self.received_term != term {
+            self.received_term = term;
+            self.received = SortedMap::new();
         }
-        let (boot, numbers) = self.heard.1.entry((from, call.boot.value() >> 32)).or_default();
+        let store = StoreId { node: from, boot_prefix: call.boot.value() >> u32::BITS };
+        let ReceivedCalls { boot, numbers } = self.received.entry(store).or_default();
         if *boot > call.boot {
             return false;
         }
@@ -91,8 +114,8 @@ impl Forwards {
         cx.stats.forwarded += 1;
         self.last_call += 1;
         let number = self.last_call;
-        let until = cx.now + cx.election_timeout() * TIMEOUT_FACTOR;
-        self.sent.insert(number, (id, leader, until));
+        let expires_at = cx.now + cx.election_timeout() * TIMEOUT_FACTOR;
+        self.sent.insert(number, PendingForward { id, leader, expires_at });
         let call = cx.call_id(number);
         if self.destination.is_some_and(|destination| destination != (leader, term)) {
             self.send(cx);
@@ -142,9 +165,10 @@ impl Forwards {
         if call != cx.call_id(call.number) {
             return;
         }
-        let Some(&(id, ..)) = self.sent.get(&call.number).filter(|(_, leader, _)| *leader == from) else {
+        let Some(&PendingForward { id, leader, .. }) = self.sent.get(&call.number) else { return };
+        if leader != from {
             return;
-        };
+        }
         self.sent.remove(&call.number);
         let reply = match reply {
             reply @ (Reply::Done { .. }
@@ -171,13 +195,13 @@ impl Forwards {
 impl Part for Forwards {
     /// Returns the time at which the next request expires. Requests are sent in the order of their deadlines.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.sent.first_key_value().map(|(_, (_, _, until))| *until)
+        self.sent.first_key_value().map(|(_, pending)| pending.expires_at)
     }
 
     /// Answers forwarded proposals that have timed out: their outcome is unknown.
     fn handle_timeout(&mut self, cx: &mut Context) {
         while self.deadline(cx).is_some_and(|until| until <= cx.now) {
-            let (_, (id, ..)) = self.sent.pop_first().expect("a request has this deadline");
+            let (_, PendingForward { id, .. }) = self.sent.pop_first().expect("a request has this deadline");
             reply_unknown(cx, id);
         }
     }
@@ -186,7 +210,7 @@ impl Part for Forwards {
     fn handle_leader_lost(&mut self, cx: &mut Context) {
         self.batch.clear();
         self.destination = None;
-        for (id, ..) in core::mem::take(&mut self.sent).into_values() {
+        for PendingForward { id, .. } in core::mem::take(&mut self.sent).into_values() {
             reply_unknown(cx, id);
         }
     }
@@ -194,9 +218,9 @@ impl Part for Forwards {
     /// Answers proposals that were forwarded to `node`, because a message to it was lost: their outcome is unknown.
     fn handle_unreachable(&mut self, cx: &mut Context, node: NodeId) {
         let all = core::mem::take(&mut self.sent).into_iter();
-        let (lost, left) = all.partition(|(_, (_, leader, _))| *leader == node);
-        self.sent = left;
-        for (id, ..) in lost.into_values() {
+        let (lost, remaining) = all.partition(|(_, pending)| pending.leader == node);
+        self.sent = remaining;
+        for PendingForward { id, .. } in lost.into_values() {
             reply_unknown(cx, id);
         }
     }

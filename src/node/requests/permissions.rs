@@ -20,7 +20,7 @@ use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;
 
 impl Submitted {
-    /// Checks that the proposal may be the next entry of the log. Returns the stamp of that entry, or else the reply.
+    /// Checks that the proposal may be the next entry of the log. Returns the caller for that entry, or else the reply.
     pub(in crate::node) fn check(
         &self,
         cx: &mut Context,
@@ -29,12 +29,17 @@ impl Submitted {
         let caller_info = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
         // The topic may be in the log already, with a name that the client may not touch.
-        let is_unknown = |topic: &TopicId| cx.metadata().topic(*topic).is_none();
-        let unknown =
-            topic_of(command).filter(is_unknown).filter(|_| caller_info.is_some_and(|it| it.is_restricted));
-        let judged =
-            unknown.map_or_else(|| cx.metadata().judge(command), |id| Err(Refusal::TopicUnknown(id)));
-        judged.map(|()| None).map_err(|refusal| cx.reject_metadata_change(refusal, is_ahead(cx, command)))
+        let is_restricted = caller_info.is_some_and(|caller| caller.is_restricted);
+        let checked = match topic_of(command) {
+            Some(topic) if is_restricted && cx.metadata().topic(topic).is_none() => {
+                Err(Refusal::TopicUnknown(topic))
+            }
+            Some(_) | None => cx.metadata().judge(command),
+        };
+        match checked {
+            Ok(()) => Ok(None),
+            Err(refusal) => Err(cx.reject_metadata_change(refusal, is_ahead(cx, command))),
+        }
     }
 
     fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<Stamp>, Rejection> {
@@ -93,8 +98,9 @@ pub(in crate::node) fn grants_of<'a>(
     sender: &Sender,
 ) -> Option<&'a [Grant]> {
     let Caller::Node(node) = sender.principal.role() else { return policy.grants_of(&sender.principal) };
-    let is_member = || node == cx.config.id || cx.was_ever_member(node);
-    policy.grants_of(&Caller::Client.into()).filter(|_| !is_member())
+    let grants = policy.grants_of(&Caller::Client.into())?;
+    let is_member = node == cx.config.id || cx.was_ever_member(node);
+    if is_member { None } else { Some(grants) }
 }
 
 /// Returns the existing topic that a command of a client changes.
@@ -144,7 +150,9 @@ pub(in crate::node) fn check_query(
     let applied = (!cx.access.pending.is_empty()).then(|| cx.cluster_state.policy());
     for policy in [&cx.access.policy].into_iter().chain(applied) {
         policy.check_revocations(sender)?;
-        permissions_of(cx, policy, sender).map_or(Ok(()), |permissions| authorize(&permissions, query))?;
+        if let Some(permissions) = permissions_of(cx, policy, sender) {
+            authorize(&permissions, query)?;
+        }
     }
     Ok(())
 }

@@ -34,8 +34,8 @@ pub(in crate::node) struct Proposals {
     pub(in crate::node) throttle: Throttle,
     pub(in crate::node) fairness: Fairness,
     pub(in crate::node) queued: Queue,
-    /// Appended proposals by index, with the term in which they were appended.
-    appended: SortedMap<LogIndex, (Term, RequestId)>,
+    /// Appended proposals by index.
+    appended: SortedMap<LogIndex, Appended>,
     /// Time until which this former leader waits for its successor to commit them.
     successor_deadline: Option<Instant>,
     /// Whether the databases were full at the last step.
@@ -43,6 +43,13 @@ pub(in crate::node) struct Proposals {
     last_forwarded: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
     forwarded: SortedMap<RequestId, (NodeId, CallId)>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Appended {
+    /// Term in which the proposal was appended.
+    term: Term,
+    id: RequestId,
 }
 
 impl Proposals {
@@ -83,7 +90,8 @@ impl Proposals {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
         // The commands that wait when the disks become full have not been checked. Their clients retry.
         let is_full = full_disk::databases_reject_growth(cx);
-        let has_filled = !core::mem::replace(&mut self.was_full, is_full) && is_full;
+        let has_filled = is_full && !self.was_full;
+        self.was_full = is_full;
         self.reject_held(cx, &rejection, is_leaving || has_filled);
         // The limit may have fallen since a command was admitted.
         let limit = if is_full { cx.command_limit() } else { None };
@@ -106,16 +114,16 @@ impl Proposals {
 
     /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
     fn abandon_uncertain(&mut self, cx: &mut Context) {
-        let certain = cx
-            .indexes()
-            .filter(|_| cx.driver.runs_executor)
-            .map(|indexes| indexes.commit.min(indexes.persisted));
-        self.abandon_after(cx, certain.unwrap_or_default());
+        let last_certain = match cx.indexes() {
+            Some(indexes) if cx.driver.runs_executor => indexes.commit.min(indexes.persisted),
+            Some(_) | None => LogIndex::default(),
+        };
+        self.abandon_after(cx, last_certain);
     }
 
     /// Answers the callers of the entries after an index: their outcome is unknown.
     fn abandon_after(&mut self, cx: &mut Context, index: LogIndex) {
-        for (_, id) in self.appended.split_off(&index.next()).into_values() {
+        for Appended { id, .. } in self.appended.split_off(&index.next()).into_values() {
             let reply = cx.unknown_outcome();
             self.answer(cx, id, reply);
         }
@@ -159,9 +167,9 @@ impl Proposals {
     pub(in crate::node) fn on_appended(&mut self, cx: &mut Context, first: Position, ids: Vec<RequestId>) {
         let mut index = first.index;
         for id in ids {
-            if let Some((_, replaced)) = self.appended.insert(index, (first.term, id)) {
+            if let Some(replaced) = self.appended.insert(index, Appended { term: first.term, id }) {
                 let reply = cx.unknown_outcome();
-                self.answer(cx, replaced, reply);
+                self.answer(cx, replaced.id, reply);
             }
             cx.stats.appended += 1;
             index = index.next();
@@ -187,7 +195,7 @@ impl Proposals {
         at: Position,
         applied: Option<Applied>,
     ) {
-        let Some((term, id)) = self.appended.remove(&at.index) else { return };
+        let Some(Appended { term, id }) = self.appended.remove(&at.index) else { return };
         let reply = match applied {
             Some(applied) if term == at.term => {
                 let reply = reply_to(cx, applied);
@@ -237,7 +245,7 @@ impl Part for Proposals {
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let last = self.appended.last_key_value();
-        if last.is_some_and(|(_, (term, _))| cx.transfer_term == Some(*term)) {
+        if last.is_some_and(|(_, appended)| cx.transfer_term == Some(appended.term)) {
             self.successor_deadline.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_FACTOR);
         } else {
             self.abandon_uncertain(cx);

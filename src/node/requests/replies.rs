@@ -3,7 +3,7 @@
 //! ```text
 //!  reads ──(confirmed, applied)────┐
 //!  stale reads, entries, status ───┤
-//!  metadata watchers ──(changes)───┼─► asked ──(a few at a time, limited bytes a turn)──► Reply
+//!  metadata watchers ──(changes)───┼─► queue ──(a few at a time, limited bytes a turn)──► Reply
 //!  replicas ──(consumed)───────────┘
 //! ```
 //!
@@ -60,7 +60,7 @@ pub(in crate::node) enum ReadRequest {
     State(Query),
     /// The access policy.
     Policy,
-    /// A question of this sender about access.
+    /// A request of this sender about access.
     Access(Arc<Sender>, AccessQuery),
     /// The applied index.
     Applied,
@@ -113,20 +113,22 @@ pub(in crate::node) struct Backlog {
 
 /// The queries in a queue that have waited for a change before.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Repeated(pub(in crate::node) Backlog);
+pub(in crate::node) struct Repeated {
+    pub(in crate::node) backlog: Backlog,
+}
 
 impl Repeated {
     pub(in crate::node) fn on_queued(&mut self, query: &Query) {
         if query.seen.is_some() {
-            self.0.requests += 1;
-            self.0.bytes += query.bytes.len();
+            self.backlog.requests += 1;
+            self.backlog.bytes += query.bytes.len();
         }
     }
 
     pub(in crate::node) fn on_dequeued(&mut self, query: &Query) {
         if query.seen.is_some() {
-            self.0.requests -= 1;
-            self.0.bytes -= query.bytes.len();
+            self.backlog.requests -= 1;
+            self.backlog.bytes -= query.bytes.len();
         }
     }
 }
@@ -137,7 +139,7 @@ pub(in crate::node) struct Replies {
     /// Status requests.
     status_requests: VecDeque<RequestId>,
     queued: VecDeque<(RequestId, ReadRequest)>,
-    /// Bytes of the requests in `asked`.
+    /// Bytes of the requests in `queued`.
     queued_bytes: usize,
     pub(in crate::node) repeated: Repeated,
     /// Bytes of answers in this turn, without those to commands.

@@ -34,18 +34,29 @@ pub(in crate::node) const WAIT_MAX: Duration = Duration::from_secs(3);
 const FIRST_WINDOW: usize = 64;
 /// Smallest window: one command is applied while the next one is replicated.
 const WINDOW_MIN: usize = 2;
+/// Fixed-point scale of a count of commands, so that a small count can decay.
+const COUNT_SCALE: u32 = 16;
 
-/// The commands that wait for room in the window.
+/// The commands that wait until the window opens.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Throttle {
-    held: VecDeque<(Instant, RequestId, Submitted)>,
+    held: VecDeque<HeldCommand>,
     /// Commands that were let through, and are not answered yet, with the disk space that each may take, and its sum.
     released: SortedMap<RequestId, u64>,
     released_cost: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
     window: Option<usize>,
-    /// Recent time of the state machine, and the commands that it has applied in it, in 1/16. Both decay.
-    spent: (Duration, u32),
+    /// Time that the state machine has recently spent on commands. It decays by a quarter with each measurement.
+    recent_time: Duration,
+    /// Number of those commands, in units of 1/[`COUNT_SCALE`]. It decays at the same rate.
+    recent_count: u32,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct HeldCommand {
+    since: Instant,
+    id: RequestId,
+    submitted: Submitted,
 }
 
 impl Throttle {
@@ -55,8 +66,7 @@ impl Throttle {
 
     /// Returns the average time of a command.
     pub(in crate::node) fn cost(&self) -> Duration {
-        let (time, sixteenths) = self.spent;
-        time.saturating_mul(16).checked_div(sixteenths).unwrap_or_default()
+        self.recent_time.saturating_mul(COUNT_SCALE).checked_div(self.recent_count).unwrap_or_default()
     }
 
     /// Checks that another command would not have to wait too long.
@@ -65,14 +75,15 @@ impl Throttle {
     }
 
     pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
-        self.held.push_back((now, id, submitted));
+        self.held.push_back(HeldCommand { since: now, id, submitted });
     }
 
     /// Adapts the window after the state machine has applied some commands.
     pub(in crate::node) fn on_applied(&mut self, cx: &Context, commands: u64, elapsed: Duration) {
-        let Ok(sixteenths @ 1..) = u32::try_from(commands * 16) else { return };
-        let (time, before) = self.spent;
-        self.spent = (time - time / 4 + elapsed, before - before / 4 + sixteenths);
+        let Ok(count @ 1..) = u32::try_from(commands * u64::from(COUNT_SCALE)) else { return };
+        self.recent_time = self.recent_time - self.recent_time / 4 + elapsed;
+        self.recent_count = self.recent_count - self.recent_count / 4 + count;
+        // A full window must take no longer than this to apply.
         let target = cx.config.timing.election_timeout.start / 2;
         let window_max =
             usize::try_from(target.as_nanos() / self.cost().as_nanos().max(1)).unwrap_or(usize::MAX);
@@ -81,12 +92,15 @@ impl Throttle {
         self.window = Some(wanted.clamp(window, window.saturating_mul(2)).min(window_max).max(WINDOW_MIN));
     }
 
-    /// Takes the next command, if the window has room for it beside the `timers` under way.
+    /// Takes the next command, if it fits into the window beside the `timers` in flight.
     pub(super) fn release(&mut self, cx: &Context, timers: u32) -> Option<(RequestId, Submitted)> {
-        let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
-        let is_open = is_open && !self.held.is_empty() && majority_keeps_up(cx);
-        let is_open = is_open && self.has_space_after_timers(cx, timers);
-        let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
+        if self.held.is_empty() || self.released.len() >= self.window.unwrap_or(FIRST_WINDOW) {
+            return None;
+        }
+        if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timers) {
+            return None;
+        }
+        let HeldCommand { id, submitted, .. } = self.held.pop_front()?;
         let cost = cx.database.cost(submitted.proposal.length());
         self.released_cost += cost;
         self.released_cost -= self.released.insert(id, cost).unwrap_or_default();
@@ -96,17 +110,19 @@ impl Throttle {
     /// Returns whether a timer that has been due since this time may enter the log: after the commands that waited then, and
     /// only while a majority keeps up.
     pub(in crate::node) fn may_fire_timer(&self, cx: &Context, due_since: Instant) -> bool {
-        self.held.front().is_none_or(|(since, ..)| *since > due_since) && majority_keeps_up(cx)
+        self.held.front().is_none_or(|command| command.since > due_since) && majority_keeps_up(cx)
     }
 
-    /// Returns whether a database has room for one more call after so many timers, beside the commands under way.
+    /// Returns whether a database has space for one more call after so many timers, beside the commands in flight.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timers: u32) -> bool {
         cx.database.admits_after(self.released_cost + u64::from(timers) * cx.database.cost(0))
     }
 
     /// Takes a command that has waited too long, or any command if `is_final`.
     pub(super) fn take_abandoned(&mut self, now: Instant, is_final: bool) -> Option<RequestId> {
-        self.held.pop_front_if(|(since, ..)| is_final || *since + WAIT_MAX <= now).map(|(_, id, _)| id)
+        self.held
+            .pop_front_if(|command| is_final || command.since + WAIT_MAX <= now)
+            .map(|command| command.id)
     }
 
     pub(super) fn on_answered(&mut self, id: RequestId) {
@@ -115,8 +131,8 @@ impl Throttle {
 
     /// Returns the time at which a command is rejected, or a report expires.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let rejects_at = self.held.front().map(|(since, ..)| *since + WAIT_MAX);
-        rejects_at.into_iter().chain(cx.reports.next_throttling_expiry()).min()
+        let oldest_expiry = self.held.front().map(|command| command.since + WAIT_MAX);
+        oldest_expiry.into_iter().chain(cx.reports.next_throttling_expiry()).min()
     }
 }
 

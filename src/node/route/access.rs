@@ -1,4 +1,4 @@
-//! Changes the access policy, ends sessions, and answers questions about both.
+//! Changes the access policy, ends sessions, and answers requests about both.
 
 use std::sync::Arc;
 
@@ -33,8 +33,13 @@ impl Core<'_> {
     /// Raft -> policy: reads what has come into the log.
     pub(super) fn track_policy_changes(&mut self, persist: &Persist) {
         let cx = &mut self.cx;
-        let replaced = persist.entries.first().filter(|_| !cx.leads()).map(|first| first.at.index);
-        if let Some(from) = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(replaced) {
+        let replaced_from = match &persist.snapshot {
+            Some(snapshot) => Some(snapshot.at.index),
+            // A leader only appends.
+            None if cx.leads() => None,
+            None => persist.entries.first().map(|first| first.at.index),
+        };
+        if let Some(from) = replaced_from {
             cx.access.truncate(cx.cluster_state.policy(), from);
         }
         cx.access.read(&persist.entries);

@@ -9,6 +9,7 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
+use crate::node::divergence::audits::Claim;
 use crate::node::divergence::comparison::publish;
 use crate::node::executor::{TaskKind, calls};
 use crate::node::protocol::job::StateDigest;
@@ -75,8 +76,10 @@ impl Core<'_> {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
             }
-            let effect = Effect::of(&context, call, version).filter(|_| failure.is_none());
-            let Some(effect) = effect else { return Bytes::new() };
+            if failure.is_some() {
+                return Bytes::new();
+            }
+            let Some(effect) = Effect::of(&context, call, version) else { return Bytes::new() };
             let answer = host.change(&context, effect).map_err(|error| failure = Some(error));
             match effect {
                 Effect::Command(_) => comparison.add_answer(at.index, answer.as_deref().unwrap_or_default()),
@@ -110,8 +113,8 @@ impl Core<'_> {
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
             Applied::Listed(node, ..) => {
                 self.state.join.update_links_and_announcements(&mut self.cx);
-                if let Some(conflict) =
-                    self.cx.cluster_state.directory().conflict_of(*node).filter(|_| self.cx.leads())
+                if self.cx.leads()
+                    && let Some(conflict) = self.cx.cluster_state.directory().conflict_of(*node)
                 {
                     self.cx.event(Event::AddressConflict(conflict));
                 }
@@ -196,10 +199,8 @@ impl Core<'_> {
             }
             ControlEntry::Mark { .. } => self.schedule_next(TaskKind::HashState),
             ControlEntry::Audit => {
-                if state.audits.on_audit_applied(cx)
-                    && cx.driver.runs_jobs
-                    && state.state_transfer.is_current(cx)
-                {
+                let takes_part = state.audits.on_audit_applied(cx);
+                if takes_part && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
                     state.verdict.begin_audit(cx);
                     self.schedule_next(TaskKind::Audit);
                 }
@@ -209,7 +210,7 @@ impl Core<'_> {
                 let has_caught_up = state.readiness.check_caught_up(cx).is_ok();
                 state.verdict.record_claim(cx, node, mark, hashes, has_caught_up);
                 if let Some(hash) = hashes.state {
-                    state.audits.record_claim(mark, (node, versions, hash));
+                    state.audits.record_claim(mark, Claim { leader: node, versions, hash });
                 }
                 self.report_audit();
             }
@@ -284,7 +285,7 @@ impl Core<'_> {
     /// Audits -> comparison: reports a large state that differs from the leader's.
     fn report_audit(&mut self) {
         let Core { cx, state, .. } = self;
-        if let Some((at, (leader, versions, _))) = state.audits.mismatch(cx) {
+        if let Some((at, Claim { leader, versions, .. })) = state.audits.mismatch(cx) {
             state.comparison.report(cx, &state.binary_versions, leader, versions, None, at);
         }
     }

@@ -10,7 +10,7 @@ use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, is_timer};
 use crate::node::context::work::Work;
 use crate::node::executor::task::ExecutorTask;
-use crate::node::executor::{ReadOnlyCall, TaskKind};
+use crate::node::executor::{QueuedCall, ReadOnlyCall, TaskKind};
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::{Core, Input, Rejection, compat};
@@ -43,7 +43,10 @@ impl Core<'_> {
 
     /// Lends the state machine to the work of the pending task.
     pub(in crate::node) fn lend_state_machine(&mut self) -> Option<Work> {
-        let task = self.host.may_lend().then(|| self.task())??;
+        if !self.host.may_lend() {
+            return None;
+        }
+        let task = self.task()?;
         self.host.lend(task)
     }
 
@@ -72,15 +75,13 @@ impl Core<'_> {
         if self.state.executor.kind().is_some() {
             return;
         }
-        let capacity = self.read_only_call_capacity();
-        let kind = (self.state.executor.next.take())
-            .or_else(|| self.may_restore().then_some(TaskKind::Restore))
-            .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(TaskKind::Freeze))
-            .or_else(|| self.state.executor.choose(has_entries, capacity));
-        let Some(mut kind) = kind.filter(|_| self.halted.is_none()) else { return };
+        let Some(mut kind) = self.choose_task(has_entries) else { return };
+        if self.halted.is_some() {
+            return;
+        }
         // No change of the policy is applied during a task.
         if let TaskKind::ReadOnly(queued) = &mut kind {
-            queued.retain(|(_, id, call)| self.permit_read_only_call(*id, call));
+            queued.retain(|queued| self.permit_read_only_call(queued.id, &queued.call));
             if queued.is_empty() {
                 return;
             }
@@ -88,12 +89,29 @@ impl Core<'_> {
         self.state.executor.begin(self.cx.now, kind);
     }
 
+    /// Chooses the most urgent task. This halts the node if a received snapshot needs a later version.
+    fn choose_task(&mut self, has_entries: bool) -> Option<TaskKind> {
+        let capacity = self.read_only_call_capacity();
+        if let Some(kind) = self.state.executor.next.take() {
+            return Some(kind);
+        }
+        if self.may_restore() {
+            return Some(TaskKind::Restore);
+        }
+        if self.state.snapshots.is_due(&self.cx) {
+            return Some(TaskKind::Freeze);
+        }
+        self.state.executor.choose(has_entries, capacity)
+    }
+
     /// Returns the number of read-only calls that the next task may have. Those for a database wait instead of being rejected.
     fn read_only_call_capacity(&self) -> usize {
-        match (self.cx.is_on_disk, self.state.state_transfer.is_current(&self.cx)) {
-            (false, _) => usize::MAX,
-            (true, false) => 0,
-            (true, true) => self.state.executor.frozen_query_capacity(),
+        if !self.cx.is_on_disk {
+            usize::MAX
+        } else if self.state.state_transfer.is_current(&self.cx) {
+            self.state.executor.frozen_query_capacity()
+        } else {
+            0
         }
     }
 
@@ -101,8 +119,10 @@ impl Core<'_> {
     fn answer_renewals(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
-        let may = is_slow && cx.leads() && cx.metadata().feature_level() >= EARLY_RENEWALS;
-        let Some(raft) = cx.raft.as_ref().filter(|_| may) else { return };
+        if !is_slow || !cx.leads() || cx.metadata().feature_level() < EARLY_RENEWALS {
+            return;
+        }
+        let Some(raft) = &cx.raft else { return };
         let lookahead = &mut state.executor.lookahead;
         for entry in raft.applicable_after(lookahead.resume(cx.applied), ENTRIES_MAX, ENTRY_BYTES_MAX) {
             let content = entry.command().map_or(&[][..], |content| content);
@@ -116,8 +136,9 @@ impl Core<'_> {
     /// Applies the next entry if it means nothing to the state machine, so that it need not wait for a slow query. Returns
     /// whether it did.
     pub(super) fn bypass_executor(&mut self) -> bool {
-        let may = self.cx.driver.runs_executor && !self.cx.lacks_state && self.state.executor.allows_bypass();
-        if !may || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
+        let may_bypass =
+            self.cx.driver.runs_executor && !self.cx.lacks_state && self.state.executor.allows_bypass();
+        if !may_bypass || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
             return false;
         }
         let entries = self.next_entries(1);
@@ -142,7 +163,7 @@ impl Core<'_> {
                 watched: self.state.waiting_queries.watched(self.cx.applied),
             },
             TaskKind::ReadOnly(queued) => ExecutorTask::ReadOnly {
-                read_only_calls: queued.iter().map(|(.., call)| call.clone()).collect(),
+                read_only_calls: queued.iter().map(|queued| queued.call.clone()).collect(),
                 context: self.query_context(),
                 services: self.query_services(),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
@@ -182,7 +203,7 @@ impl Core<'_> {
             }
             TaskKind::ReadOnly(queued) => {
                 let mut queued = queued.into_iter();
-                for (_, id, call) in queued.by_ref().take(count) {
+                for QueuedCall { id, call, .. } in queued.by_ref().take(count) {
                     self.answer_read_only_call(id, call);
                 }
                 self.state.executor.push_back_unanswered(queued);
@@ -215,7 +236,7 @@ impl Core<'_> {
 /// Keeps the entries before the first timer, or else the timers at the start. The commands before a slow timer are then answered
 /// before it runs, and its time does not count as theirs.
 fn split_at_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
-    let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|it| is_timer(it));
+    let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|command| is_timer(command));
     let begins_with_timer = entries.first().is_some_and(is_timer_entry);
     entries.truncate(entries.iter().take_while(|entry| is_timer_entry(entry) == begins_with_timer).count());
     entries

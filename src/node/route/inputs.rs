@@ -23,7 +23,7 @@ impl Core<'_> {
             }
             LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
             LocalInput::Sender(sender) => cx.access.sender = Some(sender),
-            LocalInput::Stamp(lineage) => state.lineages.announced_lineage = lineage,
+            LocalInput::PeerLineage(lineage) => state.lineages.announced_lineage = lineage,
             LocalInput::Store(result) => self.handle_store_result(result),
         }
     }
@@ -58,7 +58,8 @@ impl Core<'_> {
                 if matches!(&result, UpkeepResult::Scrubbed(found) if found.is_snapshot_damaged) {
                     state.snapshots.repair(cx);
                 }
-                if state.repair.handle_result(cx, result) && state.snapshots.task.is_none() {
+                let wants_snapshot = state.repair.handle_result(cx, result);
+                if wants_snapshot && state.snapshots.task.is_none() {
                     self.request_snapshot();
                 }
             }

@@ -20,7 +20,7 @@ impl Core<'_> {
         }
     }
 
-    /// Log and database -> leader: names the length of the longest command for which a full disk has room.
+    /// Log and database -> leader: names the length of the longest command for which a full disk has space.
     fn report_command_limit(&mut self) {
         let Core { cx, state, .. } = self;
         let limit =
@@ -40,10 +40,17 @@ impl Core<'_> {
 
     /// Returns what keeps this node from serving commands, however long they wait.
     pub(super) fn obstacle(&self) -> Option<Unfitness> {
-        (self.cx.lacks_state.then_some(Unfitness::LacksState))
-            .or(self.state.leaving.since.map(|_| Unfitness::ShuttingDown))
-            .or(self.state.verdict.is_outvoted(&self.cx).then_some(Unfitness::Diverged))
-            .or(self.accepts_only_deletions().then_some(Unfitness::DiskFull))
+        if self.cx.lacks_state {
+            Some(Unfitness::LacksState)
+        } else if self.state.leaving.since.is_some() {
+            Some(Unfitness::ShuttingDown)
+        } else if self.state.verdict.is_outvoted(&self.cx) {
+            Some(Unfitness::Diverged)
+        } else if self.accepts_only_deletions() {
+            Some(Unfitness::DiskFull)
+        } else {
+            None
+        }
     }
 
     fn measure_fitness(&self) -> Fitness {

@@ -29,7 +29,8 @@ impl Core<'_> {
             return;
         }
         // An outdated directory may list a member that has moved or left.
-        let has_applied_log = cx.lacks_state || cx.indexes().is_some_and(|it| cx.applied >= it.commit);
+        let has_applied_log =
+            cx.lacks_state || cx.indexes().is_some_and(|indexes| cx.applied >= indexes.commit);
         let is_current =
             state.readiness.check_caught_up(cx).is_ok() || (cx.leader().is_none() && has_applied_log);
         if let Some(superseded) = state.sightings.review(cx, is_current) {

@@ -108,9 +108,11 @@ impl Core<'_> {
         if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
             return cx.notify(from, token, Notice::Refused(refusal));
         }
-        let is_member = cx.is_member(from);
-        let compatibility =
-            if is_member { Some(Ok(())) } else { state.binary_versions.check_joiner_binary(cx, from) };
+        let compatibility = if cx.is_member(from) {
+            Some(Ok(()))
+        } else {
+            state.binary_versions.check_joiner_binary(cx, from)
+        };
         match next_join_step(cx, &state.tracker, from, &listing, life, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
@@ -127,7 +129,7 @@ impl Core<'_> {
         }
         // A node whose disk was damaged again must not begin with what is sent to the disk before.
         let is_listed = self.cx.member_record(from).is_some_and(|listed| listed.token == token);
-        let begins = self.state.transfers.admission_of(from).filter(|_| is_listed);
+        let begins = if is_listed { self.state.transfers.admission_of(from) } else { None };
         self.cx.notify(from, token, Notice::Noted { begins });
     }
 

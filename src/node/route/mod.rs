@@ -23,7 +23,7 @@ use super::membership::join::is_addressed_to_this_node;
 use super::membership::lineage::{Source, may_cross};
 use super::parts::Part;
 use super::requests::authority::Rank;
-use super::{Caller, Core, Event, Lineage, LinkState, Notice, Output, Peer};
+use super::{CallId, Caller, Core, Event, Lineage, LinkState, Notice, Output, Peer};
 use crate::application::access::Permissions;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
@@ -99,7 +99,9 @@ impl Core<'_> {
 
     /// Gate -> disk: writes the open batch if it must be written and no write is in flight.
     fn flush(&mut self) {
-        if let (true, Some(replicas)) = (self.cx.gate.is_due(), &mut self.state.replica_host.replicas) {
+        if self.cx.gate.is_due()
+            && let Some(replicas) = &mut self.state.replica_host.replicas
+        {
             let (committed, marks) = replicas.close_batch();
             self.cx.gate.close_logs(committed, marks);
         }
@@ -353,9 +355,7 @@ impl Core<'_> {
             PeerMessage::Snapshot(message) => self.handle_transfer(from, message),
             PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
             PeerMessage::ReadIndex(call) => state.reads.queue_for(cx, from, call),
-            PeerMessage::ReadIndexAt { call, .. }
-                if call != cx.call_id(call.number) || cx.leader() != Some(from) => {}
-            PeerMessage::ReadIndexAt { call, index } => self.end_reads(call.number, index),
+            PeerMessage::ReadIndexAt { call, index } => self.handle_read_index(from, call, index),
             PeerMessage::Probe(probe) => respond_to_probe(cx, from, probe),
             PeerMessage::ProbeResponse { probe, commit } => {
                 state.leadership.reach.record_response(cx, from);
@@ -374,6 +374,13 @@ impl Core<'_> {
             }
             PeerMessage::ClusterAge { time, .. } => state.other_clusters.handle_cluster_age(cx, from, time),
             PeerMessage::EqualAges => state.other_clusters.handle_equal_ages(cx, from),
+        }
+    }
+
+    /// Handles a read index, if the leader has sent it to this process.
+    fn handle_read_index(&mut self, from: NodeId, call: CallId, index: Option<LogIndex>) {
+        if call == self.cx.call_id(call.number) && self.cx.leader() == Some(from) {
+            self.end_reads(call.number, index);
         }
     }
 
@@ -419,7 +426,8 @@ impl Core<'_> {
             }
             let is_append = matches!(message.body, raft::Body::Append { .. });
             let needs_state = is_append || message.body == raft::Body::TimeoutNow;
-            if !(self.is_replacing_state() && is_append || self.cx.lacks_state && needs_state) {
+            let is_dropped = (is_append && self.is_replacing_state()) || (needs_state && self.cx.lacks_state);
+            if !is_dropped {
                 self.cx.handle_raft(raft::Input::Message { from, message });
             }
         }

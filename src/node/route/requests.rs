@@ -36,11 +36,18 @@ impl Core<'_> {
             Requester::Named(sender) => sender,
         };
         self.cx.access.seen.record(&sender);
-        let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
-        match allowed.and_then(|()| if request.is_change() { self.check_accepts_changes() } else { Ok(()) }) {
+        match self.check_request(&sender, &request) {
             Ok(()) => self.serve_request(id, sender, request),
             Err(rejection) => self.cx.reject_request(id, rejection),
         }
+    }
+
+    fn check_request(&self, sender: &Sender, request: &RemoteRequest) -> Result<(), Rejection> {
+        check_sender(&self.cx, sender, Rank::needed_for(request))?;
+        if request.is_change() {
+            self.check_accepts_changes()?;
+        }
+        Ok(())
     }
 
     /// Serves a client that keeps a copy of the metadata. That copy would be as far behind as this node.
@@ -151,7 +158,8 @@ impl Core<'_> {
             Err(rejection) => rejection,
         };
         let is_repeatable = !matches!(submitted.proposal, Proposal::Command(_));
-        if let (Rejection::NotLeader { leader: Some(leader), .. }, true) = (&rejection, is_repeatable)
+        if is_repeatable
+            && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
             && self.state.forwards.waiting() < self.cx.config.limits.proposals_max
             && !self.state.leaving.is_closed()
         {
@@ -199,10 +207,9 @@ impl Core<'_> {
         }
         let length = proposal.length();
         if length > limits.command_bytes_max {
-            let in_bytes = |length| to_u64(length);
             return Err(Rejection::TooLarge {
-                length: in_bytes(length),
-                limit: in_bytes(limits.command_bytes_max),
+                length: to_u64(length),
+                limit: to_u64(limits.command_bytes_max),
             });
         }
         if soft_state.role != Role::Leader {
@@ -250,25 +257,22 @@ impl Core<'_> {
         let proposal = &submitted.proposal;
         let limit = self.state.snapshots.command_limit().into_iter().chain(self.cx.command_limit()).min();
         let is_too_long = limit.is_some_and(|limit| to_u64(proposal.length()) > limit);
-        let rejection = match (
-            proposal.command().is_some_and(|command| self.host.grows(command)) || is_too_long,
-            self.admit(proposal),
-        ) {
-            (false, Ok(())) => {
-                self.state.snapshots.charge(self.cx.last_index().next(), proposal.length());
-                return self.state.proposals.push(&self.cx, id, submitted);
-            }
-            (false, Err(rejection)) => rejection,
-            (true, _) if self.state.leadership.has_rival() || self.hands_over_full_log() => {
-                Rejection::HandingOver
-            }
-            (true, _) => Rejection::DiskFull,
+        let grows = proposal.command().is_some_and(|command| self.host.grows(command));
+        let admitted = self.admit(proposal);
+        let rejection = if grows || is_too_long {
+            let is_handing_over = self.state.leadership.has_rival() || self.hands_over_full_log();
+            if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
+        } else if let Err(rejection) = admitted {
+            rejection
+        } else {
+            self.state.snapshots.charge(self.cx.last_index().next(), proposal.length());
+            return self.state.proposals.push(&self.cx, id, submitted);
         };
         let reply = self.cx.reject(rejection);
         self.state.proposals.answer(&mut self.cx, id, reply);
     }
 
-    /// Checks whether a leader without room for its log is transferring the leadership. Its successor may have room.
+    /// Checks whether a leader with a full store is transferring the leadership. Its successor may have free space.
     fn hands_over_full_log(&self) -> bool {
         self.state.snapshots.is_store_full()
             && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())

@@ -50,7 +50,9 @@ impl Core<'_> {
     pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
         let Core { cx, state, .. } = self;
         let excessive = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message);
-        if let Some((index, bytes)) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
+        if let Some((index, bytes)) = excessive
+            && !state.snapshots.refuses(cx.now)
+        {
             let limit = cx.config.limits.snapshot_state_bytes_max;
             state.snapshots.refuse(cx.now, index, NotReady::SnapshotTooLarge { bytes, limit });
             cx.event(Event::SnapshotTooLarge { bytes, limit });
@@ -76,7 +78,10 @@ impl Core<'_> {
 
     /// Returns the decoder of a state machine on this task. The executor needs none.
     fn inline_decoder(&self) -> Option<Decoder> {
-        (!self.cx.driver.runs_executor).then(|| catch_panic(|| self.host.get().decoder()).ok()?)?
+        if self.cx.driver.runs_executor {
+            return None;
+        }
+        catch_panic(|| self.host.get().decoder()).ok()?
     }
 
     /// Continues with the result of a job.
@@ -93,7 +98,7 @@ impl Core<'_> {
                 snapshots.save_own(cx, Snapshot { at, membership, state })
             }
             Some(SnapshotTask::Joining(from, meta)) => {
-                snapshots.handle_joined(cx, from, meta, Some(state).filter(|state| !state.is_empty()))
+                snapshots.handle_joined(cx, from, meta, (!state.is_empty()).then_some(state))
             }
             Some(SnapshotTask::Freeing) => self.consider_snapshot(),
             other @ (Some(
@@ -149,17 +154,22 @@ impl Core<'_> {
         self.state.snapshots.saving().map_or(0, |snapshot| snapshot.state.len())
     }
 
-    /// Checks that Raft would install a snapshot. Returns the leader that it counts as coming from, and its term.
-    fn admit_received(
-        &self,
-        sender: (NodeId, Term),
-        snapshot: &Snapshot,
-    ) -> ((NodeId, Term), Result<(), Refusal>) {
-        let Some(raft) = &self.cx.raft else { return (sender, Ok(())) };
-        // A snapshot has only committed entries. So it is as good under a leader that was elected while it was saved.
-        let soft_state = raft.standing();
-        let (from, term) = soft_state.leader.map_or(sender, |leader| (leader, soft_state.term));
-        ((from, term), raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership))
+    /// Returns the leader that a received snapshot counts as coming from, and its term.
+    ///
+    /// A snapshot has only committed entries. So it is as good under a leader that was elected while it was saved.
+    fn effective_sender(&self, sender: NodeId, term: Term) -> (NodeId, Term) {
+        if let Some(soft_state) = self.cx.soft_state()
+            && let Some(leader) = soft_state.leader
+        {
+            return (leader, soft_state.term);
+        }
+        (sender, term)
+    }
+
+    /// Checks that Raft would install a snapshot of this leader.
+    fn admit_received(&self, from: NodeId, term: Term, snapshot: &Snapshot) -> Result<(), Refusal> {
+        let Some(raft) = &self.cx.raft else { return Ok(()) };
+        raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership)
     }
 
     /// Returns whether a saved snapshot of the leader is to be restored now. Drops it if the node has caught up meanwhile,
@@ -168,7 +178,8 @@ impl Core<'_> {
         let Some(SnapshotTask::Restoring(from, term, snapshot)) = &self.state.snapshots.task else {
             return false;
         };
-        let ((from, term), mut admitted) = self.admit_received((*from, *term), snapshot);
+        let (from, term) = self.effective_sender(*from, *term);
+        let mut admitted = self.admit_received(from, term, snapshot);
         let snapshot = snapshot.clone();
         if admitted == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
             let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
@@ -178,9 +189,11 @@ impl Core<'_> {
             }
             admitted = Ok(());
         }
-        match admitted.map(|()| self.state.binary_versions.check_snapshot(&snapshot)) {
-            Ok(Ok(())) => return true,
-            Ok(Err(other)) => self.halt(Halt::OtherRules(other)),
+        match admitted {
+            Ok(()) => match self.state.binary_versions.check_snapshot(&snapshot) {
+                Ok(()) => return true,
+                Err(other) => self.halt(Halt::OtherRules(other)),
+            },
             Err(Refusal::SnapshotBehind) => send_transfer_done(&mut self.cx, from, term, &snapshot),
             Err(_) => {}
         }
@@ -212,7 +225,8 @@ impl Core<'_> {
                 self.state.audits.record_length(&mut self.cx, snapshot.state.len());
                 self.on_restored(snapshot.at);
                 self.propagate_changes(before);
-                if !self.halts_if_outdated() && self.halted.is_none() {
+                let is_outdated = self.halts_if_outdated();
+                if !is_outdated && self.halted.is_none() {
                     self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
                     return self.install_restored();
                 }
@@ -268,7 +282,10 @@ impl Core<'_> {
             self.state.snapshots.compact_with(&mut self.cx, snapshot, &SortedMap::new());
             return self.state.reads.serve(&mut self.cx);
         }
-        let ((from, term), Ok(())) = self.admit_received((*from, *term), snapshot) else { return };
+        let (from, term) = self.effective_sender(*from, *term);
+        if self.admit_received(from, term, snapshot).is_err() {
+            return;
+        }
         let snapshot = snapshot.clone();
         self.state.snapshots.on_installed(&mut self.cx, snapshot.clone());
         if self.cx.raft.is_none() {
@@ -286,9 +303,7 @@ impl Core<'_> {
         self.cx.applied = at.index;
         self.state.each(|part| part.handle_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
-            let at = self.cx.applied;
-            let deltas = Vec::new();
-            self.cx.event(Event::Metadata { at, deltas });
+            self.cx.event(Event::Metadata { at: self.cx.applied, deltas: Vec::new() });
         }
     }
 

@@ -33,7 +33,9 @@ pub(in crate::node) fn parts(
     let formation = start_formation(&config, bootstrap_policy, durable.standing.clone(), seed, now)?;
     let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
     let database = state_machine.stored().map(|stored| stored.handle().clone());
-    database.as_ref().map_or(Ok(()), |database| database.check_directory())?;
+    if let Some(database) = &database {
+        database.check_directory()?;
+    }
     if formation.is_founding() && !config.peers.is_empty() {
         state.binary_versions.hash_initial_state(state_machine)?;
     }
@@ -123,6 +125,7 @@ fn start_formation(
 fn boot_after(durable: &Durable, seed: Seed) -> BootId {
     let is_damaged = durable.standing == formation::FormationState::Damaged;
     if is_damaged && durable.boot == BootId::default() {
+        // The number is between 2⁶¹ and 2⁶², which counting never reaches, and which leaves space to count on.
         return BootId::new((seed.stream("boot after damage", 0).draw() >> 2) | (1 << 61));
     }
     durable.boot.next()

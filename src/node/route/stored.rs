@@ -31,7 +31,7 @@ impl Core<'_> {
         self.state.state_transfer.record_checkpoint(&self.cx);
         let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
         let round = database.maintain(maintenance).map_err(DatabaseError::from)?;
-        if let Some(gap) = round.report.gap.filter(|_| is_alone) {
+        if is_alone && let Some(gap) = round.report.gap {
             return Err(DatabaseError::Gap(gap).into());
         }
         self.handle_maintained(Some(&round));
@@ -53,8 +53,7 @@ impl Core<'_> {
     /// Sends a member a snapshot at or after an index, or builds one for its next request.
     fn send_snapshot_from(&mut self, to: NodeId, index: LogIndex) {
         let Core { cx, state, .. } = self;
-        let is_member = cx.is_member(to);
-        if !cx.leads() || !is_member || state.transfers.receivers().any(|(node, _)| node == to) {
+        if !cx.leads() || !cx.is_member(to) || state.transfers.receivers().any(|(node, _)| node == to) {
             return;
         }
         if cx.applied < index {
@@ -89,7 +88,7 @@ impl Core<'_> {
         }
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
-        let round = round.filter(|_| !self.is_replacing_state());
+        let round = if self.is_replacing_state() { None } else { round };
         if self.state.state_transfer.end_round(&mut self.cx, round) {
             self.cx.timer = self.cx.timer.into_iter().chain(report.deadline.map(ClusterTime::reaching)).min();
             self.state.audits.record_row_bytes(&self.cx, report.size);

@@ -70,12 +70,16 @@ impl Jobs {
         let failure = Arc::clone(&self.failure);
         let database = self.database.clone();
         self.begin(move || {
-            let synced = database
-                .as_ref()
-                .map_or(Ok(()), DatabaseHandle::sync)
-                .map_err(|error| RestoreError(error.message));
-            let state =
-                synced.and_then(|()| encode()).map_err(|error| failure.set(error.0)).unwrap_or_default();
+            let sync_and_encode = || {
+                if let Some(database) = &database {
+                    database.sync().map_err(|error| RestoreError(error.message))?;
+                }
+                encode()
+            };
+            let state = sync_and_encode().unwrap_or_else(|error| {
+                failure.get_or_init(|| error.0);
+                Bytes::new()
+            });
             checksum.get_or_init(|| xxh3_64(&state));
             state
         });
@@ -112,12 +116,12 @@ impl Jobs {
         self.garbage.push(Box::new(value));
     }
 
-    /// Notes the checksum of a snapshot that was received.
+    /// Records the checksum of a snapshot that was received.
     pub(in crate::node) fn expect_checksum(&mut self, checksum: u64) {
         self.next_checksum = Arc::new(checksum.into());
     }
 
-    /// Notes that the snapshot in progress is the latest one now.
+    /// Records that the snapshot in progress is the latest one now.
     pub(in crate::node) fn promote_next_checksum(&mut self) {
         self.checksum = core::mem::take(&mut self.next_checksum).get().copied();
     }

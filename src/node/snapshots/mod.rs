@@ -42,7 +42,7 @@ use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
 
-/// Delay after a snapshot that had no room, or could not be read back.
+/// Delay after a snapshot that had no space, or could not be read back.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
@@ -86,13 +86,13 @@ pub(super) struct Snapshots {
     pub(super) unreadable: Option<LogIndex>,
     /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
     is_store_full: bool,
-    /// Last entry that the log still has from that time. A snapshot of less says nothing about the room for the state.
+    /// Last entry that the log still has from that time. A snapshot of less says nothing about the space for the state.
     full_at: LogIndex,
-    /// Whether the log itself had no room at that time. Only the store knows whether a snapshot has freed any.
+    /// Whether the log itself had no space at that time. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
-    /// The room of the log at that time, until the disk is no longer full.
+    /// The space of the log at that time, until the disk is no longer full.
     ration: Option<Ration>,
-    /// Length of the last state that had no room, in bytes.
+    /// Length of the last state that had no space, in bytes.
     failed_state_bytes: usize,
     /// Time before which no snapshot is begun, because the last one has failed.
     retry_at: Option<Instant>,
@@ -131,13 +131,13 @@ impl Snapshots {
         Snapshots { is_wanted: is_store_full, is_store_full, full_at, was_log_full, ..Snapshots::default() }
     }
 
-    /// Rations the room of the log, if the disk is full.
+    /// Rations the space of the log, if the disk is full.
     pub(super) fn with_free_log_bytes(self, bytes: Option<u64>) -> Snapshots {
         let ration = if self.is_store_full { bytes.map(|left| Ration { left, used: 0 }) } else { None };
         Snapshots { ration, ..self }
     }
 
-    /// Enters the state of a node that has started with a full log, which has room for this many bytes of entries.
+    /// Enters the state of a node that has started with a full log, which has space for this many bytes of entries.
     pub(super) fn handle_full(&mut self, cx: &Context, room_for_entries: Option<u64>) {
         self.is_wanted = true;
         self.is_store_full = true;
@@ -146,19 +146,19 @@ impl Snapshots {
         self.ration = room_for_entries.map(|left| Ration { left, used: 0 });
     }
 
-    /// Notes a write of Raft, which may replace entries that were in the log at the start.
+    /// Records a write of Raft, which may replace entries that were in the log at the start.
     pub(super) fn on_persist(&mut self, persist: &raft::Persist) {
         let before = persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
         let kept = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(before);
         self.full_at = self.full_at.min(kept.unwrap_or(self.full_at));
     }
 
-    /// Returns the length of the longest command for which a full log has room.
+    /// Returns the length of the longest command for which a full log has space.
     pub(super) fn command_limit(&self) -> Option<u64> {
         self.ration.map(Ration::command_limit)
     }
 
-    /// Counts a command at this index against that room, unless it was in the log at the start.
+    /// Counts a command at this index against that space, unless it was in the log at the start.
     pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
         if let Some(ration) = &mut self.ration
             && index > self.full_at
@@ -187,14 +187,14 @@ impl Snapshots {
         }
     }
 
-    /// Notes that a command was applied on a full disk, which can only have made the state smaller.
+    /// Records that a command was applied on a full disk, which can only have made the state smaller.
     pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
         if self.is_store_full {
             self.retry_at = self.retry_at.map(|until| until.min(now + BACKOFF.min));
         }
     }
 
-    /// Notes that the state at this index could not be read back, and reports it unless that is known.
+    /// Records that the state at this index could not be read back, and reports it unless that is known.
     pub(super) fn record_unreadable(&mut self, cx: &mut Context, at: LogIndex, reason: String) {
         if self.unreadable.is_none() {
             cx.event(Event::StateUnreadable { at, reason });
@@ -202,7 +202,7 @@ impl Snapshots {
         self.unreadable = self.unreadable.max(Some(at));
     }
 
-    /// Notes that the state at this index was read back.
+    /// Records that the state at this index was read back.
     pub(super) fn record_readable(&mut self, at: LogIndex) {
         if self.unreadable.take_if(|unreadable| *unreadable < at).is_some() {
             self.retry_at = None;
@@ -210,12 +210,14 @@ impl Snapshots {
         }
     }
 
-    /// Ends the pause after a state that could not be read back, because an operator wants to know whether it still cannot.
+    /// Ends the delay after a state that could not be read back, because an operator wants to know whether it still cannot.
     pub(super) fn retry_unreadable(&mut self) {
-        self.retry_at.take_if(|_| self.unreadable.is_some());
+        if self.unreadable.is_some() {
+            self.retry_at = None;
+        }
     }
 
-    /// Notes that a snapshot of the leader could not be used, and accepts none for a while.
+    /// Records that a snapshot of the leader could not be used, and accepts none for a while.
     pub(super) fn refuse(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
         let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.backoff);
         let backoff = REFUSAL_BACKOFF.after(before);
@@ -239,14 +241,15 @@ impl Snapshots {
     /// Returns whether enough was applied since the last snapshot, or a later one is needed at once.
     pub(super) fn is_due(&self, cx: &Context) -> bool {
         let limits = cx.config.limits;
-        let (Some(raft), Some(snapshot)) = (&cx.raft, &cx.snapshot) else { return false };
+        let Some(raft) = &cx.raft else { return false };
+        let Some(snapshot) = &cx.snapshot else { return false };
         let applied = raft.indexes().applied;
         let entries = applied.value().saturating_sub(snapshot.at.index.value());
         let length = to_u64(snapshot.state.len());
         // Beside a full database, frequent snapshots let the log and the journal reuse their space.
         let database = cx.database.resources;
-        let room = if database.is_full { database.reserve / 16 } else { u64::MAX };
-        let bytes = limits.snapshot_bytes.min(room).max(length.saturating_mul(2));
+        let bytes_max = if database.is_full { database.reserve / 16 } else { u64::MAX };
+        let bytes = limits.snapshot_bytes.min(bytes_max).max(length.saturating_mul(2));
         let is_first = cx.stats.snapshots_built == 0;
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
         let is_log_long =
@@ -294,12 +297,10 @@ impl Snapshots {
             return self.postpone_snapshot(cx);
         }
         self.record_readable(snapshot.at.index);
-        // While a snapshot is written that has no room, the log has none either. The last attempts only find out whether an
+        // While a snapshot is written that has no space, the log has none either. The last attempts only find out whether an
         // operator has freed some.
-        if self.is_store_full
-            && (1..=snapshot.state.len()).contains(&self.failed_state_bytes)
-            && self.backoff < BACKOFF.max
-        {
+        let is_as_large_as_failed = (1..=snapshot.state.len()).contains(&self.failed_state_bytes);
+        if self.is_store_full && is_as_large_as_failed && self.backoff < BACKOFF.max {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
         }
@@ -313,7 +314,9 @@ impl Snapshots {
 
     /// Saves the latest snapshot again. If another one is in progress, the next pass of the scrub shows whether that is still needed.
     pub(super) fn repair(&mut self, cx: &mut Context) {
-        if let (None, Some(latest)) = (&self.task, cx.snapshot.clone()) {
+        if self.task.is_none()
+            && let Some(latest) = cx.snapshot.clone()
+        {
             self.save(cx, latest, |snapshot| SnapshotTask::Repairing(snapshot.at.index));
         }
     }
@@ -359,10 +362,10 @@ impl Snapshots {
             cx.event(Event::SnapshotUnrepaired { reason });
             return Ok(());
         }
-        let Some(SnapshotTask::Saving(snapshot)) = self.task.as_ref().filter(|_| self.is_store_full) else {
-            return Err(Halt::SnapshotFailed { reason });
+        self.failed_state_bytes = match &self.task {
+            Some(SnapshotTask::Saving(snapshot)) if self.is_store_full => snapshot.state.len(),
+            Some(_) | None => return Err(Halt::SnapshotFailed { reason }),
         };
-        self.failed_state_bytes = snapshot.state.len();
         self.postpone_snapshot(cx);
         cx.event(Event::SnapshotPostponed { reason });
         Ok(())
@@ -389,7 +392,7 @@ impl Snapshots {
         self.save(cx, snapshot, |snapshot| SnapshotTask::Receiving(from, meta.term, snapshot));
     }
 
-    /// Notes that the snapshot of a leader has replaced the state.
+    /// Records that the snapshot of a leader has replaced the state.
     pub(super) fn on_installed(&mut self, cx: &mut Context, snapshot: Snapshot) {
         self.task = Some(SnapshotTask::Recording);
         cx.stats.snapshots_installed += 1;
@@ -401,20 +404,22 @@ impl Snapshots {
 impl Part for Snapshots {
     /// Returns the time at which a snapshot that has failed is tried again.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.retry_at.filter(|_| self.task.is_none())
+        if self.task.is_none() { self.retry_at } else { None }
     }
 
-    /// Ends the pause. The node considers a snapshot after each timeout, because that needs the state machine.
+    /// Ends the delay. The node considers a snapshot after each timeout, because that needs the state machine.
     fn handle_timeout(&mut self, cx: &mut Context) {
         self.retry_at.take_if(|until| *until <= cx.now && self.task.is_none());
     }
 
-    /// Notes that the log has room again. Only a snapshot shows whether the state has, too.
+    /// Records that the log has free space again. Only a snapshot shows whether the state has, too.
     fn handle_space_freed(&mut self, cx: &mut Context) {
         self.failed_state_bytes = 0;
         self.ration = None;
         self.retry_soon_if_full(cx.now);
-        self.is_store_full &= cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < self.full_at);
+        if cx.snapshot.as_ref().is_some_and(|latest| latest.at.index >= self.full_at) {
+            self.is_store_full = false;
+        }
     }
 }
 

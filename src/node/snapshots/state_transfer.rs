@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   start, or snapshot restored ─► job: check ─► the database has the state
-//!                                    ▲    └────► request ─► source, job: read ─► piece ─► job: store ─┐
+//!                                    ▲    └────► request ─► source, job: read ─► chunk ─► job: store ─┐
 //!                                    └────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Requests and pieces are opaque here. One is in flight at a time, which bounds the memory on both sides. A source answers
-//! a repeated request with an empty piece, which is a [probe](crate::base::flow): if it arrives, the piece before it was lost.
+//! Requests and chunks are opaque here. One is in flight at a time, which bounds the memory on both sides. A source answers
+//! a repeated request with an empty chunk, which is a [probe](crate::base::flow): if it arrives, the chunk before it was lost.
 //!
 //! # A node without its state
 //!
@@ -50,7 +50,7 @@ use crate::node::protocol::message::{PeerMessage, StateMessage};
 
 /// Interval between rounds of maintenance.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Size of a piece, in chunks of a snapshot, and its maximum in bytes.
+/// Size of a chunk, in parts of a snapshot.
 const PARTS_PER_CHUNK: u64 = 4;
 const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
@@ -67,8 +67,8 @@ const STALLED_FACTOR: u32 = 4;
 pub(in crate::node) struct StateTransfer {
     /// Time of the next round, unless one is running.
     next_round_at: Instant,
-    /// Whether a round is running, and if so, whether it checks the present snapshot.
-    running: Option<bool>,
+    /// The round that is running.
+    running: Option<RoundKind>,
     /// Index of the durable snapshot.
     checkpoint: LogIndex,
     /// Index up to which the database was ahead of the node when it was checked. Queries wait for it.
@@ -76,10 +76,18 @@ pub(in crate::node) struct StateTransfer {
     transfer: Option<Transfer>,
     /// Number of the last request.
     request_number: u64,
-    /// Nodes for which a job is reading a piece, with the numbers of their requests.
+    /// Nodes for which a job is reading a chunk, with the numbers of their requests.
     serving: SortedMap<NodeId, u64>,
-    /// Number of the last request of each node that has got a piece.
+    /// Number of the last request of each node that has got a chunk.
     served: SortedMap<NodeId, u64>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+enum RoundKind {
+    /// The round only maintains the database.
+    Maintain,
+    /// It also checks whether the database has the state of the present snapshot.
+    Check,
 }
 
 /// A transfer to this node.
@@ -91,8 +99,9 @@ struct Transfer {
     request: Bytes,
     /// The answer to it, until a job stores it.
     chunk: Option<StateChunk>,
-    /// Time at which the request is sent, unless it is answered. Then the time at which it was first sent.
+    /// Time at which the request is sent, unless it is answered.
     next_send_at: Option<Instant>,
+    /// Time at which it was first sent.
     sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
     tries: u32,
@@ -119,7 +128,7 @@ impl StateTransfer {
         !cx.lacks_state && self.head <= cx.applied
     }
 
-    /// Notes that the latest snapshot is durable.
+    /// Records that the latest snapshot is durable.
     pub(in crate::node) fn record_checkpoint(&mut self, cx: &Context) {
         self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |latest| latest.at.index);
         if cx.lacks_state {
@@ -141,9 +150,10 @@ impl StateTransfer {
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
         // Until the snapshot is durable, a restart would need the state of the one before.
         let checks = cx.lacks_state && self.checkpoint >= cx.applied;
-        self.running = Some(checks);
+        self.running = Some(if checks { RoundKind::Check } else { RoundKind::Maintain });
         self.next_round_at = cx.now + INTERVAL;
-        let chunk = self.transfer.as_mut().filter(|_| checks).and_then(|transfer| transfer.chunk.take());
+        let chunk =
+            if checks && let Some(transfer) = &mut self.transfer { transfer.chunk.take() } else { None };
         cx.database.begin_round();
         Maintenance {
             now: cx.now,
@@ -157,11 +167,15 @@ impl StateTransfer {
 
     /// Ends a round. Returns whether the node has its state again. There is no report if the job could not run.
     pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&Round>) -> bool {
-        let (Some(true), Some(Round { report, resources, request })) = (self.running.take(), round) else {
+        let kind = self.running.take();
+        if kind != Some(RoundKind::Check) {
             return false;
-        };
+        }
+        let Some(Round { report, resources, request }) = round else { return false };
         self.head = report.head;
-        if let (Some(transfer), Some((bytes, _))) = (&mut self.transfer, report.stored) {
+        if let Some(transfer) = &mut self.transfer
+            && let Some((bytes, _)) = report.stored
+        {
             transfer.bytes += bytes;
         }
         let Some(gap) = report.gap else {
@@ -202,7 +216,9 @@ impl StateTransfer {
             transfer.next_send_at = Some(cx.now.max(transfer.sent_at + delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
             // The source does not read a request whose number it has served.
-            self.request_number += u64::from(has_changed && transfer.tries > 0);
+            if has_changed && transfer.tries > 0 {
+                self.request_number += 1;
+            }
             transfer.next_send_at =
                 Some(cx.now + cx.config.timing.heartbeat_interval * transfer.tries.min(TRIES_MAX));
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
@@ -237,20 +253,21 @@ impl StateTransfer {
         transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.tries));
         transfer.tries = transfer.tries.saturating_add(1);
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
-        if let Some(leader) = leader.filter(|_| transfer.gap == StateGap::Ahead && self.head > cx.applied) {
+        if transfer.gap == StateGap::Ahead
+            && self.head > cx.applied
+            && let Some(leader) = leader
+        {
             send(cx, leader, StateMessage::WantsSnapshot(self.head));
         }
     }
 
     /// Passes the answer to the last request to the next round.
     pub(in crate::node) fn handle_chunk(&mut self, cx: &Context, from: NodeId, number: u64, chunk: Bytes) {
-        let is_awaited = |transfer: &&mut Transfer| {
-            transfer.source == Some(from)
-                && number == self.request_number
-                && transfer.next_send_at.is_some()
-                && transfer.tries > 0
-        };
-        let Some(transfer) = self.transfer.as_mut().filter(is_awaited) else { return };
+        let Some(transfer) = &mut self.transfer else { return };
+        let is_in_flight = transfer.next_send_at.is_some() && transfer.tries > 0;
+        if !is_in_flight || transfer.source != Some(from) || number != self.request_number {
+            return;
+        }
         if chunk.is_empty() {
             self.request_number += 1;
             transfer.next_send_at = Some(cx.now);
@@ -261,7 +278,7 @@ impl StateTransfer {
         self.next_round_at = cx.now;
     }
 
-    /// Begins the job that reads a piece for a member, unless one is running.
+    /// Begins the job that reads a chunk for a member, unless one is running.
     pub(in crate::node) fn handle_request(
         &mut self,
         cx: &mut Context,
@@ -269,8 +286,7 @@ impl StateTransfer {
         number: u64,
         request: Bytes,
     ) {
-        let is_member = cx.is_member(from);
-        if !is_member || cx.lacks_state || self.serving.contains_key(&from) {
+        if !cx.is_member(from) || cx.lacks_state || self.serving.contains_key(&from) {
             return;
         }
         cx.record_fetch(from);
@@ -305,9 +321,10 @@ impl StateTransfer {
         }
     }
 
-    /// Sends the piece that a job has read.
+    /// Sends the chunk that a job has read.
     pub(in crate::node) fn handle_chunk_read(&mut self, cx: &mut Context, to: NodeId, chunk: Bytes) {
-        if let Some(number) = self.serving.remove(&to).filter(|_| !chunk.is_empty()) {
+        let Some(number) = self.serving.remove(&to) else { return };
+        if !chunk.is_empty() {
             cx.state_bytes_sent += to_u64(chunk.len());
             self.served.insert(to, number);
             send(cx, to, StateMessage::Chunk(number, chunk));
@@ -332,8 +349,9 @@ fn is_latest(cx: &Context) -> bool {
 
 /// Returns whether this node has led for several election timeouts without committing an entry of its term.
 fn is_stalled(cx: &Context) -> bool {
-    let (Some(raft), Some((since, _))) = (&cx.raft, cx.leadership_start) else { return false };
-    !raft.has_committed_in_its_term() && cx.now >= since + cx.election_timeout() * STALLED_FACTOR
+    let Some(raft) = &cx.raft else { return false };
+    let Some(start) = cx.leadership_start else { return false };
+    !raft.has_committed_in_its_term() && cx.now >= start.at + cx.election_timeout() * STALLED_FACTOR
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
@@ -373,7 +391,9 @@ impl Part for StateTransfer {
     fn handle_restored(&mut self, cx: &mut Context) {
         if cx.is_on_disk {
             cx.lacks_state = true;
-            self.running = self.running.map(|_| false);
+            if let Some(kind) = &mut self.running {
+                *kind = RoundKind::Maintain;
+            }
         }
     }
 }

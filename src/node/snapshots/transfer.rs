@@ -67,8 +67,8 @@ struct Outgoing {
 impl Outgoing {
     /// Sends parts up to the limit of parts in flight. A snapshot is never empty: it begins with the cluster state.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
-        let [limit, piece] = [self.window.limit(), self.window.piece()].map(to_u64);
-        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
+        let limit = to_u64(self.window.limit());
+        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.piece()));
         let window = self.acknowledged + limit.min(PARTS_IN_FLIGHT_MAX * part_bytes);
         while self.sent < self.meta.length.min(window) {
             let offset = self.sent;
@@ -204,7 +204,8 @@ impl Transfers {
     }
 
     fn transfer(&mut self, cx: &mut Context, to: NodeId) {
-        let (Some(snapshot), Some(soft_state)) = (&cx.snapshot, cx.soft_state()) else { return };
+        let Some(snapshot) = &cx.snapshot else { return };
+        let Some(soft_state) = cx.soft_state() else { return };
         let meta = SnapshotMeta {
             term: soft_state.term,
             at: snapshot.at,
@@ -212,19 +213,15 @@ impl Transfers {
             length: to_u64(snapshot.state.len()),
             checksum: cx.jobs.checksum(&snapshot.state),
         };
-        let state = snapshot.state.clone();
-        let timeout_at = cx.now + probe_timeout(cx);
-        let window = Window::default();
-        let is_probing = false;
         let mut outgoing = Outgoing {
             meta,
-            state,
+            state: snapshot.state.clone(),
             acknowledged: 0,
             sent: 0,
-            window,
-            timeout_at,
+            window: Window::default(),
+            timeout_at: cx.now + probe_timeout(cx),
             retries: 0,
-            is_probing,
+            is_probing: false,
             reconnect_probe_at: None,
         };
         outgoing.send_parts(cx, to);
@@ -440,7 +437,10 @@ impl Part for Transfers {
 
     /// Removes nodes that are not members. One that joins again is admitted again, and gets another snapshot.
     fn handle_membership(&mut self, cx: &mut Context) {
-        let Some(members) = cx.membership().filter(|_| cx.leads()) else { return };
+        if !cx.leads() {
+            return;
+        }
+        let Some(members) = cx.membership() else { return };
         self.admitted.retain(|node, _| members.contains(*node));
         self.outgoing.retain(|node, _| members.contains(*node));
     }

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ClusterTime, time_in};
-use crate::node::context::Context;
+use crate::node::context::{Context, LeadershipStart};
 use crate::node::parts::Part;
 use crate::raft::{Content, Persist, Raft, Role, SoftState};
 
@@ -51,12 +51,12 @@ impl TimeKeeper {
             return cx.cluster_time();
         }
         let unapplied =
-            cx.raft.as_ref().filter(|_| cx.applied < cx.last_index()).and_then(Raft::last_command);
+            if cx.applied < cx.last_index() { cx.raft.as_ref().and_then(Raft::last_command) } else { None };
         let logged = unapplied.and_then(|entry| time_in(&entry)).unwrap_or_default();
         cx.cluster_time().max(logged).after(self.time_since_timestamp())
     }
 
-    /// Notes that entries or a snapshot came into the log.
+    /// Records that entries or a snapshot came into the log.
     pub(in crate::node) fn on_persist(&mut self, cx: &Context, persist: &Persist) {
         // A new leader begins its term with an empty entry, which has no time.
         let has_time =
@@ -66,7 +66,7 @@ impl TimeKeeper {
         }
     }
 
-    /// Notes a message of another node. It may be the leader.
+    /// Records a message of another node. It may be the leader.
     pub(in crate::node) fn record_message(&mut self, cx: &Context, from: NodeId) {
         if cx.leader() == Some(from) {
             self.leader_seen_at = cx.now;
@@ -91,7 +91,7 @@ impl Part for TimeKeeper {
             let logged =
                 last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.time_since_timestamp()));
             let time = cx.cluster_state.time().max(logged.unwrap_or_default());
-            cx.leadership_start = Some((cx.now, time));
+            cx.leadership_start = Some(LeadershipStart { at: cx.now, cluster_time: time });
         }
     }
 }

@@ -170,8 +170,13 @@ impl Partitioning {
 
 impl Default for Partitioning {
     fn default() -> Partitioning {
-        let (settings, replicas) = Default::default();
-        Partitioning { weight: 1, rack: None, settings, replicas, features: FEATURE_LEVEL }
+        Partitioning {
+            weight: 1,
+            rack: None,
+            settings: controller::Settings::default(),
+            replicas: replicas::Settings::default(),
+            features: FEATURE_LEVEL,
+        }
     }
 }
 

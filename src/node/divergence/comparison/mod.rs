@@ -68,16 +68,27 @@ pub(in crate::node) struct Comparison {
     pub(in crate::node) is_due: bool,
     /// Index of the last mark.
     pub(super) last: LogIndex,
-    /// Hashes at the last marks. Each with the index of the mark before it, and its own.
-    pub(in crate::node) marks: VecDeque<(LogIndex, LogIndex, Hashes)>,
-    /// Index of the last mark at which the state was encoded, and its length in bytes.
-    measured: (LogIndex, usize),
+    /// Hashes at the last marks.
+    pub(in crate::node) marks: VecDeque<MarkHashes>,
+    /// Index of the last mark at which the state was encoded.
+    measured_at: LogIndex,
+    /// Length of that encoding in bytes.
+    measured_bytes: usize,
     /// Number of marks since then.
     skipped: usize,
     /// Time at which this leader appends the next mark.
     next_mark_at: Option<Instant>,
     /// First difference that this node has found.
     pub(in crate::node) difference: Option<Difference>,
+}
+
+/// The hashes of this node at one mark.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(in crate::node) struct MarkHashes {
+    /// Index of the mark before it.
+    pub(super) previous: LogIndex,
+    pub(super) index: LogIndex,
+    pub(in crate::node) hashes: Hashes,
 }
 
 /// The hash of the answers to the commands from one index to another.
@@ -108,16 +119,13 @@ impl Comparison {
 
     /// Plans the next comparison after a command, as the leader. A new leader does not know if the last one has made it.
     pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
-        if self.next_mark_at.is_none()
-            && self.is_due
-            && cx.leads()
-            && cx.metadata().feature_level() >= DIVERGENCE_CHECKS
-        {
+        let is_needed = self.is_due && self.next_mark_at.is_none();
+        if is_needed && cx.leads() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
             self.next_mark_at = Some(cx.now + INTERVAL);
         }
     }
 
-    /// Notes that a timer may have changed the state.
+    /// Records that a timer may have changed the state.
     pub(in crate::node) fn on_timer_applied(&mut self, cx: &Context) {
         self.is_due = true;
         self.schedule_mark(cx);
@@ -136,32 +144,31 @@ impl Comparison {
         }
     }
 
-    /// Notes the length of the state at a mark, if it was encoded there.
+    /// Records the length of the state at a mark, if it was encoded there.
     pub(in crate::node) fn record_length(&mut self, mark: LogIndex, length: Option<usize>) {
         self.skipped += 1;
         if let Some(length) = length {
-            self.measured = (mark, length);
+            self.measured_at = mark;
+            self.measured_bytes = length;
             self.skipped = 0;
         }
     }
 
     /// Decides whether the state may be small. The state machine says so, or does not know.
     fn may_encode(&self, cx: &Context, is_reported_small: bool) -> bool {
-        let (measured_at, measured) = self.measured;
-        let length =
-            match (is_reported_small, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
-                (true, Some(_)) => return true,
-                (false, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
-                (_, None) => measured,
-            };
+        let later_snapshot = cx.snapshot.as_ref().filter(|latest| latest.at.index > self.measured_at);
+        let length = match later_snapshot {
+            Some(_) if is_reported_small => return true,
+            Some(latest) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
+            None => self.measured_bytes,
+        };
         let bytes_max = state_bytes_max();
-        length
-            <= (bytes_max / MARKS_PER_STATE)
-                .saturating_mul(self.skipped + 1)
-                .clamp(bytes_max, bytes_max * MEASURED_STATES_MAX)
+        // Each mark without an encoding adds to the budget for the next one.
+        let budget = (bytes_max / MARKS_PER_STATE).saturating_mul(self.skipped + 1);
+        length <= budget.clamp(bytes_max, bytes_max * MEASURED_STATES_MAX)
     }
 
-    /// Notes the hashes at a mark. The leader puts its own into the log.
+    /// Records the hashes at a mark. The leader puts its own into the log.
     pub(in crate::node) fn record_hashes(
         &mut self,
         cx: &mut Context,
@@ -169,7 +176,7 @@ impl Comparison {
         mark: LogIndex,
         hashes: Hashes,
     ) {
-        self.marks.push_back((self.last, mark, hashes));
+        self.marks.push_back(MarkHashes { previous: self.last, index: mark, hashes });
         self.last = mark;
         self.answers = Some(0);
         self.is_due = false;
@@ -189,13 +196,13 @@ impl Comparison {
         mark: LogIndex,
         theirs: Hashes,
     ) {
-        let mut marks = self.marks.iter();
-        let Some((before, _, ours)) = marks.find(|(_, index, _)| *index == mark).copied() else { return };
+        let Some(own) = self.marks.iter().find(|own| own.index == mark).copied() else { return };
         let level = cx.metadata().feature_level();
-        let answers = ours.answers.zip(theirs.answers).is_some_and(|(ours, theirs)| ours != theirs);
-        let states = ours.state.zip(theirs.state);
-        if answers || states.is_some_and(|(ours, theirs)| state_hash::differ(ours, theirs, level)) {
-            self.report(cx, binary_versions, leader, supported, answers.then_some(before), mark);
+        let answers_differ =
+            own.hashes.answers.zip(theirs.answers).is_some_and(|(ours, theirs)| ours != theirs);
+        let states = own.hashes.state.zip(theirs.state);
+        if answers_differ || states.is_some_and(|(ours, theirs)| state_hash::differ(ours, theirs, level)) {
+            self.report(cx, binary_versions, leader, supported, answers_differ.then_some(own.previous), mark);
         }
     }
 
@@ -251,7 +258,7 @@ impl Part for Comparison {
             return;
         }
         let control = ControlEntry::Mark {
-            with_state: self.marks.back().is_some_and(|(.., hashes)| hashes.state.is_some()),
+            with_state: self.marks.back().is_some_and(|mark| mark.hashes.state.is_some()),
         };
         cx.handle_raft(raft::Input::Note(control.seal(cx.cluster_time())));
     }
@@ -262,7 +269,7 @@ impl Part for Comparison {
         self.schedule_mark(cx);
     }
 
-    /// Notes that a snapshot has replaced commands, whose answers this node does not know.
+    /// Records that a snapshot has replaced commands, whose answers this node does not know.
     fn handle_restored(&mut self, _: &mut Context) {
         self.answers = None;
         self.first_answers = None;

@@ -104,7 +104,7 @@ impl Verdict {
         self.begin_mark(cx);
     }
 
-    /// Notes hashes from the log. They may be those of an earlier process, so they replace no others.
+    /// Records hashes from the log. They may be those of an earlier process, so they replace no others.
     pub(in crate::node) fn record_claim(
         &mut self,
         cx: &Context,
@@ -121,7 +121,7 @@ impl Verdict {
         self.decide(cx, at);
     }
 
-    /// Notes the hashes of a member, which may be this node.
+    /// Records the hashes of a member, which may be this node.
     pub(in crate::node) fn record_hashes(
         &mut self,
         cx: &Context,
@@ -129,9 +129,9 @@ impl Verdict {
         at: LogIndex,
         hashes: Hashes,
     ) {
-        if let Some(round) = self.rounds.get_mut(&at)
-            && round.hashes.insert(node, hashes) != Some(hashes)
-        {
+        let Some(round) = self.rounds.get_mut(&at) else { return };
+        let previous = round.hashes.insert(node, hashes);
+        if previous != Some(hashes) {
             self.decide(cx, at);
         }
     }
@@ -158,7 +158,8 @@ impl Verdict {
         if round.is_disputed(cx) {
             self.next_poll_at.get_or_insert(cx.now);
         }
-        let (Some(members), Some(own)) = (cx.membership(), round.hashes.get(&cx.config.id)) else { return };
+        let Some(members) = cx.membership() else { return };
+        let Some(own) = round.hashes.get(&cx.config.id) else { return };
         // Equal answers do not show that an earlier difference has left the state.
         let confirms = |other: &Hashes| {
             round.agree(own, other) == Some(true)
@@ -225,8 +226,8 @@ impl Round {
         let claim = self.claim?;
         let members = cx.membership()?;
         let mut opponents = self.nodes(|other| self.agree(&claim.hashes, other) == Some(false));
-        let is_alone =
-            opponents.remove(&cx.config.id) && !opponents.iter().any(|node| members.is_voter(*node));
+        let is_opponent = opponents.remove(&cx.config.id);
+        let is_alone = is_opponent && !opponents.iter().any(|node| members.is_voter(*node));
         // The only voter can differ from its own earlier process.
         (is_alone && !members.is_quorum(&[cx.config.id].into())).then_some(claim)
     }

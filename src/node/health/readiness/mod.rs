@@ -65,14 +65,26 @@ const STALL_INTERVALS: u32 = 20;
 pub(in crate::node) struct Readiness {
     /// Time of the next probe.
     next_probe_at: Instant,
-    /// Commit index of the leader that this node has not applied yet, and the time of its probe.
-    target: Option<(LogIndex, Instant)>,
+    target: Option<Target>,
     /// Time of the last probe whose index this node applied in time.
     caught_up_at: Option<Instant>,
     /// Time at which the copies are compared next.
     next_progress_check_at: Instant,
-    /// The copies that the node waits for, and the time since which they are unchanged.
-    awaited: Option<(CopyProgress, Instant)>,
+    awaited: Option<AwaitedCopies>,
+}
+
+/// A commit index of the leader that this node has not applied yet.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Target {
+    index: LogIndex,
+    probed_at: Instant,
+}
+
+/// The copies that the node waits for.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct AwaitedCopies {
+    progress: CopyProgress,
+    unchanged_since: Instant,
 }
 
 /// What changes while copies make progress.
@@ -80,7 +92,7 @@ pub(in crate::node) struct Readiness {
 struct CopyProgress {
     copied_bytes: u64,
     /// Number of the replicas that have yet to catch up or to move.
-    left: usize,
+    remaining: usize,
 }
 
 /// Sends a probe. Only the answer of the leader has an index.
@@ -112,9 +124,9 @@ impl Readiness {
 
     fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed_at: Instant) {
         // A busy leader is always ahead again, so the earlier target stays while it can be reached in time.
-        let is_pending = self.target.is_some_and(|(_, earlier)| cx.now < earlier + lag_max(cx));
-        if let Some(index) = index.filter(|_| !is_pending) {
-            self.target = Some((index, probed_at));
+        let is_pending = self.target.is_some_and(|earlier| cx.now < earlier.probed_at + lag_max(cx));
+        if !is_pending && let Some(index) = index {
+            self.target = Some(Target { index, probed_at });
             self.next_probe_at = (probed_at + lag_max(cx)).max(self.next_probe_at);
             self.on_applied(cx);
         }
@@ -122,22 +134,24 @@ impl Readiness {
 
     /// Completes the probe whose index the node has applied.
     pub(in crate::node) fn on_applied(&mut self, cx: &Context) {
-        let Some((_, probed_at)) = self.target.take_if(|(index, _)| *index <= cx.applied) else { return };
+        let Some(Target { probed_at, .. }) = self.target.take_if(|target| target.index <= cx.applied) else {
+            return;
+        };
         if cx.now <= probed_at + lag_max(cx) {
             self.caught_up_at = self.caught_up_at.max(Some(probed_at));
         }
         self.next_probe_at = probed_at.next_period(interval(cx)).max(cx.now);
     }
 
-    /// Notes whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.
+    /// Records whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.
     pub(in crate::node) fn watch_copies(&mut self, cx: &Context, copied_bytes: u64) {
         if cx.now < self.next_progress_check_at {
             return;
         }
         self.next_progress_check_at = cx.now + interval(cx);
-        let copies = self.awaited_replicas(cx).map(|left| CopyProgress { copied_bytes, left });
-        if copies != self.awaited.map(|(before, _)| before) {
-            self.awaited = copies.map(|copies| (copies, cx.now));
+        let progress = self.awaited_replicas(cx).map(|remaining| CopyProgress { copied_bytes, remaining });
+        if progress != self.awaited.map(|awaited| awaited.progress) {
+            self.awaited = progress.map(|progress| AwaitedCopies { progress, unchanged_since: cx.now });
         }
     }
 
@@ -163,8 +177,9 @@ impl Readiness {
 
     /// Checks that a node which has not halted is ready.
     pub(in crate::node) fn check(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
-        let has_stalled =
-            self.awaited.is_some_and(|(_, since)| since + interval(cx) * STALL_INTERVALS <= cx.now);
+        let has_stalled = self
+            .awaited
+            .is_some_and(|awaited| awaited.unchanged_since + interval(cx) * STALL_INTERVALS <= cx.now);
         match self.check_conditions(cx, is_store_full) {
             Err(NotReady::OutOfSync(count)) if has_stalled => Err(NotReady::CopyStalled(count)),
             Err(NotReady::TakingOver(node)) if has_stalled => Err(NotReady::TakeoverStalled(node)),
@@ -211,28 +226,36 @@ impl Readiness {
     /// The proofs of a healthy follower are at most two slow probes apart, which also outlasts an election. A leader needs
     /// no proof, but may be deposed soon.
     pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
-        let proved = if cx.leads() { cx.now } else { self.caught_up_at? };
-        Some(proved + lag_max(cx) * 2).filter(|until| cx.now < *until)
+        let proved_at = if cx.leads() { cx.now } else { self.caught_up_at? };
+        let until = proved_at + lag_max(cx) * 2;
+        (cx.now < until).then_some(until)
     }
 
     pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
         if self.caught_up_at.is_some_and(|probed_at| cx.now < probed_at + interval(cx) * VALID_INTERVALS) {
             return Ok(());
         }
-        cx.leader().ok_or(NotReady::NoLeader)?;
-        let behind = |(index, _): (LogIndex, _)| index.value().saturating_sub(cx.applied.value());
-        Err(self.target.map(behind).map_or(NotReady::Unconfirmed, NotReady::Behind))
+        if cx.leader().is_none() {
+            return Err(NotReady::NoLeader);
+        }
+        match self.target {
+            Some(target) => Err(NotReady::Behind(target.index.value().saturating_sub(cx.applied.value()))),
+            None => Err(NotReady::Unconfirmed),
+        }
     }
 }
 
 impl Part for Readiness {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        cx.leader().map(|_| self.next_probe_at)
+        cx.leader().is_some().then_some(self.next_probe_at)
     }
 
     /// Sends a probe, and repeats it with each heartbeat interval until it is answered.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let Some(leader) = cx.leader().filter(|_| self.next_probe_at <= cx.now) else { return };
+        if cx.now < self.next_probe_at {
+            return;
+        }
+        let Some(leader) = cx.leader() else { return };
         self.next_probe_at = cx.now + cx.config.timing.heartbeat_interval;
         if leader == cx.config.id {
             self.set_target(cx, commit_index(cx), cx.now);
@@ -288,12 +311,15 @@ fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
 fn blocking_reason(cx: &Context, is_store_full: bool) -> Option<NotReady> {
+    if is_store_full {
+        return Some(NotReady::DiskFull);
+    }
     let record = cx.metadata().node(cx.config.id);
     let is_fenced = record.is_some_and(|record| {
         record.state == NodeState::Fenced
             && matches!(record.reason, FenceReason::Operator | FenceReason::Disk)
     });
-    is_store_full.then_some(NotReady::DiskFull).or(is_fenced.then_some(NotReady::Fenced))
+    is_fenced.then_some(NotReady::Fenced)
 }
 
 /// Returns the commit index if this node leads, and has committed an entry in its term (Raft §8).

@@ -58,8 +58,14 @@ pub(in crate::node) struct MemberTracker {
     progress: SortedMap<NodeId, MemberProgress>,
     /// Time of the next review of the learners.
     next_review_at: Option<Instant>,
-    /// Request that waits for the end of a leadership transfer, and its deadline.
-    hand_over: Option<(RequestId, Instant)>,
+    hand_over: Option<PendingHandOver>,
+}
+
+/// A request that waits for the end of a leadership transfer.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct PendingHandOver {
+    id: RequestId,
+    deadline: Instant,
 }
 
 /// What a leader has observed about one node.
@@ -132,23 +138,25 @@ impl MemberTracker {
 
     /// Returns the problem of a leader that needs a voter without its state for a quorum.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
-        let members = cx.membership().filter(|_| cx.leads())?;
+        if !cx.leads() {
+            return None;
+        }
+        let members = cx.membership()?;
         let node = members.members().find(|node| members.is_voter(*node) && cx.is_fetching(*node))?;
         (!members.is_quorum(&self.acknowledging_members(cx))).then_some(Problem::QuorumAwaitsState { node })
     }
 
     /// Schedules the next review, which is needed only while there are learners.
     pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
-        let is_needed = |raft: &Raft| {
-            let has_learners = !raft.membership().learners().is_empty();
-            cx.leads() && (has_learners || is_enrolling(cx))
-        };
-        let interval = cx.config.timing.election_timeout.start;
-        let wanted = cx.raft.as_ref().is_some_and(is_needed).then(|| cx.now + interval);
-        self.next_review_at = wanted.map(|at| self.next_review_at.unwrap_or(at));
+        let has_learners = cx.membership().is_some_and(|members| !members.learners().is_empty());
+        if cx.leads() && (has_learners || is_enrolling(cx)) {
+            self.next_review_at.get_or_insert(cx.now + cx.config.timing.election_timeout.start);
+        } else {
+            self.next_review_at = None;
+        }
     }
 
-    /// Notes which learners have completed a round, and whether they were fast enough.
+    /// Records which learners have completed a round, and whether they were fast enough.
     fn update_catch_up_rounds(&mut self, cx: &Context) {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
         let last = raft.indexes().last;
@@ -179,12 +187,15 @@ impl MemberTracker {
 
     /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
     fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
+        if !cx.has_applied_decisions() {
+            return None;
+        }
         let membership = cx.membership()?;
         let is_promotable = |node: &NodeId| {
             let mut predecessors = cx.cluster_state.enrollment().predecessors(*node);
             is_listed_as(cx, *node, votes) && !predecessors.any(|former| membership.is_voter(former))
         };
-        self.ready_learners(cx).into_iter().find(is_promotable).filter(|_| cx.has_applied_decisions())
+        self.ready_learners(cx).into_iter().find(is_promotable)
     }
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
@@ -244,8 +255,8 @@ impl MemberTracker {
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
             return cx.reject_request(id, Rejection::Denied(why));
         }
-        if let Some(last) =
-            cx.cluster_state.loss().and_then(|loss| loss.last_assigned).filter(|_| cx.may_be_lost(node))
+        if cx.may_be_lost(node)
+            && let Some(last) = cx.cluster_state.loss().and_then(|loss| loss.last_assigned)
         {
             let why = format!(
                 "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last}"
@@ -254,10 +265,12 @@ impl MemberTracker {
         }
         let change = Change::one(Step::AddLearner(node));
         // The listing of a suspended member may name the disk that it has lost.
-        let listing = match cx.member_record(node).filter(|_| !is_suspended(cx, node)) {
+        let listing = match cx.member_record(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
-            Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
-            None => Listing::unclaimed(address, votes),
+            Some(known) if !is_suspended(cx, node) => {
+                Listing { votes: known.votes && votes, ..known.clone() }
+            }
+            Some(_) | None => Listing::unclaimed(address, votes),
         };
         match self.check_change(cx, proposals, &change).and_then(|()| append_decision(cx, node, listing)) {
             Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
@@ -274,10 +287,9 @@ impl MemberTracker {
         from: Caller,
         steps: Vec<Step>,
     ) {
-        let leaves = |node| steps == [Step::Remove(node)];
         let is_authorized = match from {
             Caller::Operator => true,
-            Caller::Node(node) => leaves(node),
+            Caller::Node(node) => steps == [Step::Remove(node)],
             Caller::Client => false,
         };
         let may_be_requested = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
@@ -339,7 +351,8 @@ impl MemberTracker {
             if let Some((topic, number)) = metadata.partitions_lost_with(node, stays).next() {
                 let record =
                     metadata.topic_named(topic).and_then(|(_, topic)| topic.partitions.get(to_usize(number)));
-                let down = record.and_then(|record| record.replicas.iter().find(|it| !active.contains(it)));
+                let down = record
+                    .and_then(|record| record.replicas.iter().find(|replica| !active.contains(replica)));
                 let first =
                     down.map_or_else(String::new, |down| format!("start or remove node {down}, and then "));
                 return Err(Rejection::OnlyCopy(format!(
@@ -362,7 +375,7 @@ impl MemberTracker {
         } else if to == Some(cx.config.id) {
             return reply_handed_over(cx, id);
         } else if let Some(to) = self.successor(cx, to) {
-            self.hand_over = Some((id, cx.now + activity_timeout(cx)));
+            self.hand_over = Some(PendingHandOver { id, deadline: cx.now + activity_timeout(cx) });
             return cx.handle_raft(raft::Input::HandOver(to));
         } else {
             Rejection::NoSuccessor
@@ -389,7 +402,10 @@ impl MemberTracker {
     /// Returns the active voters whose logs are caught up, the fittest first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
         let all = cx.membership().map(|members| self.successors(cx, members)).unwrap_or_default();
-        all.into_iter().filter(|it| it.matched >= cx.reports.caught_up_at).map(|it| it.node).collect()
+        all.into_iter()
+            .filter(|progress| progress.matched >= cx.reports.caught_up_at)
+            .map(|progress| progress.node)
+            .collect()
     }
 
     /// Returns the active voters that are still voters in `next`, in the order in which they should take over.
@@ -398,16 +414,15 @@ impl MemberTracker {
         let active = self.acknowledging_members(cx);
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {
-            *node != cx.config.id
-                && raft.membership().voters().contains(node)
-                && next.voters().contains(node)
-                && active.contains(node)
-                && may_take_over(cx, *node)
+            let stays_voter = raft.membership().voters().contains(node) && next.voters().contains(node);
+            let is_available = active.contains(node) && may_take_over(cx, *node);
+            *node != cx.config.id && stays_voter && is_available
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
-            let handicap = fitness.unfitness(&cx.config.timing, 0).map(|_| fitness.delay(0));
-            (*matched < cx.reports.caught_up_at, handicap, Reverse((fitness.priority, *matched, *node)))
+            let is_behind = *matched < cx.reports.caught_up_at;
+            let delay_if_unfit = fitness.unfitness(&cx.config.timing, 0).is_some().then(|| fitness.delay(0));
+            (is_behind, delay_if_unfit, Reverse((fitness.priority, *matched, *node)))
         });
         successors
     }
@@ -432,7 +447,7 @@ impl MemberTracker {
 
     /// Replies to the request for a leadership transfer, after another leader is known or the time is up.
     fn end_hand_over(&mut self, cx: &mut Context) {
-        if let Some((id, _)) = self.hand_over.take() {
+        if let Some(PendingHandOver { id, .. }) = self.hand_over.take() {
             if cx.leads() {
                 cx.reject_request(id, Rejection::StillLeads);
             } else {
@@ -488,13 +503,16 @@ impl MemberTracker {
 
     /// Returns the change that retires a member whose successor has caught up.
     fn retirement(&self, cx: &Context) -> Option<Change> {
+        if !cx.has_applied_decisions() {
+            return None;
+        }
         let membership = cx.membership()?;
         let enrollment = cx.cluster_state.enrollment();
         let ready = self.ready_learners(cx);
         let arrived =
             enrollment.admissions.keys().filter(|node| membership.is_voter(**node) || ready.contains(node));
         let mut pairs = arrived.flat_map(|node| enrollment.predecessors(*node).map(|former| (*node, former)));
-        pairs.find_map(|(node, former)| self.retire(cx, former, node)).filter(|_| cx.has_applied_decisions())
+        pairs.find_map(|(node, former)| self.retire(cx, former, node))
     }
 
     /// Returns the change that retires a silent member, and passes its vote to its successor.
@@ -508,27 +526,30 @@ impl MemberTracker {
         if former == cx.config.id || cx.now < self.activity(former)?.last_message_at + retirement_delay() {
             return None;
         }
-        let step = if has_last_copy(cx, former) {
-            membership.is_voter(former).then_some(Step::Demote(former))?
-        } else {
+        let step = if !has_last_copy(cx, former) {
             Step::Remove(former)
+        } else if membership.is_voter(former) {
+            Step::Demote(former)
+        } else {
+            return None;
         };
-        let inherits = membership.is_voter(former)
+        let inherits_vote = membership.is_voter(former)
             && !membership.is_voter(successor)
             && is_listed_as(cx, successor, true);
-        let steps = inherits.then_some(Step::Promote(successor)).into_iter().chain([step]);
-        Some(Change::Steps(steps.collect())).filter(|change| self.preserves_quorum(cx, change))
+        let steps = if inherits_vote { vec![Step::Promote(successor), step] } else { vec![step] };
+        let change = Change::Steps(steps);
+        self.preserves_quorum(cx, &change).then_some(change)
     }
 }
 
 impl Part for MemberTracker {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        let hand_over = self.hand_over.as_ref().map(|(_, until)| *until);
+        let hand_over = self.hand_over.map(|pending| pending.deadline);
         self.next_review_at.into_iter().chain(hand_over).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.hand_over.as_ref().is_some_and(|(_, until)| *until <= cx.now) {
+        if self.hand_over.is_some_and(|pending| pending.deadline <= cx.now) {
             self.end_hand_over(cx);
         }
         if self.next_review_at.is_some_and(|at| at <= cx.now) {
@@ -587,7 +608,7 @@ fn is_suspended(cx: &Context, node: NodeId) -> bool {
 
 /// Suspends a member, and first records its role in the directory.
 ///
-/// A standby that has replaced a voter is still listed as a standby, and a founder may not be listed yet.
+/// A standby that has replaced a voter is still listed as a standby, and an initial member may not be listed yet.
 pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName) {
     if cx.cluster_state.lists_suspended_members() {
         let is_voter = cx.is_voter(node);
@@ -652,7 +673,7 @@ pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Lis
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
         Some(known) if cx.is_member(node) || is_suspended(cx, node) => known.votes,
-        // A founding member that was demoted before it was ever listed.
+        // A initial member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
         Some(_) | None => announced.votes,
     };

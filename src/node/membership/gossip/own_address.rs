@@ -62,17 +62,18 @@ impl OwnAddress {
     }
 
     pub(super) fn resolve_if_due(&mut self, cx: &mut Context) {
-        let Some(gossip) =
-            cx.config.gossip.as_ref().filter(|_| self.next_lookup_at.is_some_and(|at| at <= cx.now))
-        else {
+        if self.next_lookup_at.is_none_or(|at| cx.now < at) {
             return;
-        };
+        }
+        let Some(gossip) = &cx.config.gossip else { return };
         let interval = if self.current.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
         self.next_lookup_at = Some(cx.now + interval);
-        // The transport has to know a peer to find the address from which this node reaches it.
-        let peers = gossip.seeds.iter().filter(|_| self.current.is_none()).cloned();
-        let names = peers.chain(gossip.own_name(&cx.config.address));
-        cx.outputs.extend(names.map(|name| Output::Gossip(swim::Output::Resolve(name))));
+        let resolve = |name| Output::Gossip(swim::Output::Resolve(name));
+        if self.current.is_none() {
+            // The transport has to know a peer to find the address from which this node reaches it.
+            cx.outputs.extend(gossip.seeds.iter().cloned().map(resolve));
+        }
+        cx.outputs.extend(gossip.own_name(&cx.config.address).map(resolve));
     }
 
     /// Handles the addresses of a resolved name, which may be this node's own name. Returns the address to advertise.

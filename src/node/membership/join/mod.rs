@@ -55,9 +55,8 @@ const INTERVAL_FACTOR: u32 = 2;
 pub(in crate::node) struct JoinState {
     /// Time of the next announcement, if the node has to announce itself.
     next_announcement_at: Option<Instant>,
-    /// Leader that has accepted the announcement, and the lowest index of a first snapshot. The node accepts a first
-    /// snapshot only from this leader, and none with a lower index.
-    snapshot_source: Option<(NodeId, LogIndex)>,
+    /// The node accepts a first snapshot only from this source.
+    snapshot_source: Option<SnapshotSource>,
     /// ID from the last [`Notice::Prove`], which the next announcement repeats.
     proves: Option<CallId>,
     /// Number of the last [`Notice::Prove`] that this node sent.
@@ -68,6 +67,14 @@ pub(in crate::node) struct JoinState {
     dialled: usize,
     /// Members that have reported the removal of this node.
     removal_reported_by: BTreeSet<NodeId>,
+}
+
+/// The leader that has accepted the announcement.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct SnapshotSource {
+    leader: NodeId,
+    /// Lowest index of a first snapshot.
+    index_min: LogIndex,
 }
 
 /// Step that a leader takes for a node that announces itself.
@@ -88,7 +95,7 @@ type Compatibility = Option<Result<(), OtherRules>>;
 impl JoinState {
     /// Checks that this node accepts a first snapshot at `index` from `node`.
     pub(in crate::node) fn is_snapshot_source(&self, node: NodeId, index: LogIndex) -> bool {
-        self.snapshot_source.is_some_and(|(host, begins)| host == node && begins <= index)
+        self.snapshot_source.is_some_and(|source| source.leader == node && source.index_min <= index)
     }
 
     /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
@@ -130,8 +137,7 @@ impl JoinState {
             | FormationState::Damaged
             | FormationState::Removed => Life::Member,
         };
-        let proves = self.proves;
-        let message = PeerMessage::Announce { listing: cx.own_member_record(), life, proves };
+        let message = PeerMessage::Announce { listing: cx.own_member_record(), life, proves: self.proves };
         let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
         match leader {
             Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.own_member_record()),
@@ -142,14 +148,12 @@ impl JoinState {
                 }
                 let names: Vec<PeerName> = cx.links.connected().cloned().collect();
                 for name in names {
-                    // Each side must know the other's founders: a link can lead to another cluster of the same name.
+                    // Each side must know the other's initial voters: a link can lead to another cluster of the same name.
                     if life != Life::Member {
                         let greeting = PeerMessage::Formation(cx.formation.greeting());
                         cx.send_when_durable(Peer::Address(name.clone()), greeting, None);
                     }
-                    let to = Peer::Address(name);
-                    let message = message.clone();
-                    cx.send_when_durable(to, message, None);
+                    cx.send_when_durable(Peer::Address(name), message.clone(), None);
                 }
             }
         }
@@ -178,7 +182,9 @@ impl JoinState {
                     cx.add_temporary_peer(leader, &address);
                 }
             }
-            Notice::Noted { begins } => self.snapshot_source = begins.map(|begins| (from, begins)),
+            Notice::Noted { begins } => {
+                self.snapshot_source = begins.map(|index_min| SnapshotSource { leader: from, index_min })
+            }
             Notice::Prove(call) if self.proves == Some(call) => {}
             Notice::Prove(call) => {
                 self.proves = Some(call);
@@ -210,7 +216,9 @@ impl JoinState {
         }
         removal_reported_by.retain(|node| membership.is_voter(*node));
         let mut confirming = removal_reported_by.clone();
-        confirming.extend(is_in_log.then_some(own));
+        if is_in_log {
+            confirming.insert(own);
+        }
         if membership.is_quorum(&confirming) {
             cx.formation.handle(cx.now, formation::Input::PutOut);
         }
@@ -243,7 +251,9 @@ impl Part for JoinState {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if cx.links.expire(cx.now) | cx.links.redial(cx.now, &mut cx.outputs) {
+        let has_expired = cx.links.expire(cx.now);
+        let has_redialled = cx.links.redial(cx.now, &mut cx.outputs);
+        if has_expired || has_redialled {
             cx.update_links();
         }
         self.announce_if_due(cx);
@@ -274,7 +284,7 @@ fn reached_leader(cx: &Context) -> Option<NodeId> {
     cx.leader().filter(|leader| *leader == cx.config.id || cx.links.reached_at(*leader).is_some())
 }
 
-/// Answers the announcement of a node, unless this node leads and has to take a step for it. Returns whether it has.
+/// Answers the announcement of a node, unless this node leads and has to take a step for it. Returns whether it has to.
 pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_removed = cx.was_removed(from);
@@ -333,9 +343,10 @@ pub(in crate::node) fn next_join_step(
     life: Life,
     compatibility: Compatibility,
 ) -> JoinStep {
-    let Some(raft) = cx.raft.as_ref().filter(|_| cx.has_applied_decisions()) else {
+    if !cx.has_applied_decisions() {
         return JoinStep::Nothing;
-    };
+    }
+    let Some(raft) = &cx.raft else { return JoinStep::Nothing };
     let own = cx.config.id;
     let membership = raft.membership();
     let known = cx.member_record(from);

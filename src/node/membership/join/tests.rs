@@ -123,7 +123,10 @@ fn address_of_a_member_is_dialed_again_if_a_removed_node_that_is_still_listed_an
 
 #[test]
 fn first_snapshot_must_not_be_older_than_the_admission() {
-    let join = JoinState { snapshot_source: Some((id(2), LogIndex::new(5))), ..JoinState::default() };
+    let join = JoinState {
+        snapshot_source: Some(SnapshotSource { leader: id(2), index_min: LogIndex::new(5) }),
+        ..JoinState::default()
+    };
     assert_eq!(
         [4, 5, 6].map(|index| join.is_snapshot_source(id(2), LogIndex::new(index))),
         [false, true, true]

@@ -127,7 +127,8 @@ impl Leadership {
         self.next_review_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.leads();
-        self.reach.review(cx, self.priority > 0, !(is_on_probation && self.probation.was_cut_off));
+        let may_take_over = !(is_on_probation && self.probation.was_cut_off);
+        self.reach.review(cx, self.priority > 0, may_take_over);
         let own = if is_on_probation {
             Fitness { last_delay: self.probation.delay, ..measured }
         } else if self.reach.is_below_leader(cx) {

@@ -22,10 +22,16 @@ const VALID_FACTOR: u32 = 2;
 pub(in crate::node) struct Reach {
     /// Time of the last answer of each member.
     last_response_at: SortedMap<NodeId, Instant>,
-    /// The members that each node has last missed, and the time of that report.
-    reports: SortedMap<NodeId, (BTreeSet<NodeId>, Instant)>,
+    reports: SortedMap<NodeId, ReachReport>,
     /// The members that this node has missed at its last review, if it has measured them.
     unreached: BTreeSet<NodeId>,
+}
+
+/// The members that another node has last missed.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct ReachReport {
+    unreached: BTreeSet<NodeId>,
+    received_at: Instant,
 }
 
 impl Reach {
@@ -37,7 +43,7 @@ impl Reach {
 
     pub(in crate::node) fn record_report(&mut self, cx: &Context, from: NodeId, unreached: BTreeSet<NodeId>) {
         if cx.is_member(from) {
-            self.reports.insert(from, (unreached, cx.now));
+            self.reports.insert(from, ReachReport { unreached, received_at: cx.now });
         }
     }
 
@@ -45,13 +51,13 @@ impl Reach {
     /// `may_take_over`.
     pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_take_over: bool) {
         self.last_response_at.retain(|_, at| cx.now < *at + validity(cx));
-        self.reports.retain(|_, (_, at)| cx.now < *at + validity(cx));
+        self.reports.retain(|_, report| cx.now < report.received_at + validity(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
         let requesting_leader =
             cx.leader().filter(|leader| may_take_over && !cx.leads() && self.reports.contains_key(leader));
         // The first answers to a new leader are on their way.
-        let has_led_for_long = cx.leadership_start.is_some_and(|(since, _)| since + validity(cx) <= cx.now);
+        let has_led_for_long = cx.leadership_start.is_some_and(|start| start.at + validity(cx) <= cx.now);
         let should_measure =
             if cx.leads() { has_led_for_long } else { has_priority || requesting_leader.is_some() };
         if !should_measure || !is_voter || !cx.can_send() {
@@ -76,15 +82,13 @@ impl Reach {
             && self
                 .unreached
                 .iter()
-                .any(|node| of_leader.is_none_or(|(unreached_by_peer, _)| !unreached_by_peer.contains(node)))
+                .any(|node| of_leader.is_none_or(|report| !report.unreached.contains(node)))
     }
 
     /// Returns whether a voter reaches all members that this leader does, and another one.
     pub(super) fn is_exceeded_by(&self, voter: NodeId) -> bool {
-        let unreached_by_peer = self.reports.get(&voter).map(|(unreached_by_peer, _)| unreached_by_peer);
-        unreached_by_peer.is_some_and(|unreached_by_peer| {
-            unreached_by_peer.len() < self.unreached.len() && unreached_by_peer.is_subset(&self.unreached)
-        })
+        let Some(report) = self.reports.get(&voter) else { return false };
+        report.unreached.len() < self.unreached.len() && report.unreached.is_subset(&self.unreached)
     }
 
     fn measure(&mut self, cx: &mut Context) {

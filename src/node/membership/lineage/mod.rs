@@ -6,8 +6,8 @@
 //!
 //! # Two nodes with one ID
 //!
-//! A test system has the ID of a real member, so the ID of a sender does not show its cluster. Its *stamp* does: the lineage
-//! that QUIC streams have, and from feature level 7 each [`OpaqueMessage`](crate::node::OpaqueMessage). Without a stamp, the
+//! A test system has the ID of a real member, so the ID of a sender does not show its cluster. Its lineage does: the one
+//! that QUIC streams have, and from feature level 7 each [`OpaqueMessage`](crate::node::OpaqueMessage). Without that, the
 //! node drops the messages of an ID that has greeted it with another lineage, unless it is connected to a member with that ID.
 //! A joining node that expects a lineage treats every ID in that way.
 //!
@@ -46,15 +46,21 @@ pub(super) const NODES_MAX: usize = 64;
 /// What this node knows about the lineages of its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Lineages {
-    /// Lineage of the senders of messages without a stamp of their own, as the driver has announced it.
+    /// Lineage of the senders of messages without a lineage of their own, as the driver has announced it.
     pub(in crate::node) announced_lineage: Option<Lineage>,
     /// Links that are up, and have not shown the lineage of this node yet.
     unconfirmed: BTreeSet<PeerName>,
     next_greeting_at: Instant,
-    /// Nodes of other lineages, each with the time until which that counts.
-    foreign: SortedMap<NodeId, (Lineage, Instant)>,
+    /// Nodes of other lineages.
+    foreign: SortedMap<NodeId, ForeignLineage>,
     /// Time before which this leader does not propose a lineage again.
     next_proposal_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct ForeignLineage {
+    lineage: Lineage,
+    expires_at: Instant,
 }
 
 /// The cluster from which a message comes.
@@ -77,7 +83,7 @@ pub(in crate::node) enum GreetingOutcome {
         /// The address at which it has answered, if the greeting is an answer.
         answered_at: Option<PeerName>,
     },
-    /// A cluster with another ID and the same founders, which was never recovered, counts this node as a member.
+    /// A cluster with another ID and the same initial voters, which was never recovered, counts this node as a member.
     Claimed,
 }
 
@@ -107,16 +113,18 @@ impl Lineages {
             (cx.is_joining_lineage() || self.is_known_as_foreign(cx, from))
                 && cx.links.reaching(from).all(|name| self.unconfirmed.contains(name))
         };
-        match lineage_in_greeting.or(lineage).or(self.announced_lineage).zip(cx.lineage()) {
-            Some((theirs, own)) if theirs == own => Source::Own,
-            None if !is_doubtful() => Source::Unknown,
-            Some(_) | None => Source::Foreign,
+        let senders_lineage = lineage_in_greeting.or(lineage).or(self.announced_lineage);
+        if let Some(theirs) = senders_lineage
+            && let Some(own) = cx.lineage()
+        {
+            return if theirs == own { Source::Own } else { Source::Foreign };
         }
+        if is_doubtful() { Source::Foreign } else { Source::Unknown }
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
     pub(in crate::node) fn is_known_as_foreign(&self, cx: &Context, node: NodeId) -> bool {
-        self.foreign.get(&node).is_some_and(|(_, until)| cx.now < *until)
+        self.foreign.get(&node).is_some_and(|foreign| cx.now < foreign.expires_at)
     }
 
     pub(in crate::node) fn handle_greeting(
@@ -137,8 +145,11 @@ impl Lineages {
         let is_own = greeting.lineage == own;
         let link = &greeting.dialed;
         let is_at_link = greeting.is_response && cx.links.node_at(link) == Some(from);
-        if is_at_link && cx.links.set_foreign(link, !is_own) {
-            cx.update_links();
+        if is_at_link {
+            let has_changed = cx.links.set_foreign(link, !is_own);
+            if has_changed {
+                cx.update_links();
+            }
         }
         if !is_own {
             self.record_foreign(cx, from, greeting);
@@ -164,30 +175,30 @@ impl Lineages {
     }
 
     fn record_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
-        self.foreign.retain(|_, (_, until)| cx.now < *until);
+        self.foreign.retain(|_, foreign| cx.now < foreign.expires_at);
         if self.foreign.len() < NODES_MAX || self.foreign.contains_key(&from) {
-            self.foreign.insert(from, (greeting.lineage, cx.now + FOREIGN_TTL));
+            self.foreign
+                .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
         }
-        // Clusters with different founders compare their ages, which needs a link in each direction.
+        // Clusters with different initial voters compare their ages, which needs a link in each direction.
         let has_other_founders =
             greeting.founders.is_some() && greeting.founders.as_ref() != cx.formation.standing().cluster();
         if (!cx.is_member(from) || has_other_founders) && !has_other_route(cx, from, &greeting.address) {
             cx.add_temporary_peer(from, &greeting.address);
         } else if has_other_founders && cx.is_member(from) && from != cx.config.id {
-            // The ID counts as foreign until the member names its founders again.
-            let greeting_again = PeerMessage::Formation(cx.formation.greeting());
-            cx.send_to(from, greeting_again);
+            // The ID counts as foreign until the member names its initial voters again.
+            cx.send_to(from, PeerMessage::Formation(cx.formation.greeting()));
         }
     }
 
     /// Returns a node of another lineage, or a former member that still runs. A test system hides neither.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
         let foreign = |is_independent: bool| {
-            let mut current = self.foreign.iter().filter(|(_, (_, until))| cx.now < *until);
-            let (node, (lineage, _)) = current.find(|(_, (lineage, _))| {
-                cx.lineage().is_some_and(|own| lineage.is_independent_of(&own)) == is_independent
+            let mut current = self.foreign.iter().filter(|(_, foreign)| cx.now < foreign.expires_at);
+            let (node, foreign) = current.find(|(_, foreign)| {
+                cx.lineage().is_some_and(|own| foreign.lineage.is_independent_of(&own)) == is_independent
             })?;
-            Some(Problem::OtherCluster { node: *node, lineage: Some(*lineage) })
+            Some(Problem::OtherCluster { node: *node, lineage: Some(foreign.lineage) })
         };
         let former = || {
             let mut former = cx.cluster_state.loss()?.former.iter();
@@ -226,7 +237,7 @@ impl Part for Lineages {
 
 /// Checks whether this node handles a message from another lineage.
 pub(in crate::node) fn may_cross(cx: &Context, message: &PeerMessage) -> bool {
-    // A joining node would take the founders of the other cluster for those of its own.
+    // A joining node would take the initial voters of the other cluster for those of its own.
     if cx.raft.is_none() { matches!(message, PeerMessage::Greeting(_)) } else { message.may_cross_lineages() }
 }
 
@@ -262,11 +273,11 @@ fn send(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Gree
 
 /// Checks whether a greeting may come from the cluster of which this one is a second bootstrap.
 fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
-    greeting.knows_recipient
-        && !cx.was_removed(from)
-        && cx.cluster_state.descent().is_some_and(|own| own.origin != Origin::Restore)
-        && greeting.origin == Origin::Bootstrap
-        && greeting.founders.as_ref() == cx.formation.standing().cluster()
+    let counts_this_node = greeting.knows_recipient && !cx.was_removed(from);
+    let is_own_unrestored = cx.cluster_state.descent().is_some_and(|own| own.origin != Origin::Restore);
+    let has_same_bootstrap = greeting.origin == Origin::Bootstrap
+        && greeting.founders.as_ref() == cx.formation.standing().cluster();
+    counts_this_node && is_own_unrestored && has_same_bootstrap
 }
 
 /// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`, unless that

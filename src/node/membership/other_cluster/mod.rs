@@ -9,15 +9,15 @@
 //!
 //! # Detection
 //!
-//! 1. *Different founding nodes.* A member greets each node that it connects to, and both name the founding nodes of
+//! 1. *Different initial voters.* A member greets each node that it connects to, and both name the initial voters of
 //!    their clusters, which never change.
-//! 2. *The same founding nodes, but an unknown leader.* A leader that has committed an entry in its term knows every
+//! 2. *The same initial voters, but an unknown leader.* A leader that has committed an entry in its term knows every
 //!    member that the cluster has ever had. Any other node that keeps acting as a leader leads another cluster. A
-//!    deposed leader briefly looks the same, so the *trial* lasts a few election timeouts, by which time a deposed
+//!    deposed leader briefly looks the same, so its *observation* lasts a few election timeouts, by which time a deposed
 //!    leader would have noticed the loss of its quorum. Writes are rejected as busy meanwhile: they could either not
-//!    commit, or would commit in the wrong cluster. Clusters with different [lineages](super::lineage) need no trial.
+//!    commit, or would commit in the wrong cluster. Clusters with different [lineages](super::lineage) need no observation.
 //!
-//! A joining node has recorded the founding nodes of one cluster, but announces itself on all links. It ignores the members
+//! A joining node has recorded the initial voters of one cluster, but announces itself on all links. It ignores the members
 //! of any other cluster, whose leader also refuses it.
 //!
 //! # Resolution
@@ -29,7 +29,7 @@
 //! when it hears the other leader.
 //!
 //! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
-//! founding nodes break a tie. In the second case, it is the one whose leader does not know the other leader, because
+//! initial voters break a tie. In the second case, it is the one whose leader does not know the other leader, because
 //! the other cluster remembers a member of this one from before.
 
 use core::time::Duration;
@@ -62,10 +62,30 @@ pub(in crate::node) struct OtherClusters {
     foreign_nodes: SortedMap<NodeId, ForeignNode>,
     /// Leaders that this node has heard within the last election timeout, and does not know.
     unknown_leaders: SortedMap<NodeId, Observation>,
-    /// Node of an older cluster with other founders, as this node's leader has reported it, and the time until which that counts.
-    reported: Option<(NodeId, Instant)>,
+    /// What this node's leader has reported about a cluster with other initial voters.
+    reported: Option<OlderClusterReport>,
     /// Earliest time at which this leader repeats such a report.
     next_report_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct OlderClusterReport {
+    /// A node of the older cluster.
+    node: NodeId,
+    expires_at: Instant,
+}
+
+/// The time for which another cluster has had a leader, as that leader has reported it.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct ReportedAge {
+    time: ClusterTime,
+    received_at: Instant,
+}
+
+impl ReportedAge {
+    fn at(self, now: Instant) -> ClusterTime {
+        self.time.after(now.saturating_since(self.received_at))
+    }
 }
 
 /// The messages of an unknown leader.
@@ -87,16 +107,15 @@ impl Observation {
 /// Node of another cluster, and what is known of that cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 enum ForeignNode {
-    /// The cluster has other founders. If its leader has reported for how long the cluster has had a leader, that
-    /// time and the time of the report.
-    OtherFounders(VoterSet, Option<(ClusterTime, Instant)>),
-    /// The cluster has the same founders, and is the older one.
+    /// The cluster has other initial voters.
+    OtherFounders(VoterSet, Option<ReportedAge>),
+    /// The cluster has the same initial voters, and is the older one.
     Older,
-    /// The cluster has the same founders, and is the younger one. This expires, because the node has the ID of a member.
+    /// The cluster has the same initial voters, and is the younger one. This expires, because the node has the ID of a member.
     Younger { until: Instant },
-    /// The node is no member yet. With this disk, it has begun to join a cluster with other founders.
+    /// The node is no member yet. With this disk, it has begun to join a cluster with other initial voters.
     Joining(Token),
-    /// The node has named these founders before this one became a member, so they have yet to be compared.
+    /// The node has named these initial voters before this one became a member, so they have yet to be compared.
     Uncompared(VoterSet),
 }
 
@@ -158,7 +177,7 @@ impl OtherClusters {
         matches!(self.foreign_nodes.get(&node), Some(ForeignNode::OtherFounders(..) | ForeignNode::Older))
     }
 
-    /// Compares the founding nodes of a peer's cluster with those of this one.
+    /// Compares the initial voters of a peer's cluster with those of this one.
     pub(in crate::node) fn compare_founders(
         &mut self,
         cx: &mut Context,
@@ -194,7 +213,7 @@ impl OtherClusters {
         }
     }
 
-    /// Checks that a node has not recorded other founders on this disk. As a member, it would take this cluster for another one.
+    /// Checks that a node has not recorded other initial voters on this disk. As a member, it would take this cluster for another one.
     pub(in crate::node) fn check_joining(
         &self,
         cx: &Context,
@@ -225,7 +244,7 @@ impl OtherClusters {
             return false;
         }
         if self.is_of_older_cluster(from) {
-            // The trial continues, and so repeats the verdict.
+            // The observation continues, and so repeats the verdict.
             self.is_unknown_to_all(cx, from, message);
             return true;
         }
@@ -236,7 +255,8 @@ impl OtherClusters {
     ///
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
     fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
-        let (Some(raft), PeerMessage::Raft(message)) = (&cx.raft, message) else { return false };
+        let Some(raft) = &cx.raft else { return false };
+        let PeerMessage::Raft(message) = message else { return false };
         let own = cx.config.id;
         let membership = raft.membership();
         if membership.has_known(from) {
@@ -244,7 +264,8 @@ impl OtherClusters {
         }
         let knows_all = raft.has_committed_in_its_term() || membership.members().eq([own]);
         let is_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
-        if knows_all && is_leader && message.to == own && raft::is_well_formed(message) {
+        let acts_as_own_leader = is_leader && message.to == own;
+        if knows_all && acts_as_own_leader && raft::is_well_formed(message) {
             self.observe_unknown_leader(cx, from);
         }
         knows_all
@@ -271,7 +292,7 @@ impl OtherClusters {
         }
     }
 
-    /// Handles that `from`, whose cluster has another ID and the same founders, counts this node as a member.
+    /// Handles that `from`, whose cluster has another ID and the same initial voters, counts this node as a member.
     ///
     /// That cluster is the older one if this one has never known the sender.
     pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
@@ -296,13 +317,13 @@ impl OtherClusters {
             return;
         }
         if !is_final {
-            self.reported = Some((older, cx.now + NOTICE_TTL));
+            self.reported = Some(OlderClusterReport { node: older, expires_at: cx.now + NOTICE_TTL });
         } else if cx.membership().is_some_and(|members| !members.has_known(older)) {
             self.record_foreign_node(cx, older, ForeignNode::Older);
         }
     }
 
-    /// Returns a node of a cluster with other founders that is older. Only a leader can compare the ages.
+    /// Returns a node of a cluster with other initial voters that is older. Only a leader can compare the ages.
     fn older_of_other_founders(&self, cx: &Context) -> Option<NodeId> {
         let has_other_founders =
             |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::OtherFounders(..));
@@ -354,12 +375,13 @@ impl OtherClusters {
 
     fn record_cluster_age(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
         if let Some(ForeignNode::OtherFounders(founders, _)) = self.foreign_nodes.get(&from) {
-            let foreign_node = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
+            let foreign_node =
+                ForeignNode::OtherFounders(founders.clone(), Some(ReportedAge { time, received_at: cx.now }));
             self.record_foreign_node(cx, from, foreign_node);
         }
     }
 
-    /// Tells another leader if this cluster wins by its founding nodes.
+    /// Tells another leader if this cluster wins by its initial voters.
     ///
     /// Each leader underestimates the other's age by the delay of a message. So the other one may see no tie, and win as well.
     fn report_tie(&self, cx: &mut Context, to: NodeId) {
@@ -369,13 +391,11 @@ impl OtherClusters {
     }
 
     fn wins_tie(&self, cx: &Context, against: NodeId) -> bool {
-        let Some(foreign_node @ ForeignNode::OtherFounders(_, Some((time, reported_at)))) =
-            self.foreign_nodes.get(&against)
+        let Some(foreign_node @ ForeignNode::OtherFounders(_, Some(age))) = self.foreign_nodes.get(&against)
         else {
             return false;
         };
-        let theirs = time.after(cx.now.saturating_since(*reported_at));
-        is_tie(theirs, cx.cluster_time()) && is_older(cx, foreign_node) == Some(false)
+        is_tie(age.at(cx.now), cx.cluster_time()) && is_older(cx, foreign_node) == Some(false)
     }
 
     /// Returns the message for operators about another cluster, if there is one.
@@ -396,12 +416,16 @@ impl OtherClusters {
         all.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
     }
 
-    /// Checks that this cluster accepts writes: it does not while it knows of an older one, or has a leader on trial.
+    /// Checks that this cluster accepts writes: it does not while it knows of an older one, or observes an unknown leader.
     pub(in crate::node) fn check_accepts_writes(&self, cx: &Context) -> Result<(), Rejection> {
-        let foreign_nodes =
+        let older =
             self.foreign_nodes.iter().find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true));
-        let reported = self.reported.filter(|(_, until)| cx.now < *until);
-        if let Some(member) = foreign_nodes.map(|(node, _)| *node).or(reported.map(|(node, _)| node)) {
+        if let Some((node, _)) = older {
+            return Err(Rejection::YoungerCluster { member: *node });
+        }
+        if let Some(OlderClusterReport { node: member, expires_at }) = self.reported
+            && cx.now < expires_at
+        {
             return Err(Rejection::YoungerCluster { member });
         }
         let is_observing =
@@ -412,17 +436,19 @@ impl OtherClusters {
 
 impl Part for OtherClusters {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.older_of_other_founders(cx).map(|_| self.next_report_at.max(cx.now))
+        self.older_of_other_founders(cx).is_some().then(|| self.next_report_at.max(cx.now))
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.next_report_at <= cx.now) {
+        if self.next_report_at <= cx.now
+            && let Some(node) = self.older_of_other_founders(cx)
+        {
             self.next_report_at = cx.now + cx.election_timeout().min(NOTICE_TTL / 2);
             send_to_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
         }
     }
 
-    /// Compares the founders that nodes have named so far, because they do not greet this node again.
+    /// Compares the initial voters that nodes have named so far, because they do not greet this node again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
         let ours = cx.formation.standing().cluster();
         self.foreign_nodes
@@ -434,7 +460,7 @@ impl Part for OtherClusters {
         }
     }
 
-    /// Forgets the nodes that have become members. One with other founders counts until its greeting says otherwise.
+    /// Forgets the nodes that have become members. One with other initial voters counts until its greeting says otherwise.
     fn handle_membership(&mut self, cx: &mut Context) {
         let Some(members) = cx.membership() else { return };
         self.unknown_leaders.retain(|node, _| !members.has_known(*node));
@@ -481,7 +507,8 @@ fn send_to_members(cx: &mut Context, verdict: &PeerMessage) {
 /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
 fn report_to_leader(cx: &mut Context, foreign_node: NodeId) {
     let address = cx.links.leading_to(foreign_node).next().cloned();
-    if let (Some(to), Some(address)) = (cx.leader(), address)
+    if let Some(address) = address
+        && let Some(to) = cx.leader()
         && to != cx.config.id
     {
         cx.send_address(to, foreign_node, address);
@@ -490,7 +517,9 @@ fn report_to_leader(cx: &mut Context, foreign_node: NodeId) {
 
 /// Sends a node the time for which this cluster has had a leader.
 fn send_cluster_age(cx: &mut Context, to: NodeId) {
-    if let (true, Some(soft_state)) = (cx.leads(), cx.soft_state()) {
+    if cx.leads()
+        && let Some(soft_state) = cx.soft_state()
+    {
         let applied = Position { index: cx.applied, term: soft_state.term };
         cx.send_to(
             to,
@@ -505,9 +534,11 @@ fn is_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
         ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
-        ForeignNode::OtherFounders(founders, time) => {
-            let (time, reported_at) = (*time).filter(|_| cx.leads())?;
-            let theirs = time.after(cx.now.saturating_since(reported_at));
+        ForeignNode::OtherFounders(founders, age) => {
+            if !cx.leads() {
+                return None;
+            }
+            let theirs = (*age)?.at(cx.now);
             let ours = cx.cluster_time();
             let our_founders = cx.formation.standing().cluster()?;
             Some(if is_tie(theirs, ours) { founders < our_founders } else { theirs > ours })

@@ -57,7 +57,7 @@ pub(in crate::node) struct Sightings {
     /// The members that have run beside each generation, whether the log has them or not.
     coexistence: Coexistence,
     next_review_at: Instant,
-    /// Whether a place was taken at the last look.
+    /// Whether a place was taken at the last check.
     expects_halt: bool,
 }
 
@@ -67,8 +67,7 @@ struct Watch {
     until: Instant,
     /// Its nodes that have greeted this one.
     claims: SortedMap<NodeId, Claim>,
-    /// The member whose place another member has last found taken, and the time until which that counts.
-    reported: Option<(NodeId, Instant)>,
+    reported: Option<ReportedDisplacement>,
     /// A member that has halted for it.
     halted: Option<NodeId>,
     /// Consecutive reviews in which it has seemed to have the place of a member.
@@ -81,6 +80,13 @@ struct Claim {
     origin: Origin,
     /// The addresses at which the node has answered.
     addresses: BTreeSet<PeerName>,
+}
+
+/// Another member has found the place of this member taken.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct ReportedDisplacement {
+    member: NodeId,
+    expires_at: Instant,
 }
 
 /// A reason to halt, unless a member objects.
@@ -110,7 +116,7 @@ impl Sightings {
         self.deadline(cx).is_some_and(|at| at <= cx.now)
     }
 
-    /// Notes the greeting of a node of a later generation.
+    /// Records the greeting of a node of a later generation.
     pub(in crate::node) fn record_claim(
         &mut self,
         cx: &mut Context,
@@ -129,7 +135,7 @@ impl Sightings {
         self.update_expects_halt(cx);
     }
 
-    /// Notes that a node has answered with the lineage of this one.
+    /// Records that a node has answered with the lineage of this one.
     pub(in crate::node) fn record_running(&mut self, cx: &Context, node: NodeId) {
         if cx.is_member(node) {
             for (generation, _) in self.running.iter().filter(|(_, watch)| cx.now < watch.until) {
@@ -143,7 +149,9 @@ impl Sightings {
     pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
         let Sighting { generation, beside: coexisting, displaced } = report;
         let Some(watch) = self.watch(cx, generation) else { return };
-        watch.reported = displaced.map(|member| (member, cx.now + REPORT_TTL)).or(watch.reported);
+        if let Some(member) = displaced {
+            watch.reported = Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
+        }
         // The sender may have missed the removal.
         let departed = displaced.filter(|member| has_left(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
@@ -155,7 +163,7 @@ impl Sightings {
         self.update_expects_halt(cx);
     }
 
-    /// Notes that another member has halted for a lineage.
+    /// Records that another member has halted for a lineage.
     pub(in crate::node) fn on_peer_halted(&mut self, cx: &mut Context, from: NodeId, by: Lineage) {
         if cx.lineage().is_some_and(|own| by.continues(&own))
             && let Some(watch) = self.watch(cx, by.generation())
@@ -183,11 +191,16 @@ impl Sightings {
             let suspicion = own.or_else(|| self.unrefuted_halt(cx, generation));
             let is_in_doubt = self.is_in_doubt(cx, generation);
             let counts = suspicion.is_some() || self.is_reported(cx, generation);
-            self.share(cx, generation, suspicion.and_then(|it| it.displaced));
+            self.share(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
             self.probe_unproven_members(cx, generation);
             let watch = self.running.get_mut(&generation)?;
-            watch.reviews = if is_in_doubt { watch.reviews.saturating_add(counts.into()) } else { 0 };
-            if let Some(Suspicion { witness, .. }) = suspicion.filter(|_| watch.reviews >= HALT_AFTER_REVIEWS)
+            if !is_in_doubt {
+                watch.reviews = 0;
+            } else if counts {
+                watch.reviews = watch.reviews.saturating_add(1);
+            }
+            if watch.reviews >= HALT_AFTER_REVIEWS
+                && let Some(Suspicion { witness, .. }) = suspicion
             {
                 return Some(Superseded { by: Lineage::new(cx.lineage()?.cluster(), generation), witness });
             }
@@ -195,9 +208,11 @@ impl Sightings {
         None
     }
 
-    /// Notes that a generation runs, and looks for the members if that is news.
+    /// Records that a generation runs, and looks for the members if it was unknown.
     fn watch(&mut self, cx: &mut Context, generation: Generation) -> Option<&mut Watch> {
-        cx.cluster_state.lineage().filter(|own| own.generation() < generation)?;
+        if generation <= cx.cluster_state.lineage()?.generation() {
+            return None;
+        }
         if !self.running.contains_key(&generation) {
             if self.running.len() >= NODES_MAX {
                 return None;
@@ -213,7 +228,7 @@ impl Sightings {
         Some(watch)
     }
 
-    /// Finds out whether a place seems taken. If that is news, the other members learn of it at once.
+    /// Finds out whether a place seems taken. If it did not before, the other members learn of it at once.
     fn update_expects_halt(&mut self, cx: &Context) {
         let expects_halt = self.running.keys().any(|generation| self.is_in_doubt(cx, *generation));
         if expects_halt && !self.expects_halt {
@@ -238,8 +253,8 @@ impl Sightings {
     /// Checks whether another member finds a place taken, and this node has no objection.
     fn is_reported(&self, cx: &Context, generation: Generation) -> bool {
         let reported = self.running.get(&generation).and_then(|watch| watch.reported);
-        reported.is_some_and(|(member, until)| {
-            cx.now < until && !self.coexisting_members(cx, generation).contains(&member)
+        reported.is_some_and(|ReportedDisplacement { member, expires_at }| {
+            cx.now < expires_at && !self.coexisting_members(cx, generation).contains(&member)
         })
     }
 
@@ -247,7 +262,7 @@ impl Sightings {
     fn unrefuted_halt(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
         let watch = self.running.get(&generation)?;
         let suspicion =
-            Suspicion { witness: watch.halted?, displaced: watch.reported.map(|(member, _)| member) };
+            Suspicion { witness: watch.halted?, displaced: watch.reported.map(|report| report.member) };
         let is_refuted = match suspicion.displaced {
             Some(member) => self.coexisting_members(cx, generation).contains(&member),
             None => self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::Copy),
@@ -303,7 +318,7 @@ impl Claim {
             IdStatus::Unknown
         };
         let is_listed_there = |member: &NodeId| {
-            known_address_of(cx, *member).is_some_and(|it| self.addresses.contains(it))
+            known_address_of(cx, *member).is_some_and(|address| self.addresses.contains(address))
                 && !has_left(cx, *member)
         };
         Evidence { origin: self.origin, id_status, listed_there: cx.other_members().find(is_listed_there) }
@@ -334,10 +349,10 @@ fn reached_members(cx: &Context) -> Vec<NodeId> {
     cx.links.reached().into_iter().filter(|node| cx.is_member(*node) && *node != cx.config.id).collect()
 }
 
-/// Returns the address at which a member has run. One that was only added has none, and a founder registers before it is listed.
+/// Returns the address at which a member has run. One that was only added has none, and an initial member registers before it is listed.
 fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
     match cx.member_record(member) {
-        Some(listing) => listing.claimed_by().map(|_| &listing.address),
+        Some(listing) => listing.claimed_by().is_some().then_some(&listing.address),
         None => cx.metadata().node(member).map(|record| &record.address),
     }
 }

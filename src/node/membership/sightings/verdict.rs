@@ -35,7 +35,7 @@ pub(super) enum Verdict {
     Unrelated,
 }
 
-/// Judges a node of a later generation, beside which the members in `coexisting` have run.
+/// Classifies a node of a later generation, beside which the members in `coexisting` have run.
 pub(super) fn classify(evidence: Evidence, coexisting: &BTreeSet<NodeId>) -> Verdict {
     // A restored node has the ID of a member, too, but anyone can restore a backup.
     let recovered = match evidence.id_status {

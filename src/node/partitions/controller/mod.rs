@@ -96,7 +96,7 @@ impl Control {
         }
     }
 
-    /// Answers a question about the moves of the controller.
+    /// Answers a request about the moves of the controller.
     pub(in crate::node) fn list_moves(&self, cx: &mut Context) -> Reply {
         match &self.controller {
             Some(controller) => cx.node_reply(&NodeReply::Moves(&controller.list_moves(cx.metadata()))),
@@ -104,7 +104,7 @@ impl Control {
         }
     }
 
-    /// Answers an operator's question about the state of a node in the controller's view.
+    /// Answers an operator's request about the state of a node in the controller's view.
     pub(in crate::node) fn explain(&self, cx: &mut Context, id: RequestId, node: NodeId) {
         let reply = match &self.controller {
             Some(controller) => {
@@ -172,7 +172,9 @@ impl Part for Control {
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
         *self = Control::default();
-        if let (true, Some(settings)) = (cx.leads(), settings) {
+        if cx.leads()
+            && let Some(settings) = settings
+        {
             let mut controller = Controller::start(settings, cx.now);
             controller.connect_disks();
             if cx.driver.runs_jobs {

@@ -38,7 +38,8 @@ impl HeartbeatTimer {
 
     /// Node -> leader: sends a heartbeat if one is due or urgent. Returns it instead if this node is the leader.
     pub(in crate::node) fn poll_heartbeat(&mut self, cx: &mut Context) -> Option<Heartbeat> {
-        if !core::mem::take(&mut self.is_urgent) || cx.is_stalled() {
+        let is_urgent = core::mem::take(&mut self.is_urgent);
+        if !is_urgent || cx.is_stalled() {
             return None;
         }
         let leader = cx.leader()?;

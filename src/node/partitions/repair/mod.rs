@@ -17,7 +17,7 @@
 //!                    (one at a time)     └─► own disk, last: the error may have been transient
 //! ```
 //!
-//! A range that no replica can supply is tried again after the others, with a growing pause. The ranges are not durable: the
+//! A range that no replica can supply is tried again after the others, with an exponential backoff. The ranges are not durable: the
 //! next process finds them again.
 //!
 //! Releases before 0.1.3 refuse the request, which counts as an answer without batches.
@@ -76,8 +76,14 @@ pub(in crate::node) struct Repair {
     /// The running task, until the driver takes it. It waits for a measurement of the space that is in progress.
     task: Option<Upkeep>,
     /// Disk reads in progress, at most one for each node that has asked.
-    reads: SortedMap<NodeId, (u64, RepairRequest)>,
+    reads: SortedMap<NodeId, PendingRead>,
     last_read: u64,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct PendingRead {
+    number: u64,
+    request: RepairRequest,
 }
 
 /// The search for a copy of one range.
@@ -177,7 +183,8 @@ impl Repair {
                 self.running = Some(Running::Scrub);
             }
         }
-        if let (Some(_), Some(replicas)) = (self.due.take_if(|due| *due <= cx.now), replicas) {
+        let is_request_due = self.due.take_if(|due| *due <= cx.now).is_some();
+        if is_request_due && let Some(replicas) = replicas {
             self.request_next(cx, replicas);
         }
     }
@@ -197,7 +204,8 @@ impl Repair {
         if self.attempt.as_ref().is_none_or(|attempt| attempt.untried.is_empty()) {
             self.attempt = self.next_attempt(cx, replicas);
         }
-        let (Some(attempt), Some(session)) = (&mut self.attempt, replicas.session()) else { return };
+        let Some(attempt) = &mut self.attempt else { return };
+        let Some(session) = replicas.session() else { return };
         let request =
             RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
         attempt.awaited = attempt.untried.pop();
@@ -229,6 +237,7 @@ impl Repair {
         self.damaged.remove(partition, offsets);
         self.damaged.insert(partition, live.clone());
         let mut untried = record.replicas.clone();
+        // The last one is tried first: the ISR, then the other replicas, then this node's own disk.
         untried.sort_by_key(|node| (*node != cx.config.id, record.in_sync.contains(node)));
         (!live.is_empty()).then_some(Attempt { partition, offsets: live, awaited: None, untried })
     }
@@ -242,7 +251,9 @@ impl Repair {
     ) {
         match message {
             RepairMessage::Request(request) => self.serve(cx, replicas, from, request),
-            RepairMessage::Answer(request, batches) => self.take(cx, replicas, from, &request, batches),
+            RepairMessage::Answer(request, batches) => {
+                self.handle_response(cx, replicas, from, &request, batches)
+            }
         }
     }
 
@@ -255,7 +266,7 @@ impl Repair {
         }
         self.last_read += 1;
         let bytes = cx.config.partitioning.as_ref().map_or(0, |own| own.replicas.answer_bytes);
-        self.reads.insert(to, (self.last_read, request));
+        self.reads.insert(to, PendingRead { number: self.last_read, request });
         let read = Read { partition, from: start, until: end, bytes };
         cx.outputs.push_back(Output::Read { id: Reader::Repair(self.last_read).into(), read });
     }
@@ -275,8 +286,8 @@ impl Repair {
     }
 
     fn end_read(&mut self, number: u64) -> Option<(NodeId, RepairRequest)> {
-        let (to, (_, request)) = self.reads.extract_if(.., |_, (own, _)| *own == number).next()?;
-        Some((to, request))
+        let (to, read) = self.reads.extract_if(.., |_, read| read.number == number).next()?;
+        Some((to, read.request))
     }
 
     fn answer(&mut self, cx: &mut Context, to: NodeId, request: RepairRequest, batches: Vec<Batch>) {
@@ -290,7 +301,7 @@ impl Repair {
     }
 
     /// Handles the answer of another replica.
-    fn take(
+    fn handle_response(
         &mut self,
         cx: &Context,
         replicas: &Replicas,
@@ -300,13 +311,19 @@ impl Repair {
     ) {
         let partition = request.partition;
         let replica = replicas.replica(partition);
-        let mut next = batches.first().map(|first| first.first);
-        let is_usable = |batch: &&Batch| {
-            replica.is_some_and(|replica| is_part_of(batch, replica))
-                && records::is_sound(&batch.records)
-                && next.replace(batch.end()) == Some(batch.first)
-        };
-        batches.truncate(batches.iter().take_while(is_usable).count());
+        // Only a contiguous run of intact batches from this log is usable.
+        let mut usable = 0;
+        for (position, batch) in batches.iter().enumerate() {
+            let is_in_log = replica.is_some_and(|replica| is_part_of(batch, replica));
+            if !is_in_log || !records::is_sound(&batch.records) {
+                break;
+            }
+            if position > 0 && batches[position - 1].end() != batch.first {
+                break;
+            }
+            usable += 1;
+        }
+        batches.truncate(usable);
         match span(&batches).filter(|offsets| self.damaged.overlaps(partition, offsets.clone())) {
             Some(offsets) => {
                 self.fetched = Some((Source { partition, offsets, from }, batches));
@@ -319,14 +336,15 @@ impl Repair {
     /// Stops waiting for a node that cannot supply the records at an offset.
     fn on_source_failed(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
         let wanted = (request.partition, request.offsets.start);
-        let is_awaited =
-            |it: &Attempt| it.awaited == Some(node) && (it.partition, it.offsets.start) == wanted;
+        let is_awaited = |attempt: &Attempt| {
+            attempt.awaited == Some(node) && (attempt.partition, attempt.offsets.start) == wanted
+        };
         if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
             self.due = Some(cx.now);
         }
     }
 
-    /// Notes that these offsets are readable, and continues after them.
+    /// Records that these offsets are readable, and continues after them.
     fn mark_readable(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
         self.cursor = Some((partition, offsets.end));
         self.attempt = None;
@@ -382,8 +400,13 @@ impl Repair {
 
 impl Part for Repair {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let task =
-            self.fetched.as_ref().map(|_| cx.now).or(self.scrub.due).filter(|_| self.running.is_none());
+        let task = if self.running.is_some() {
+            None
+        } else if self.fetched.is_some() {
+            Some(cx.now)
+        } else {
+            self.scrub.due
+        };
         task.into_iter().chain(self.due).min()
     }
 
@@ -393,9 +416,8 @@ impl Part for Repair {
 
 /// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.
 fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
-    let (log, Some(end)) = (replica.log(), batch.first.value().checked_add(batch.count.into())) else {
-        return false;
-    };
+    let Some(end) = batch.first.value().checked_add(batch.count.into()) else { return false };
+    let log = replica.log();
     let first = batch.first.max(log.start);
     let end = Offset::new(end);
     let has_epoch = |after: Offset| replica.epochs().of_last_record(after) == Some(batch.epoch);

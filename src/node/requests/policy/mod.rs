@@ -61,7 +61,7 @@ impl LoggedPolicy {
         }
     }
 
-    /// Notes that this leader has appended an operator's end of sessions.
+    /// Records that this leader has appended an operator's end of sessions.
     pub(in crate::node) fn record_termination(&mut self, index: LogIndex) {
         self.terminations.insert(index);
     }
@@ -71,12 +71,12 @@ impl LoggedPolicy {
         self.pending.len() + self.terminations.len()
     }
 
-    /// Notes that the end of sessions at an index is applied.
+    /// Records that the end of sessions at an index is applied.
     pub(in crate::node) fn termination_applied(&mut self, index: LogIndex) {
         self.terminations.remove(&index);
     }
 
-    /// Notes that the change at an index is applied.
+    /// Records that the change at an index is applied.
     pub(in crate::node) fn applied(&mut self, index: LogIndex) {
         self.pending.remove(&index);
         self.revision += 1;

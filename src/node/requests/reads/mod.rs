@@ -133,7 +133,9 @@ impl Reads {
         let is_forwarded = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
         let (own, others) = readers.into_iter().partition::<Vec<_>, _>(is_forwarded);
         self.reject_reads(cx, others);
-        if let Some(leader) = leader.filter(|_| !own.is_empty()) {
+        if let Some(leader) = leader
+            && !own.is_empty()
+        {
             let number = self.open_round(cx, own, None);
             cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(number)));
         }
@@ -163,7 +165,8 @@ impl Reads {
         if self.queued.is_empty() {
             return false;
         }
-        let (Some(lease), Some(indexes)) = (self.lease_at(cx, cx.now), cx.indexes()) else { return false };
+        let Some(lease) = self.lease_at(cx, cx.now) else { return false };
+        let Some(indexes) = cx.indexes() else { return false };
         let readers = core::mem::take(&mut self.queued);
         cx.stats.reads_by_lease += to_u64(readers.len());
         self.confirm(cx, readers, indexes.commit);

@@ -7,9 +7,9 @@ use crate::application::state_machine::{DatabaseReader, Frozen, QueryContext, ca
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::node::context::work::Work;
-use crate::node::executor::ReadOnlyCall;
 use crate::node::executor::calls::{QueryOutcome, QueryServices};
 use crate::node::executor::host::ClientPayload;
+use crate::node::executor::{FrozenQuery, ReadOnlyCall};
 use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;
@@ -57,8 +57,10 @@ impl Core<'_> {
         if self.state.state_transfer.progress().is_some() && matches!(request, ReadRequest::State(..)) {
             return Err(Rejection::Busy);
         }
-        let has_room = self.cx.replies.has_capacity(request, self.read_backlog(), &self.cx.config.limits);
-        has_room.then_some(()).ok_or(Rejection::Busy)
+        if !self.cx.replies.has_capacity(request, self.read_backlog(), &self.cx.config.limits) {
+            return Err(Rejection::Busy);
+        }
+        Ok(())
     }
 
     /// Returns the size of all read-only requests that are pending, without the queries that wait for a change.
@@ -131,8 +133,8 @@ impl Core<'_> {
             return false;
         }
         let limits = &self.cx.config.limits;
-        let queued = self.cx.replies.repeated.0;
-        let executing = self.state.executor.repeated.0;
+        let queued = self.cx.replies.repeated.backlog;
+        let executing = self.state.executor.repeated.backlog;
         queued.requests + executing.requests < limits.reads_max.div_ceil(2)
             && queued.bytes + executing.bytes <= limits.reads_bytes_max / 2
     }
@@ -176,8 +178,11 @@ impl Core<'_> {
         let authorize = &mut |permissions: &Permissions<'_>, query: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Query(query))
         };
-        let checked = check_query(&self.cx, &query.sender, &query.bytes, authorize);
-        checked.map_err(|rejection| self.cx.reject_request(id, rejection)).is_ok()
+        if let Err(rejection) = check_query(&self.cx, &query.sender, &query.bytes, authorize) {
+            self.cx.reject_request(id, rejection);
+            return false;
+        }
+        true
     }
 
     /// Answers a read-only call with the state machine, or with what the executor has found.
@@ -228,7 +233,7 @@ impl Core<'_> {
 
     /// Replies to a query on a frozen copy.
     pub(super) fn end_frozen_query(&mut self, job: JobId, outcome: FrozenOutcome) {
-        let Some((id, applied)) = self.state.executor.end_frozen(job) else { return };
+        let Some(FrozenQuery { id, applied }) = self.state.executor.end_frozen(job) else { return };
         let reply = match outcome {
             FrozenOutcome::Answer(answer) => {
                 self.cx.database.record_success(DatabaseReader::Query);

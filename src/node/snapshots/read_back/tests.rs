@@ -111,7 +111,11 @@ fn a_small_state_that_cannot_be_read_back_is_reported_at_once_and_until_it_can()
         let mut cluster = after(&[command, command]);
         assert_eq!(reasons(&cluster).len(), 1, "{command:?}");
         let marks = &cluster.nodes[&1].core.state.comparison.marks;
-        assert_eq!(marks.back().unwrap().2.state, None, "a corrected format must not count as a divergence");
+        assert_eq!(
+            marks.back().unwrap().hashes.state,
+            None,
+            "a corrected format must not count as a divergence"
+        );
         assert!(!compacts(&mut cluster));
         execute(&mut cluster, Command::Clear);
         assert_eq!(cluster.nodes[&1].health().unreadable_state, None);

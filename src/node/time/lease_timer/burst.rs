@@ -4,7 +4,7 @@
 //! as a burst leaves timers that were already due at its time. A surplus entry has no effect.
 //!
 //! Commands wait behind a burst. So it is no longer than the pace of the previous one allows, nor than a database
-//! has room for.
+//! has space for.
 
 use core::time::Duration;
 
@@ -41,8 +41,10 @@ impl Burst {
         due_since: Instant,
     ) -> Burst {
         let wanted = unfinished.map_or(1, |previous| previous.next_length(due_since));
-        let has_space = |before: &u32| throttle.has_space_after_timers(cx, *before);
-        let entries = 1 + (1..wanted).take_while(has_space).last().unwrap_or_default();
+        let mut entries = 1;
+        while entries < wanted && throttle.has_space_after_timers(cx, entries) {
+            entries += 1;
+        }
         Burst { first: cx.last_index().next(), entries, time: cx.cluster_time(), applicable_since: None }
     }
 

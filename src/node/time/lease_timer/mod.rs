@@ -55,7 +55,7 @@ pub(in crate::node) struct LeaseTimer {
 
 /// Returns the deadline of the state machine, if the cluster has timers.
 fn timer(cx: &Context) -> Option<ClusterTime> {
-    cx.timer.filter(|_| cx.metadata().feature_level() >= TIMERS)
+    if cx.metadata().feature_level() >= TIMERS { cx.timer } else { None }
 }
 
 /// Returns the time at which the log is to record the time again, if a deadline is pending.
@@ -116,23 +116,25 @@ impl LeaseTimer {
         let is_appended = cx.last_index() > before;
         self.awaited_index = cx.last_index();
         self.next_append_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout() };
-        self.must_announce_time &= !is_appended;
+        if is_appended {
+            self.must_announce_time = false;
+        }
     }
 }
 
 impl Part for LeaseTimer {
     /// Returns the time at which the leader has to append an entry.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let (since, time) = cx.leadership_start.filter(|_| cx.applied >= self.awaited_index)?;
-        let timer = timer(cx).filter(|_| self.due_since.is_none());
-        let ends = [
-            cx.cluster_state.next_end(),
-            timer,
-            next_checkpoint(cx),
-            self.must_announce_time.then_some(time),
-        ];
-        let ends = ends.into_iter().flatten().min()?;
-        Some(self.next_append_at.max(since + ends.elapsed().saturating_sub(time.elapsed())))
+        let start = cx.leadership_start?;
+        if cx.applied < self.awaited_index {
+            return None;
+        }
+        let timer = if self.due_since.is_none() { timer(cx) } else { None };
+        let announcement = self.must_announce_time.then_some(start.cluster_time);
+        let times = [cx.cluster_state.next_end(), timer, next_checkpoint(cx), announcement];
+        let earliest = times.into_iter().flatten().min()?;
+        let due_at = start.at + earliest.elapsed().saturating_sub(start.cluster_time.elapsed());
+        Some(self.next_append_at.max(due_at))
     }
 
     /// A new leader first applies the entries of its predecessors.

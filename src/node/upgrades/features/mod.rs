@@ -29,7 +29,7 @@
 //!
 //! # When a leader raises the level itself
 //!
-//! All founding nodes are up during bootstrap, whereas later a single unavailable node would block the change. The
+//! All initial voters are up during bootstrap, whereas later a single unavailable node would block the change. The
 //! first leader therefore raises the level immediately to the highest one that they all support. It holds proposals
 //! back for up to two election timeouts, so that the first commands are not applied with the semantics of level 1. A
 //! process that restarts with a log does not do this, because its operator may want to keep rollback possible.
@@ -110,7 +110,7 @@ impl Registrations {
 
     /// Raises the feature level if this leader needs that for a lease and all nodes understand the new level.
     ///
-    /// The time between two questions for missing registrations doubles. So a member of an earlier version, which never
+    /// The time between two requests for missing registrations doubles. So a member of an earlier version, which never
     /// registers, causes few entries in the log.
     pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
         let is_needed = cx.config.limits.lease_reads && !voters_keep_promises(cx);
@@ -122,7 +122,7 @@ impl Registrations {
         match try_to_raise(cx, LEASE_READS) {
             Err(rejection) if cx.now >= self.next_collection_at => {
                 let leadership_time =
-                    cx.leadership_start.map_or(delay, |(since, _)| cx.now.saturating_since(since));
+                    cx.leadership_start.map_or(delay, |start| cx.now.saturating_since(start.at));
                 self.next_collection_at = cx.now + leadership_time.max(delay);
                 self.collect_registrations(cx, rejection);
             }
@@ -152,12 +152,15 @@ impl Registrations {
 impl Part for Registrations {
     /// Returns the time at which the leader of a new cluster tries to raise its feature level.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        initial_feature_level(cx).map(|_| self.next_raise_at)
+        is_raising_first_level(cx).then_some(self.next_raise_at)
     }
 
-    /// Raises the feature level of a new cluster as soon as all of its founding nodes have registered.
+    /// Raises the feature level of a new cluster as soon as all of its initial voters have registered.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let Some(level) = initial_feature_level(cx).filter(|_| self.next_raise_at <= cx.now) else { return };
+        if cx.now < self.next_raise_at {
+            return;
+        }
+        let Some(level) = initial_feature_level(cx) else { return };
         let raised = try_to_raise(cx, level);
         let timing = &cx.config.timing;
         let delay = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
@@ -178,15 +181,15 @@ impl Part for Registrations {
     }
 }
 
-/// Returns the level to which this leader still has to raise a new cluster: the highest one that all founders understand, as
+/// Returns the level to which this leader still has to raise a new cluster: the highest one that all initial voters understand, as
 /// far as they have registered.
 fn initial_feature_level(cx: &Context) -> Option<u16> {
     if !cx.leads() || !is_new(cx) {
         return None;
     }
     let registered = cx.metadata().nodes().map(|(_, record)| record.features);
-    Some(registered.fold(cx.supported_feature_level(), u16::min))
-        .filter(|level| cx.metadata().feature_level() < *level)
+    let level = registered.fold(cx.supported_feature_level(), u16::min);
+    (cx.metadata().feature_level() < level).then_some(level)
 }
 
 fn is_new(cx: &Context) -> bool {
@@ -195,7 +198,7 @@ fn is_new(cx: &Context) -> bool {
     })
 }
 
-/// Returns whether this founder expects its cluster to size the ring. A client that got the metadata now would use another size.
+/// Returns whether this initial member expects its cluster to size the ring. A client that got the metadata now would use another size.
 pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
     cx.virtual_nodes.is_some() && is_new(cx) && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
 }
@@ -207,8 +210,11 @@ pub(in crate::node) fn is_raising_first_level(cx: &Context) -> bool {
 
 /// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
 pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
-    let (since, _) = initial_feature_level(cx).and(cx.leadership_start)?;
-    Some(since + cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR).filter(|until| cx.now < *until)
+    if !is_raising_first_level(cx) {
+        return None;
+    }
+    let until = cx.leadership_start?.at + cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR;
+    (cx.now < until).then_some(until)
 }
 
 /// Checks that forwarded proposals may share a message.
@@ -232,15 +238,17 @@ pub(in crate::node) fn outdated(cx: &Context) -> Option<Outdated> {
 /// new level.
 pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
     let Proposal::Metadata(command) = proposal else { return Ok(()) };
-    let (Command::SetFeatureLevel { to, .. }, Some(membership)) = (&**command, cx.membership()) else {
-        return Ok(());
-    };
+    let Command::SetFeatureLevel { to, .. } = &**command else { return Ok(()) };
+    let Some(membership) = cx.membership() else { return Ok(()) };
     // Without partitioning, a node that was upgraded registers again only when it is asked to.
     let level = if cx.config.partitioning.is_none() { *to } else { 0 };
     let is_unregistered =
         |node: &NodeId| cx.metadata().node(*node).is_none_or(|record| record.features < level);
     let mut members = membership.members().chain(membership.learners().iter().copied());
-    members.find(is_unregistered).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
+    match members.find(is_unregistered) {
+        Some(node) => Err(Rejection::Unregistered(node)),
+        None => Ok(()),
+    }
 }
 
 /// Proposes a higher feature level if all nodes support it. Returns whether they do.
@@ -275,8 +283,7 @@ fn all_understand(cx: &Context, level: u16) -> bool {
 /// zero means that it can have no replicas.
 fn report_features(cx: &mut Context) {
     let registration = Registration { weight: 0, ..own_features(cx) };
-    let leader = cx.leader();
-    let Some(leader) = leader.filter(|leader| *leader != cx.config.id) else { return };
+    let Some(leader) = cx.leader().filter(|leader| *leader != cx.config.id) else { return };
     if cx.config.partitioning.is_none() && !is_registered(cx, &registration) {
         let heartbeat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
         cx.send_to(leader, PeerMessage::Beat(Box::new(heartbeat)));

@@ -12,8 +12,8 @@
 //! A node ignores votes and log entries from a node with a different state machine, and does not admit such a node.
 //! State machines without a name are not compared.
 //!
-//! A new cluster goes through all versions that its founders support before it accepts a command. Founders also tell each
-//! other the hashes of their initial states, and ignore a founder with another one.
+//! A new cluster goes through all versions that its initial voters support before it accepts a command. Initial members also tell each
+//! other the hashes of their initial states, and ignore an initial member with another one.
 //!
 //! Releases before 0.1.2 drop an introduction.
 
@@ -46,7 +46,7 @@ use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 const NODES_MAX: usize = 16_384;
 /// Time for which a message of a node with another state machine counts as a problem.
 const PROBLEM_TTL: Duration = Duration::from_secs(10);
-/// Number of messages that are ignored from a founder that has not introduced itself. Releases before 0.1.2 never do.
+/// Number of messages that are ignored from an initial member that has not introduced itself. Releases before 0.1.2 never do.
 const UNINTRODUCED_MAX: u32 = 8;
 /// Factor of the longest election timeout for which the leader of a new cluster waits for the versions of its members.
 const FIRST_VERSION_FACTOR: u32 = 4;
@@ -58,10 +58,10 @@ const VERSIONS_AT_ONCE: usize = 256;
 pub(in crate::node) struct BinaryVersions {
     /// Name and versions that the state machine supports.
     pub(in crate::node) own: Rules,
-    /// Hash of the initial state, if this node started as a founder with peers.
+    /// Hash of the initial state, if this node started as an initial member with peers.
     initial_state_hash: Option<u64>,
     known: SortedMap<NodeId, PeerBinary>,
-    /// Number of messages that were ignored from each founder that has not introduced itself.
+    /// Number of messages that were ignored from each initial member that has not introduced itself.
     unintroduced: SortedMap<NodeId, u32>,
     /// Time before which this leader does not look for the next version again.
     next_check_at: Instant,
@@ -74,13 +74,13 @@ struct PeerBinary {
     /// Boot number of the process.
     boot: BootId,
     rules: Rules,
-    /// Hash of its initial state, if it is a founder and has reported it.
+    /// Hash of its initial state, if it is an initial member and has reported it.
     initial_state_hash: Option<u64>,
     /// Whether another introduction with a lower boot number has arrived since.
     is_doubted: bool,
     /// Time of its last message that was ignored.
     last_ignored_at: Option<Instant>,
-    /// Time before which an ignored message does not cause another question.
+    /// Time before which an ignored message does not cause another request for an introduction.
     next_request_at: Instant,
 }
 
@@ -93,12 +93,10 @@ pub(in crate::node) fn check_log_versions(
     is_forced: bool,
 ) -> Result<(), StartError> {
     let mut in_force = ClusterState::rules_in(&recovered_log.snapshot.state)?;
-    let mut executed = Ok(());
-    let mut needs = |in_force: Option<&RulesInForce>| {
-        executed = core::mem::replace(&mut executed, Ok(())).and_then(|()| rules.check_replay(in_force));
-    };
+    // The first error of a replayed version. That of the final version takes precedence.
+    let mut replayable = Ok(());
     if recovered_log.snapshot.at != BIRTH {
-        needs(in_force.as_ref());
+        replayable = rules.check_replay(in_force.as_ref());
     }
     for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
@@ -109,12 +107,16 @@ pub(in crate::node) fn check_log_versions(
                 in_force = Some(next);
             }
             Some(_) => {}
-            None if command_in(content).is_some() => needs(in_force.as_ref()),
+            None if replayable.is_ok() && command_in(content).is_some() => {
+                replayable = rules.check_replay(in_force.as_ref())
+            }
             None => {}
         }
     }
-    in_force.map_or(Ok(()), |in_force| rules.check(&in_force))?;
-    Ok(executed?)
+    if let Some(in_force) = &in_force {
+        rules.check(in_force)?;
+    }
+    Ok(replayable?)
 }
 
 /// Returns whether the cluster has applied no command. Those before the first active version used version 1.
@@ -122,7 +124,7 @@ fn is_new(cx: &Context) -> bool {
     cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|last| last.at == BIRTH)
 }
 
-/// Like [`is_new`], but a founder also knows that its own snapshots have no command.
+/// Like [`is_new`], but an initial member also knows that its own snapshots have no command.
 fn awaits_first_command(cx: &Context) -> bool {
     is_new(cx) || (cx.bootstrapped_at.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
 }
@@ -132,7 +134,7 @@ impl BinaryVersions {
         BinaryVersions { own, ..BinaryVersions::default() }
     }
 
-    /// Hashes the state with which this node would found a cluster.
+    /// Hashes the state with which this node would bootstrap a cluster.
     pub(in crate::node) fn hash_initial_state(
         &mut self,
         machine: &dyn StateMachine,
@@ -142,12 +144,12 @@ impl BinaryVersions {
         Ok(())
     }
 
-    /// Returns the hash of the initial state while this node may found a cluster.
+    /// Returns the hash of the initial state while this node may bootstrap a cluster.
     fn initial_state_hash(&self, cx: &Context) -> Option<u64> {
-        self.initial_state_hash.filter(|_| cx.formation.is_founding())
+        if cx.formation.is_founding() { self.initial_state_hash } else { None }
     }
 
-    /// Tells a node which versions this binary supports, if its state machine has a name or it may found a cluster.
+    /// Tells a node which versions this binary supports, if its state machine has a name or it may bootstrap a cluster.
     pub(in crate::node) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
         if self.own.name().is_some() || self.initial_state_hash(cx).is_some() {
             self.send_introduction(cx, to, false);
@@ -188,7 +190,8 @@ impl BinaryVersions {
                 return;
             }
             // A lower boot number is that of a late message, or of a node with a new disk. Only the node can tell.
-            if binary.boot > boot && !core::mem::replace(&mut binary.is_doubted, true) {
+            if binary.boot > boot && !binary.is_doubted {
+                binary.is_doubted = true;
                 return self.send_introduction(cx, from, true);
             }
         }
@@ -246,7 +249,7 @@ impl BinaryVersions {
         true
     }
 
-    /// Returns whether this founder ignores a message of another one, because it does not know its initial state yet.
+    /// Returns whether this initial member ignores a message of another one, because it does not know its initial state yet.
     fn awaits_introduction(&mut self, cx: &mut Context, from: NodeId) -> bool {
         if self.initial_state_hash(cx).is_none() || self.unintroduced.len() >= NODES_MAX {
             return false;
@@ -260,7 +263,7 @@ impl BinaryVersions {
         awaits
     }
 
-    /// Returns whether another founder has another initial state. Binaries that lack version 1 may encode it differently.
+    /// Returns whether another initial member has another initial state. Binaries that lack version 1 may encode it differently.
     fn has_other_initial_state(&self, cx: &Context, binary: &PeerBinary) -> bool {
         let has_first = |rules: &Rules| rules.versions().contains(&1);
         let is_comparable = binary.rules == self.own || (has_first(&binary.rules) && has_first(&self.own));
@@ -370,9 +373,12 @@ impl BinaryVersions {
 
     /// Returns the members for which this leader waits before it raises the version.
     pub(in crate::node) fn members_without_next_rules(&self, cx: &Context) -> Vec<NodeId> {
-        match self.deadline(cx).map(|_| self.next_rules(cx)) {
-            Some(Next::Waits(next)) => self.lacking(cx, &next),
-            Some(Next::None | Next::Ready(_)) | None => Vec::new(),
+        if self.deadline(cx).is_none() {
+            return Vec::new();
+        }
+        match self.next_rules(cx) {
+            Next::Waits(next) => self.lacking(cx, &next),
+            Next::None | Next::Ready(_) => Vec::new(),
         }
     }
 
@@ -388,10 +394,11 @@ impl BinaryVersions {
         }
         let last = self.last_appended.as_ref().or(cx.cluster_state.rules());
         let has_next = last.is_none() || matches!(self.rules_after(cx, last), Next::Ready(_));
-        let is_recent =
-            |(since, _): (Instant, _)| cx.now < since + cx.election_timeout() * FIRST_VERSION_FACTOR;
+        let is_new_leader = cx
+            .leadership_start
+            .is_some_and(|start| cx.now < start.at + cx.election_timeout() * FIRST_VERSION_FACTOR);
         let may_activate = cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_first_level(cx);
-        has_next && may_activate && cx.leadership_start.is_some_and(is_recent)
+        has_next && may_activate && is_new_leader
     }
 
     /// Checks that this binary supports the version that was active when a snapshot was taken.

@@ -185,16 +185,17 @@ fn admit_joiner(
         .chain(enrollment.last);
     let last = known.max().max(last_id_before(cx.applied));
     let later = core::iter::successors(last, |last| NodeId::new(last.value().checked_add(1)?));
-    let next = later.skip(1).find(|node| !cx.is_revoked_outsider(*node));
-    let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
+    if membership.members().count() >= MEMBERS_MAX {
+        return Err(JoinRefusal::Full);
+    }
+    let node = later.skip(1).find(|node| !cx.is_revoked_outsider(*node)).ok_or(JoinRefusal::Full)?;
     enroll(cx, Change::Admit(node, joiner))
 }
 
 /// Returns the open admissions that are neither complete nor cancelled.
 pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
-    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
-        return Vec::new();
-    };
+    let Some(membership) = cx.membership() else { return Vec::new() };
+    let enrollment = cx.cluster_state.enrollment();
     let open = enrollment.admissions.iter().filter(|(node, _)| !membership.removed().contains(node));
     let pending = open.filter_map(|(node, open)| {
         let replaces: Vec<NodeId> = enrollment.predecessors(*node).collect();
@@ -252,13 +253,17 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         let is_awaited = needed.contains(node) && enrollment.predecessors(**node).any(is_missing);
         is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= ADMISSION_UPDATES
     });
-    let prolonged = expiring.map(|(node, open)| Change::Amend(*node, open.newcomer.clone()));
-    if let Some(change) =
-        complete.map(|node| Change::Close(*node)).or(prolonged).or(is_due.then_some(Change::Tick))
-    {
-        // None of these is ever refused.
-        let _ = enroll(cx, change);
-    }
+    let change = if let Some(node) = complete {
+        Change::Close(*node)
+    } else if let Some((node, open)) = expiring {
+        Change::Amend(*node, open.newcomer.clone())
+    } else if is_due {
+        Change::Tick
+    } else {
+        return;
+    };
+    // None of these is ever refused.
+    let _ = enroll(cx, change);
 }
 
 /// Returns whether a node has a partition of which no other one is in sync.
@@ -275,9 +280,8 @@ pub(in crate::node) fn has_replicas_for(cx: &Context, former: NodeId, successor:
 
 /// Returns the members without a vote whose successors are members. Their replicas need not wait for their removal.
 pub(in crate::node) fn superseded(cx: &Context) -> BTreeSet<NodeId> {
-    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
-        return BTreeSet::new();
-    };
+    let Some(membership) = cx.membership() else { return BTreeSet::new() };
+    let enrollment = cx.cluster_state.enrollment();
     let arrived = enrollment.admissions.keys().filter(|node| membership.contains(**node));
     let replaced_members = arrived.flat_map(|node| enrollment.predecessors(*node));
     replaced_members.filter(|former| membership.learners().contains(former)).collect()

@@ -11,6 +11,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::enrollment::token_id;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::Proposal;
+use crate::node::context::LeadershipStart;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::tests::{catch_up, elected, formed_at, settle, start, start_with_replicas};
@@ -423,8 +424,10 @@ fn leader_with_admission(level: u16) -> Node<KeyValue> {
 /// Reviews the admissions every hour for two days of cluster time, in which no member is steady.
 fn review_for_two_days(node: &mut Node<KeyValue>) {
     for _ in 0..48 {
-        node.core.cx.leadership_start =
-            Some((node.core.cx.now, node.core.cx.cluster_time().after(SECOND * 3600)));
+        node.core.cx.leadership_start = Some(LeadershipStart {
+            at: node.core.cx.now,
+            cluster_time: node.core.cx.cluster_time().after(SECOND * 3600),
+        });
         review_enrollment(&mut node.core.cx, &BTreeSet::new());
         commit(node);
     }
