@@ -105,7 +105,8 @@ impl Archive {
     }
 
     fn of(engine: &mut Engine, calls: u64) -> DatabaseResult<Archive> {
-        let next = if engine.method == CopyMethod::File { NextPart::File(0) } else { NextPart::Head };
+        let next =
+            if engine.settings.copy_method == CopyMethod::File { NextPart::File(0) } else { NextPart::Head };
         Ok(Archive { reader: engine.reader(DatabaseReader::Backup)?, anchor: None, calls, next })
     }
 
@@ -157,7 +158,7 @@ impl Restorer {
         let stored = self.handle.with(|engine| {
             match part.ok_or("the backup has an unknown format")? {
                 Part::Anchor { snapshot, version, time } => {
-                    engine.at = snapshot;
+                    engine.position.advance_to(snapshot);
                     self.anchored_version = Some(version);
                     self.anchored_time = time;
                 }
@@ -183,7 +184,7 @@ impl Restorer {
                 Part::File(chunk) => engine.restore_file(&chunk)?,
             }
             // The next snapshot that this state machine gets may be any.
-            engine.is_trusted = false;
+            engine.position.distrust();
             Ok(())
         });
         stored.map_err(|error| if is_file { DatabaseError::Restore(error.message) } else { error.into() })
@@ -196,7 +197,7 @@ impl Engine {
             return Err("the backup has the file of a database, which needs `Stored::directory`".into());
         }
         if !self.receive_file(None, chunk)? {
-            return Err(match self.fetch.missing_bytes {
+            return Err(match self.incoming.missing_bytes {
                 Some(bytes) => {
                     format!("the backup needs {bytes} more bytes, so add space or move the database away")
                         .into()
@@ -205,10 +206,10 @@ impl Engine {
             });
         }
         if self.is_installing() {
-            self.is_trusted = false;
+            self.position.distrust();
             // No later start may install a file that the database has refused.
             while self.install_chunk().or_else(|error| self.discard_spool().and(Err(error)))? {}
-            if !self.is_trusted {
+            if !self.position.is_trusted() {
                 return Err("the restored file cannot be read back".into());
             }
         }
@@ -220,10 +221,11 @@ impl DatabaseHandle {
     /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last`.
     pub(crate) fn archive(&self, last: LogIndex) -> Result<Archive, CallError> {
         self.with(|engine| match engine.find_gap(last)? {
-            None => Archive::of(engine, engine.at.calls),
-            Some(_) => {
-                Ok(Archive { anchor: Some(engine.at), ..Archive::of(engine, engine.header.head.calls)? })
-            }
+            None => Archive::of(engine, engine.position.revision().calls),
+            Some(_) => Ok(Archive {
+                anchor: Some(engine.position.revision()),
+                ..Archive::of(engine, engine.header.head.calls)?
+            }),
         })
     }
 
@@ -260,7 +262,7 @@ impl DatabaseHandle {
                 return Ok(());
             };
             // An import can fail, and a file is not replaced within a transaction.
-            if engine.method == CopyMethod::File && engine.header.head.calls > 0 {
+            if engine.settings.copy_method == CopyMethod::File && engine.header.head.calls > 0 {
                 return Err("an import needs an empty database; move this one away".into());
             }
             let state = importer.machine().snapshot();
@@ -277,7 +279,7 @@ impl DatabaseHandle {
         let is_import = self.lock().import_phase == ImportPhase::Loaded;
         let reset = self.with(|engine| {
             engine.discard_spool()?;
-            if engine.method == CopyMethod::Rows {
+            if engine.settings.copy_method == CopyMethod::Rows {
                 engine.begin_copy(Revision::default(), 1, Duration::ZERO, None)?;
                 engine.initialize()?;
             } else if !engine.empty_file()? {
@@ -286,12 +288,17 @@ impl DatabaseHandle {
             if core::mem::take(&mut engine.import_phase) == ImportPhase::Loaded
                 && let (Some(mut importer), Some(database)) = (engine.importer.take(), &mut engine.database)
             {
-                let version = engine.snapshot_version;
+                let version = engine.position.snapshot_version();
                 if version > 1 {
-                    database.raised(&Context { version, ..Context::new(engine.at.index, 1) })?;
+                    database
+                        .raised(&Context { version, ..Context::new(engine.position.revision().index, 1) })?;
                 }
                 importer.import(&mut **database, version)?;
-                engine.header = Header { head: engine.at, base: engine.at.calls, ..Header::default() };
+                engine.header = Header {
+                    head: engine.position.revision(),
+                    base: engine.position.revision().calls,
+                    ..Header::default()
+                };
             }
             engine.write(Vec::new(), true)
         });

@@ -1,142 +1,48 @@
 //! Applies calls to a database in batches, and answers those that it already contains from its journal.
 
 use core::time::Duration;
-use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::database::{CopyMethod, Database, DatabaseResult, JournalChange};
+use super::database::{Database, DatabaseResult, JournalChange};
 use super::error::DatabaseError;
 use super::import::{AnyDatabase, IN_MEMORY, ImportPhase, Importer};
+use super::incoming::IncomingTransfer;
 use super::journal::{
     self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT, HEADER_RECORD, Header, Phase, Record, Revision,
     StateGap, length_of, seal, unseal,
 };
-use super::messages::{Fragment, ReceiverState};
-use super::readers::{Allowance, DatabaseReader, OpenView, Reader, Readers};
+use super::position::ReplayPosition;
+use super::readers::{Allowance, DatabaseReader, Reader, Readers};
+use super::settings::Settings;
 use super::space::Space;
-use super::spool::Spool;
+use super::transaction::OpenTransaction;
+use super::transfer_source::{Receiver, TransferSource};
+use super::views::{OpenView, Views};
 use crate::application::state_machine::catch_panic;
 use crate::application::state_machine::{CallError, RestoreError, StateMachine};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
-use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
-/// Size of the calls after which the open transaction is committed, in bytes. Some engines round a record up to a power of
-/// two, so it is a little less than one.
-const BATCH_BYTES: usize = 960 * 1024;
 /// Size of the commits after which one is synced, in bytes. It bounds the stall of a sync, and what a crash loses.
 const UNSYNCED_BYTES: usize = 64 * 1024 * 1024;
-/// Default size of the journal, in bytes.
-const JOURNAL_BYTES: u64 = 1024 * 1024 * 1024;
 /// Least allowance of a reader, in bytes. Otherwise it is the size of the journal.
 const READER_BYTES: usize = 16 * 1024 * 1024;
-/// Default rate of a transfer, in bytes per second.
-const TRANSFER_RATE: u64 = 100 * 1024 * 1024;
-/// Default time after which the deadline of a query passes.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of old records that one commit deletes, and the bytes after which it deletes no further one.
 const TRIMMED_RECORDS_MAX: usize = 256;
 const TRIMMED_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Ticks after a dropped reader in which no copy begins, so that the engine can reclaim its pages.
-const COPY_COOLDOWN_TICKS: u32 = 2;
-
-/// What this node keeps for another one that fetches the state from it.
-#[derive(Default)]
-pub(super) struct Receiver {
-    /// Number of calls after which it needs the journal.
-    pub(super) calls: u64,
-    pub(super) copy: Option<SentCopy>,
-    /// What it has earned by its finished copy, in bytes.
-    pub(super) credit: u64,
-    /// Whether it still lacked something at its last request.
-    pub(super) is_waiting: bool,
-    /// The chunk that it gets in fragments.
-    pub(super) encoded: Option<(ReceiverState, Fragment)>,
-    /// Number of ticks since its last request.
-    pub(super) idle_ticks: u32,
-}
-
-/// The view that a receiver is copying.
-#[derive(Clone)]
-pub(super) struct SentCopy {
-    pub(super) id: u64,
-    pub(super) reader: Arc<Reader>,
-}
-
-/// A transfer to this node.
-#[derive(Default)]
-pub(super) struct IncomingTransfer {
-    /// Beginning of a chunk that arrives in fragments, and the checksum of that chunk.
-    pub(super) partial: Vec<u8>,
-    pub(super) checksum: u64,
-    pub(super) spool: Option<Spool>,
-    /// Whether the missing calls have not fitted, so that a copy is tried.
-    pub(super) wants_copy: bool,
-    pub(super) estimate: Option<SizeEstimate>,
-    /// The revision whose rows fit, but only in place of the old ones.
-    pub(super) in_place: Option<Revision>,
-    /// Disk space that the last chunk lacked.
-    pub(super) missing_bytes: Option<u64>,
-    /// Bytes of rows after which that was found. The shortage counts until another attempt gets further.
-    pub(super) stopped_at_bytes: u64,
-    /// Ticks that are left of the pause after that, and its whole length.
-    pub(super) backoff_ticks_left: u32,
-    pub(super) backoff_ticks: u32,
-}
-
-/// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
-pub(super) struct SizeEstimate {
-    pub(super) revision: Revision,
-    pub(super) after: Option<Bytes>,
-    pub(super) bytes: u64,
-    pub(super) old_rows: OldRows,
-}
-
-/// The part of the receiver's own rows that an estimate has measured.
-#[derive(Default)]
-pub(super) struct OldRows {
-    pub(super) bytes: u64,
-    /// The key after which the measurement continues.
-    pub(super) after: Option<Bytes>,
-    pub(super) has_ended: bool,
-}
-
-/// What a replay does with a call that the journal does not have next.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum OnMismatch {
-    Fail,
-    /// A [forced recovery](super::survivor) skips it, and all later ones.
-    Skip,
-    /// That has happened.
-    Skipping,
-}
-
 /// A database, and the node's position in its history.
 pub(super) struct Engine {
-    /// Views of the last commit. One that no reader has is used again.
-    pub(super) views: Vec<Arc<OpenView>>,
-    /// A token for each view, oldest first, that lives until the view is closed.
-    open_views: Vec<Weak<()>>,
-    /// The oldest view that was open at the last sync.
-    view_at_sync: Option<Weak<()>>,
+    // These three fields hold views, so they come before the database, and are dropped before it.
+    pub(super) views: Views,
     pub(super) readers: Readers,
-    pub(super) receivers: SortedMap<NodeId, Receiver>,
-    /// The receiver for which the journal is longer than its limit.
-    pub(super) trim_waits_for: Option<NodeId>,
-    /// Whether the last trim deleted as many records as one commit may.
-    #[cfg(feature = "knobs")]
-    pub(super) is_trimming: bool,
-    /// Time of the last tick. There is about one a second.
-    pub(super) last_tick_at: Instant,
-    /// Ticks before the next copy may begin.
-    pub(super) cooldown_ticks: u32,
+    pub(super) transfer_source: TransferSource,
     /// `None` once it is closed.
     pub(super) database: Option<Box<dyn AnyDatabase>>,
-    pub(super) method: CopyMethod,
+    pub(super) settings: Settings,
     /// The header, including the open transaction.
     pub(super) header: Header,
     /// Version of the state machine at the head, if the database has recorded it.
@@ -145,20 +51,9 @@ pub(super) struct Engine {
     pub(super) time: Duration,
     /// The snapshots that its anchor names.
     anchored_snapshots: Vec<Revision>,
-    /// Revision that the node's log has reached. It is behind the head while the journal is replayed.
-    pub(super) at: Revision,
-    /// That revision before the last snapshot was restored, and the version of that snapshot.
-    before_snapshot: Revision,
-    pub(super) snapshot_version: u16,
-    /// Whether the database is known to contain `at`, and whether it is known to belong to the same history.
-    pub(super) is_usable: bool,
-    pub(super) is_trusted: bool,
-    pub(super) on_mismatch: OnMismatch,
-    /// Calls after `at` that were read from the journal.
-    pub(super) replayed: VecDeque<Call>,
-    /// Calls in the open transaction, with the revision before them.
-    batch: Option<(Revision, Vec<Call>)>,
-    batch_bytes: usize,
+    pub(super) position: ReplayPosition,
+    /// `None` if no call was made since the last commit.
+    transaction: Option<OpenTransaction>,
     /// Bytes that were committed since the last sync.
     unsynced_bytes: usize,
     /// Index of the node's durable snapshot. A restart replays the calls after it.
@@ -167,17 +62,17 @@ pub(super) struct Engine {
     pub(super) has_recovered: bool,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
     pub(super) is_identified: bool,
-    pub(super) fetch: IncomingTransfer,
+    pub(super) incoming: IncomingTransfer,
     /// Whether this process has looked for the spool of an earlier one.
     pub(super) has_loaded_spool: bool,
     pub(super) space: Space,
     pub(super) importer: Option<Box<dyn Importer>>,
     pub(super) import_phase: ImportPhase,
-    /// Lowest version whose calls this binary can make.
-    pub(super) lowest_version: u16,
-    pub(super) journal_bytes: u64,
-    pub(super) transfer_rate: u64,
-    pub(super) query_timeout: Duration,
+    /// Time of the last tick. There is about one a second.
+    pub(super) last_tick_at: Instant,
+    /// Whether the last trim deleted as many records as one commit may.
+    #[cfg(feature = "knobs")]
+    pub(super) is_trimming: bool,
     /// The first error. A transaction may be incomplete after it, and a failed sync must not be repeated.
     pub(super) failure: Option<CallError>,
 }
@@ -185,53 +80,40 @@ pub(super) struct Engine {
 impl Engine {
     pub(super) fn open(database: Box<dyn AnyDatabase>) -> Result<Engine, DatabaseError> {
         let mut engine = Engine {
-            views: Vec::new(),
-            open_views: Vec::new(),
-            view_at_sync: None,
+            views: Views::default(),
             readers: Readers::default(),
-            receivers: SortedMap::new(),
-            trim_waits_for: None,
-            #[cfg(feature = "knobs")]
-            is_trimming: false,
-            last_tick_at: Instant::ORIGIN,
-            cooldown_ticks: 0,
-            lowest_version: *database.rules().versions().start(),
-            method: database.copy_method(),
+            transfer_source: TransferSource::default(),
+            settings: Settings::new(&*database),
             database: Some(database),
             header: Header::default(),
             version: None,
             time: Duration::ZERO,
             anchored_snapshots: Vec::new(),
-            at: Revision::default(),
-            before_snapshot: Revision::default(),
-            snapshot_version: 1,
-            is_usable: false,
-            is_trusted: false,
-            on_mismatch: OnMismatch::Fail,
-            replayed: VecDeque::new(),
-            batch: None,
-            batch_bytes: 0,
+            position: ReplayPosition::new(),
+            transaction: None,
             // The last process may have left its commits in the page cache.
             unsynced_bytes: 1,
             checkpoint: LogIndex::default(),
             has_recovered: false,
             is_identified: false,
-            fetch: IncomingTransfer::default(),
+            incoming: IncomingTransfer::default(),
             has_loaded_spool: false,
             space: Space::new(),
             importer: None,
             import_phase: ImportPhase::Off,
-            journal_bytes: JOURNAL_BYTES,
-            transfer_rate: TRANSFER_RATE,
-            query_timeout: QUERY_TIMEOUT,
+            last_tick_at: Instant::ORIGIN,
+            #[cfg(feature = "knobs")]
+            is_trimming: false,
             failure: None,
         };
         catch_panic(|| engine.load())?.map_err(|error| match error.downcast() {
             Ok(database_error) => *database_error,
             Err(error) => DatabaseError::from(CallError::new(error)),
         })?;
-        engine.is_usable =
-            engine.header.phase == Phase::Complete && engine.header.head == Revision::default();
+        // A new database contains the position before the first call.
+        if engine.header.phase == Phase::Complete && engine.header.head == Revision::default() {
+            engine.position.on_checked(None);
+        }
         Ok(engine)
     }
 
@@ -282,8 +164,8 @@ impl Engine {
         // The log has these calls, too.
         let _ = self.guard(|engine| engine.commit(false));
         self.readers.revoke_all();
-        self.receivers.clear();
-        self.views.clear();
+        self.transfer_source.receivers.clear();
+        self.views.clear_cache();
         self.database = None;
         self.space.directory = None;
     }
@@ -307,19 +189,17 @@ impl Engine {
     }
 
     /// Moves to the revision of a snapshot, which the database may lack.
-    pub(super) fn move_to(&mut self, at: Revision, version: u16) {
-        if self.is_trusted {
+    pub(super) fn move_to(&mut self, revision: Revision, version: u16) {
+        let is_trusted = self.position.is_trusted();
+        if is_trusted {
             self.version = Some(self.head_version());
         }
-        self.before_snapshot = core::mem::replace(&mut self.at, at);
-        self.snapshot_version = version;
-        self.is_usable = false;
-        self.is_identified |= at.calls > 0;
-        self.replayed.clear();
-        if self.is_trusted && at != self.header.head {
+        self.position.restore_snapshot(revision, version);
+        self.is_identified |= revision.calls > 0;
+        if is_trusted && revision != self.header.head {
             // The node finds an error through the handle.
             let _ = self.guard(Engine::write_anchor);
-        } else if self.is_trusted {
+        } else if is_trusted {
             // The snapshot replaces the log entries from which a restart would repeat the unsynced calls.
             let _ = self.guard(|engine| engine.commit(true));
         }
@@ -328,9 +208,9 @@ impl Engine {
     /// Records durably that the rows belong to the history of the node's snapshot.
     pub(super) fn write_anchor(&mut self) -> DatabaseResult<()> {
         self.commit(false)?;
-        self.is_trusted = true;
+        self.position.trust();
         // The last snapshot may not be durable yet.
-        self.anchored_snapshots = vec![self.before_snapshot, self.at];
+        self.anchored_snapshots = vec![self.position.before_snapshot(), self.position.revision()];
         let anchor = Anchor {
             snapshots: self.anchored_snapshots.clone(),
             version: self.head_version(),
@@ -341,14 +221,15 @@ impl Engine {
 
     /// Returns whether the anchor names the node's snapshot.
     pub(super) fn is_anchored(&self) -> bool {
-        self.at.calls > 0 && self.anchored_snapshots.contains(&self.at)
+        let revision = self.position.revision();
+        revision.calls > 0 && self.anchored_snapshots.contains(&revision)
     }
 
     /// Checks that the database contains the node's revision, and no call after the `last` index of its log.
     pub(super) fn find_gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
         let view = self.view()?;
         let header = &self.header;
-        let at = self.at;
+        let at = self.position.revision();
         Ok(Some(match header.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
             Phase::Corrupt => StateGap::Foreign,
@@ -363,12 +244,12 @@ impl Engine {
     }
 
     pub(super) fn head_version(&self) -> u16 {
-        self.version.unwrap_or(self.snapshot_version)
+        self.version.unwrap_or(self.position.snapshot_version())
     }
 
     /// Returns whether the rows are those of the node's revision.
     pub(super) fn is_current(&self) -> bool {
-        self.is_usable && self.at == self.header.head
+        self.position.is_usable() && self.position.revision() == self.header.head
     }
 
     /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded.
@@ -384,38 +265,29 @@ impl Engine {
         if self.import_phase != ImportPhase::Off {
             return call.execute_in_memory(self.importing_machine()?);
         }
-        if !self.is_usable {
+        if !self.position.is_usable() {
             return Err("the database does not have the state that the command follows".into());
         }
-        if self.on_mismatch == OnMismatch::Skipping {
+        if self.position.is_skipping() {
             return Ok(Bytes::new());
         }
         if self.is_current() {
             let answer = self.append(call)?;
-            self.at = self.header.head;
+            self.position.advance_to(self.header.head);
             return Ok(answer);
         }
-        let after = self.at.after(&call);
         self.next_recorded()?;
-        let recorded = self.replayed.pop_front().filter(|recorded| self.at.after(recorded) == after);
-        self.at = after;
-        match recorded {
-            Some(recorded) => Ok(recorded.answer),
-            None if self.on_mismatch == OnMismatch::Skip => {
-                self.on_mismatch = OnMismatch::Skipping;
-                Ok(Bytes::new())
-            }
-            None => Err("the database belongs to another cluster; use the right one, or an empty one".into()),
-        }
+        self.position.replay(&call)
     }
 
     /// Returns the call that follows the node's revision in the journal.
     pub(super) fn next_recorded(&mut self) -> DatabaseResult<Option<&Call>> {
-        if self.replayed.is_empty() {
+        if self.position.next_recorded().is_none() {
             let view = self.view()?;
-            self.replayed = journal::calls_after(&**view, &self.header, self.at)?.unwrap_or_default().into();
+            let calls = journal::calls_after(&**view, &self.header, self.position.revision())?;
+            self.position.set_recorded(calls.unwrap_or_default());
         }
-        Ok(self.replayed.front())
+        Ok(self.position.next_recorded())
     }
 
     /// Returns the next deadline. During a replay, only a timer that is the next call has one.
@@ -423,7 +295,7 @@ impl Engine {
         if self.import_phase != ImportPhase::Off {
             return Ok(self.importing_machine()?.next_deadline());
         }
-        if !self.is_usable {
+        if !self.position.is_usable() {
             return Ok(None);
         }
         if self.is_current() {
@@ -440,11 +312,11 @@ impl Engine {
         self.header.head = before.after(&call);
         self.version = Some(call.version);
         self.time = call.time;
-        self.batch_bytes += call.length();
         self.space.record_write(call.length());
-        self.batch.get_or_insert((before, Vec::new())).1.push(call);
+        let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(before));
+        transaction.push(call);
         // The pages that a deletion frees are not reusable in the same transaction, and the leader may have counted on them.
-        if self.batch_bytes >= Knob::BatchBytes.or(BATCH_BYTES) || self.space.needs_sync() {
+        if transaction.is_full() || self.space.needs_sync() {
             self.commit(false)?;
         }
         Ok(answer)
@@ -452,7 +324,7 @@ impl Engine {
 
     /// Commits the open transaction, if it has any calls.
     pub(super) fn commit(&mut self, sync: bool) -> DatabaseResult<()> {
-        let Some((before, calls)) = self.batch.take() else {
+        let Some(OpenTransaction { before, calls, bytes }) = self.transaction.take() else {
             return if sync && self.unsynced_bytes > 0 { self.write(Vec::new(), true) } else { Ok(()) };
         };
         // Some engines reuse the pages of a view only after a sync.
@@ -462,7 +334,7 @@ impl Engine {
         self.header.journal_bytes += length_of(&record);
         self.header.size += length_of(&record);
         self.readers.written_bytes += length_of(&record);
-        self.unsynced_bytes += core::mem::take(&mut self.batch_bytes);
+        self.unsynced_bytes += bytes;
         changes.push((self.header.head.calls, Some(record)));
         self.write(changes, sync)
     }
@@ -472,9 +344,9 @@ impl Engine {
         let sync =
             sync || self.space.needs_sync() || self.unsynced_bytes >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
         changes.push((HEADER_RECORD, Some(seal(&self.header))));
-        self.views.clear();
+        self.views.clear_cache();
         if sync {
-            self.view_at_sync = self.oldest_view().cloned();
+            self.views.record_sync();
         }
         self.database()?.commit(&changes, sync)?;
         self.unsynced_bytes = self.unsynced_bytes.max(1);
@@ -487,18 +359,9 @@ impl Engine {
         Ok(())
     }
 
-    fn oldest_view(&self) -> Option<&Weak<()>> {
-        self.open_views.iter().find(|view| view.strong_count() > 0)
-    }
-
-    /// Returns whether another sync may release pages, because the view that retained them has closed.
-    pub(super) fn can_release_pages(&self) -> bool {
-        self.view_at_sync.as_ref().is_some_and(|view| view.strong_count() == 0)
-    }
-
     fn allowance(&self) -> Allowance {
         Allowance {
-            bytes: self.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
+            bytes: self.settings.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
             space: self.space.reader_allowance(),
         }
     }
@@ -507,19 +370,17 @@ impl Engine {
     pub(super) fn drop_costly_readers(&mut self) -> bool {
         let has_dropped = self.readers.enforce(self.allowance(), self.space.usable_bytes());
         if has_dropped {
-            self.receivers
-                .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_dropped()));
-            self.cooldown_ticks = COPY_COOLDOWN_TICKS;
+            self.transfer_source.on_readers_dropped();
         }
         has_dropped
     }
 
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
     pub(super) fn trim(&mut self) -> DatabaseResult<Vec<JournalChange>> {
-        let limit = if self.space.must_trim_journal() { 0 } else { self.journal_bytes };
+        let limit = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
         let limit = limit.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
         let mut changes = Vec::new();
-        self.trim_waits_for = None;
+        self.transfer_source.trim_waits_for = None;
         while self.header.journal_bytes > limit && changes.len() < TRIMMED_RECORDS_MAX {
             // The last record stays, because it has the version of the rows.
             let oldest = self.committed_view()?.journal(self.header.base + 1)?;
@@ -553,14 +414,18 @@ impl Engine {
             let limit = allowance.bytes.saturating_add(receiver.credit).min(space);
             receiver.calls < oldest && receiver.copy.is_none() && retained > limit
         };
-        for (node, receiver) in self.receivers.extract_if(.., is_costly) {
+        for (node, receiver) in self.transfer_source.receivers.extract_if(.., is_costly) {
             if receiver.is_waiting {
                 self.readers.record_dropped(DatabaseReader::Transfer(node));
             }
         }
-        self.trim_waits_for =
-            self.receivers.iter().find(|(_, receiver)| receiver.calls < oldest).map(|(node, _)| *node);
-        self.trim_waits_for.is_some()
+        self.transfer_source.trim_waits_for = self
+            .transfer_source
+            .receivers
+            .iter()
+            .find(|(_, receiver)| receiver.calls < oldest)
+            .map(|(node, _)| *node);
+        self.transfer_source.trim_waits_for.is_some()
     }
 
     /// Returns a view of the head.
@@ -571,15 +436,11 @@ impl Engine {
 
     /// Returns a view of the last commit that no other reader has.
     pub(super) fn committed_view(&mut self) -> DatabaseResult<Arc<OpenView>> {
-        if let Some(idle) = self.views.iter().find(|view| Arc::strong_count(view) == 1) {
-            return Ok(Arc::clone(idle));
+        if let Some(idle) = self.views.find_idle() {
+            return Ok(idle);
         }
-        let count = Arc::new(());
-        self.open_views.retain(|view| view.strong_count() > 0);
-        self.open_views.push(Arc::downgrade(&count));
-        let view = Arc::new(OpenView { view: self.database()?.view()?, _count: count });
-        self.views.push(Arc::clone(&view));
-        Ok(view)
+        let view = self.database()?.view()?;
+        Ok(self.views.add(view))
     }
 
     /// Returns a reader of the head. There must be no open transaction.
@@ -597,11 +458,11 @@ impl Engine {
     /// Takes all views away before the state is replaced. Returns whether the last read has returned.
     pub(super) fn close_views(&mut self) -> DatabaseResult<bool> {
         self.commit(false)?;
-        self.is_usable = false;
-        self.views.clear();
-        self.receivers.clear();
+        self.position.on_replacing_state();
+        self.views.clear_cache();
+        self.transfer_source.receivers.clear();
         self.readers.revoke_all();
-        Ok(self.oldest_view().is_none())
+        Ok(self.views.are_all_closed())
     }
 
     /// Deletes everything, in order to copy the rows of a revision. The next commit records that.

@@ -7,12 +7,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::database::{CopyMethod, DatabaseResult};
-use super::engine::{Engine, IncomingTransfer, catch_failure};
+use super::engine::{Engine, catch_failure};
 use super::error::DatabaseError;
+use super::incoming::IncomingTransfer;
 use super::journal::{Phase, StateGap, length_of, seal};
 use super::messages::{Fragment, Request};
 use super::readers::DatabaseReader;
 use super::source::{RowDigest, Service, hash_rows};
+use super::transfer_source::EncodedChunk;
 use crate::application::state_machine::CallError;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
@@ -20,10 +22,6 @@ use crate::base::time::Instant;
 
 /// Shortest time between two ticks. Rounds that come sooner do not count for the timeouts of transfers.
 const TICK: Duration = Duration::from_millis(900);
-/// Number of ticks without a request after which a source releases what it has kept for a receiver.
-const IDLE_TICKS_MAX: u32 = 120;
-/// Number of ticks after a failed read in which no copy begins.
-const UNREADABLE_COOLDOWN_TICKS: u32 = 10;
 /// Number of chunks of a spool that one round verifies or installs.
 const CHUNKS_PER_ROUND: usize = 16;
 
@@ -147,7 +145,7 @@ impl DatabaseHandle {
 
     pub(crate) fn check_directory(&self) -> Result<(), DatabaseError> {
         let engine = self.lock();
-        if engine.method == CopyMethod::File && !engine.space.is_named {
+        if engine.settings.copy_method == CopyMethod::File && !engine.space.is_named {
             Err(DatabaseError::NoDirectory)
         } else {
             Ok(())
@@ -161,7 +159,7 @@ impl DatabaseHandle {
     /// Makes all calls durable, so that a snapshot may replace their log entries.
     pub(crate) fn sync(&self) -> Result<(), CallError> {
         self.with(|engine| {
-            engine.is_identified |= engine.at.calls > 0;
+            engine.is_identified |= engine.position.revision().calls > 0;
             engine.commit(true)
         })
     }
@@ -192,7 +190,7 @@ impl DatabaseHandle {
         let fragment_bytes_max = plan.message_bytes(service.bytes);
         // A later view may not have the row that cannot be read.
         let chunk = catch_failure(|| plan.read(&request, service.bytes))
-            .inspect_err(|_| self.lock().on_unreadable(service.to))?;
+            .inspect_err(|_| self.lock().transfer_source.on_unreadable(service.to))?;
         let length = chunk.bytes.len();
         let offset = if request.offset < length { request.offset } else { 0 };
         let fragment = Fragment {
@@ -201,9 +199,9 @@ impl DatabaseHandle {
             ..chunk
         };
         if length > fragment_bytes_max
-            && let Some(receiver) = self.lock().receivers.get_mut(&service.to)
+            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&service.to)
         {
-            receiver.encoded = Some((request.receiver_state, chunk));
+            receiver.encoded = Some(EncodedChunk { continues: request.receiver_state, whole: chunk });
         }
         Ok(seal(&fragment).into())
     }
@@ -224,25 +222,15 @@ impl DatabaseHandle {
 }
 
 impl Engine {
-    /// Releases the view of a receiver. It gets none for a while, so that it turns to another node.
-    fn on_unreadable(&mut self, node: NodeId) {
-        self.receivers.remove(&node);
-        self.cooldown_ticks = UNREADABLE_COOLDOWN_TICKS;
-    }
-
     fn advance_clock(&mut self, now: Instant) {
-        self.readers.expire_queries(now, self.query_timeout);
+        self.readers.expire_queries(now, self.settings.query_timeout);
         if now < self.last_tick_at + TICK {
             return;
         }
         self.last_tick_at = now;
-        self.cooldown_ticks = self.cooldown_ticks.saturating_sub(1);
-        self.fetch.backoff_ticks_left = self.fetch.backoff_ticks_left.saturating_sub(1);
-        for receiver in self.receivers.values_mut() {
-            receiver.idle_ticks += 1;
-        }
-        self.receivers.retain(|_, receiver| receiver.idle_ticks <= IDLE_TICKS_MAX);
-        if self.is_usable && self.header.head.calls > 0 {
+        self.transfer_source.tick();
+        self.incoming.backoff_ticks_left = self.incoming.backoff_ticks_left.saturating_sub(1);
+        if self.position.is_usable() && self.header.head.calls > 0 {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.space.grow_ballast();
         }
@@ -253,10 +241,10 @@ impl Engine {
         self.space.release_ballast();
         self.commit(self.space.needs_sync())?;
         // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
-        let is_out_of_space = self.space.is_full || self.fetch.missing_bytes.is_some();
-        let sync = self.drop_costly_readers() || (is_out_of_space && self.can_release_pages());
+        let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
+        let sync = self.drop_costly_readers() || (is_out_of_space && self.views.can_release_pages());
         // A database that has not been checked may belong to another cluster.
-        let trimmed = if self.is_usable { self.trim()? } else { Vec::new() };
+        let trimmed = if self.position.is_usable() { self.trim()? } else { Vec::new() };
         if sync || !trimmed.is_empty() {
             self.write(trimmed, sync)?;
         }
@@ -270,7 +258,7 @@ impl Engine {
     /// Syncs the database, and measures the unused space in its files.
     pub(super) fn measure_reusable(&mut self) -> DatabaseResult<()> {
         self.commit(true)?;
-        self.views.clear();
+        self.views.clear_cache();
         self.space.reusable = self.database()?.reusable_bytes()?;
         self.space.measure();
         Ok(())
@@ -286,15 +274,18 @@ impl Engine {
         let Round { report, resources, .. } = round;
         self.resume_spool()?;
         report.gap = self.find_gap(last)?;
-        self.is_trusted |= self.is_anchored();
+        if self.is_anchored() {
+            self.position.trust();
+        }
         if report.gap.is_some() {
-            if self.is_installing() || self.fetch.backoff_ticks_left > 0 {
+            if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
                 // The source is not the reason for the wait, so the node stays with it.
                 report.stored = Some((0, TICK));
             } else if let Some((source, chunk)) = chunk
                 && self.receive(source, &chunk)?
             {
-                let nanos = length_of(&chunk).saturating_mul(1_000_000_000) / self.transfer_rate.max(1);
+                let nanos =
+                    length_of(&chunk).saturating_mul(1_000_000_000) / self.settings.transfer_rate.max(1);
                 report.stored = Some((length_of(&chunk), Duration::from_nanos(nanos)));
             }
             for _ in 0..CHUNKS_PER_ROUND {
@@ -302,16 +293,16 @@ impl Engine {
             }
             report.gap = self.find_gap(last)?;
         }
-        self.is_usable = report.gap.is_none();
+        self.position.on_checked(report.gap);
         // The node acknowledges entries from now on, so a crash must not take the state away again.
-        self.commit(self.is_usable)?;
-        if self.is_usable {
-            self.is_trusted = true;
+        self.commit(self.position.is_usable())?;
+        if self.position.is_usable() {
+            self.position.trust();
             self.discard_spool()?;
-            self.fetch = IncomingTransfer::default();
+            self.incoming = IncomingTransfer::default();
             if self.is_current() {
                 // Below feature level 6, a copy does not name its version.
-                self.version = self.version.max(Some(self.snapshot_version));
+                self.version = self.version.max(Some(self.position.snapshot_version()));
             }
             self.clean_up()?;
         }
@@ -321,7 +312,7 @@ impl Engine {
 
     fn describe(&mut self, round: &mut Round) {
         let Round { report, resources, .. } = round;
-        if let Some(spool) = &self.fetch.spool {
+        if let Some(spool) = &self.incoming.spool {
             report.source = spool.source;
             resources.copied_bytes = spool.end.offset;
         } else if let Phase::Copying { source, .. } = self.header.phase {
@@ -330,9 +321,12 @@ impl Engine {
         }
         report.head = self.header.head.index;
         report.size = self.header.size;
-        report.wants_snapshot = self.is_usable && self.at.calls > 0 && !self.is_identified;
-        let in_journal =
-            self.trim_waits_for.map(|node| (self.header.journal_bytes, DatabaseReader::Transfer(node)));
+        report.wants_snapshot =
+            self.position.is_usable() && self.position.revision().calls > 0 && !self.is_identified;
+        let in_journal = self
+            .transfer_source
+            .trim_waits_for
+            .map(|node| (self.header.journal_bytes, DatabaseReader::Transfer(node)));
         let oldest = self.readers.oldest().max(in_journal).filter(|(bytes, _)| *bytes > 0);
         resources.usage = DatabaseUsage {
             free_bytes: self.space.free(),
@@ -346,6 +340,6 @@ impl Engine {
         resources.window = self.space.window();
         resources.reserve = self.space.reserve;
         resources.dropped = self.readers.unreported.take();
-        resources.missing_bytes = self.fetch.missing_bytes;
+        resources.missing_bytes = self.incoming.missing_bytes;
     }
 }

@@ -38,7 +38,7 @@ impl Stored {
         let has_space = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.header.size);
         // After a failure, the header can describe commits that never reach the disk.
         let is_whole = engine.failure.is_none() && engine.header.phase == Phase::Complete;
-        has_space && engine.is_trusted && is_whole && engine.header.head.calls > 0
+        has_space && engine.position.is_trusted() && is_whole && engine.header.head.calls > 0
     }
 
     /// Returns whether a log that ends at `last` leads from the restored snapshot to the rows.
@@ -54,7 +54,7 @@ impl Stored {
     #[must_use]
     pub fn excess_journal_bytes(&self) -> Option<u64> {
         let mut engine = self.handle.lock();
-        if engine.header.journal_bytes <= engine.journal_bytes {
+        if engine.header.journal_bytes <= engine.settings.journal_bytes {
             return Some(0);
         }
         if engine.is_trimming {
@@ -71,7 +71,7 @@ impl Stored {
             bytes += length_of(&record);
             from = number + 1;
         }
-        Some(bytes.saturating_sub(engine.journal_bytes))
+        Some(bytes.saturating_sub(engine.settings.journal_bytes))
     }
 
     /// Applies a command without the journal, as a database would that is not deterministic. Returns whether it could.

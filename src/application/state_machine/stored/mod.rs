@@ -24,10 +24,13 @@
 //! |---|---|
 //! | `database` | The traits that a user implements |
 //! | `journal` | Revisions, and the format of records |
-//! | `engine` | Batches, commits and the replay |
-//! | `readers` | A view for each reader, and the bound on what it retains |
+//! | `engine`, `transaction`, `settings` | Batches, commits and the replay |
+//! | `position` | How far the node's log has come, and whether the database fits it |
+//! | `views`, `readers` | A view for each reader, and the bound on what it retains |
 //! | `space`, `directory` | The free space, and the node's own files |
-//! | `messages`, `source`, `receiver`, `spool` | A transfer, without a network or a node |
+//! | `messages` | The protocol of a transfer, without a network or a node |
+//! | `source`, `transfer_source` | Its sending side |
+//! | `receiver`, `incoming`, `spool` | Its receiving side |
 //! | `handle` | The operations that a node runs in jobs |
 //! | `survivor` | A forced recovery in the middle of a transfer |
 //! | `archive`, `import` | Backups, and the move of a state from memory |
@@ -40,16 +43,22 @@ mod engine;
 mod error;
 mod handle;
 mod import;
+mod incoming;
 #[cfg(feature = "knobs")]
 mod inspection;
 mod journal;
 mod messages;
+mod position;
 mod readers;
 mod receiver;
+mod settings;
 mod source;
 mod space;
 mod spool;
 mod survivor;
+mod transaction;
+mod transfer_source;
+mod views;
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
@@ -166,7 +175,7 @@ impl Stored {
     /// a second when idle.
     #[must_use]
     pub fn journal_bytes(self, bytes: u64) -> Stored {
-        self.handle.lock().journal_bytes = bytes;
+        self.handle.lock().settings.journal_bytes = bytes;
         self
     }
 
@@ -175,7 +184,7 @@ impl Stored {
     /// It must exceed the rate at which commands are written, or the node never catches up.
     #[must_use]
     pub fn transfer_rate(self, bytes_per_second: u64) -> Stored {
-        self.handle.lock().transfer_rate = bytes_per_second;
+        self.handle.lock().settings.transfer_rate = bytes_per_second;
         self
     }
 
@@ -194,7 +203,7 @@ impl Stored {
     /// Sets the time after which the [`Deadline`] of a query passes, up to two seconds late. The default is 60 s.
     #[must_use]
     pub fn query_timeout(self, timeout: Duration) -> Stored {
-        self.handle.lock().query_timeout = timeout;
+        self.handle.lock().settings.query_timeout = timeout;
         self
     }
 
@@ -313,7 +322,7 @@ impl StateMachine for Stored {
 
     fn snapshot(&self) -> Bytes {
         assert!(self.is_found_by_node.load(Ordering::Relaxed), "{NOT_FORWARDED}");
-        [&MAGIC[..], &seal(&self.handle.lock().at)].concat().into()
+        [&MAGIC[..], &seal(&self.handle.lock().position.revision())].concat().into()
     }
 
     /// Returns `true`, so that nodes compare the rows on another thread.

@@ -5,7 +5,6 @@
 //! Instead, a reader has an *allowance*, and earns one more byte for each byte that it reads, up to the size of the state. A
 //! reader that is faster than the writers is never dropped, and a stuck one is dropped early.
 
-use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::sync::{Arc, Mutex, Weak};
@@ -13,8 +12,9 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::database::{DatabaseResult, Deadline, View};
+use super::database::{DatabaseResult, Deadline};
 use super::journal::{Revision, length_of};
+use super::views::OpenView;
 use crate::base::id::NodeId;
 use crate::base::primitives::{lock, to_u64};
 use crate::base::time::Instant;
@@ -39,21 +39,6 @@ pub enum DatabaseReader {
     /// A transfer to this node.
     #[error("the transfer to node {0}")]
     Transfer(NodeId),
-}
-
-/// A view that its engine counts until it is closed.
-pub(super) struct OpenView {
-    pub(super) view: Box<dyn View>,
-    /// Dropped after the view.
-    pub(super) _count: Arc<()>,
-}
-
-impl Deref for OpenView {
-    type Target = dyn View;
-
-    fn deref(&self) -> &Self::Target {
-        &*self.view
-    }
 }
 
 /// What may happen while a reader has its view.
@@ -107,7 +92,7 @@ impl Reader {
         lock(&self.view).is_none()
     }
 
-    /// Visits rows as [`View::rows`] does, and fails as soon as the reader is dropped.
+    /// Visits rows as [`View::rows`](super::View::rows) does, and fails as soon as the reader is dropped.
     pub(super) fn rows(
         &self,
         after: Option<&[u8]>,

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
-use super::engine::{Engine, OldRows, SizeEstimate, catch_failure};
+use super::engine::{Engine, catch_failure};
+use super::incoming::{OldRows, SizeEstimate};
 use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
 use super::messages::{Chunk, FileChunk, Fragment, ReceiverState, Request, RowsChunk};
 use super::spool::{COPY_FILE, Spool, SpoolContent, Verification};
@@ -23,10 +24,10 @@ const BACKOFF_TICKS_MAX: u32 = 32;
 impl Engine {
     /// Returns the request for the next chunk.
     pub(super) fn request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
-        let mut calls_needed = self.at.calls;
-        let receiver_state = match (&self.fetch.spool, &self.header.phase) {
-            _ if self.fetch.backoff_ticks_left > 0 => ReceiverState::OutOfSpace,
-            _ if let Some(estimate) = &self.fetch.estimate => {
+        let mut calls_needed = self.position.revision().calls;
+        let receiver_state = match (&self.incoming.spool, &self.header.phase) {
+            _ if self.incoming.backoff_ticks_left > 0 => ReceiverState::OutOfSpace,
+            _ if let Some(estimate) = &self.incoming.estimate => {
                 ReceiverState::Rows(estimate.revision, estimate.after.clone())
             }
             (Some(spool), _) if spool.completed_for.is_some() => {
@@ -39,20 +40,20 @@ impl Engine {
                 SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
             },
             (None, Phase::Copying { after, .. }) => ReceiverState::Rows(self.header.head, after.clone()),
-            (None, Phase::Complete) if self.fetch.wants_copy => ReceiverState::Nothing,
+            (None, Phase::Complete) if self.incoming.wants_copy => ReceiverState::Nothing,
             // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
             (None, Phase::Complete) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
                 ReceiverState::Complete(self.header.head)
             }
             (None, Phase::Complete | Phase::Corrupt) => ReceiverState::Nothing,
         };
-        let method =
-            Some(self.method).filter(|method| *method == CopyMethod::File || feature_level >= COPY_METHODS);
+        let method = Some(self.settings.copy_method)
+            .filter(|method| *method == CopyMethod::File || feature_level >= COPY_METHODS);
         Request {
             receiver_state,
             calls_needed,
-            lowest_version: self.lowest_version,
-            offset: self.fetch.partial.len(),
+            lowest_version: self.settings.lowest_version,
+            offset: self.incoming.partial.len(),
             method,
         }
         .encode()
@@ -61,28 +62,28 @@ impl Engine {
     /// Stores a message from the source. Returns whether it has brought the transfer forward.
     pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
         let Some(Fragment { checksum, offset, bytes }) = unseal(message) else { return Ok(false) };
-        if checksum != self.fetch.checksum {
-            self.fetch.partial.clear();
-            self.fetch.checksum = checksum;
+        if checksum != self.incoming.checksum {
+            self.incoming.partial.clear();
+            self.incoming.checksum = checksum;
         }
-        if offset != self.fetch.partial.len() {
+        if offset != self.incoming.partial.len() {
             return Ok(false);
         }
-        self.fetch.partial.extend_from_slice(&bytes);
-        if xxh3_64(&self.fetch.partial) != checksum {
+        self.incoming.partial.extend_from_slice(&bytes);
+        if xxh3_64(&self.incoming.partial) != checksum {
             return Ok(!bytes.is_empty());
         }
-        let chunk = core::mem::take(&mut self.fetch.partial);
+        let chunk = core::mem::take(&mut self.incoming.partial);
         let length = length_of(&chunk);
         match unseal(&chunk) {
             Some(Chunk::Calls { after, calls }) => self.receive_calls(after, calls, length),
             Some(Chunk::Rows(rows)) => {
-                self.receive_rows(source, self.snapshot_version, Duration::ZERO, &rows, length)
+                self.receive_rows(source, self.position.snapshot_version(), Duration::ZERO, &rows, length)
             }
             Some(Chunk::VersionedRows { version, time, rows }) => {
                 self.receive_rows(source, version, time, &rows, length)
             }
-            Some(Chunk::File(file)) if self.method == CopyMethod::File => {
+            Some(Chunk::File(file)) if self.settings.copy_method == CopyMethod::File => {
                 self.receive_file(Some(source), &file)
             }
             Some(Chunk::File(_) | Chunk::Nothing) | None => Ok(false),
@@ -96,10 +97,13 @@ impl Engine {
         }
         if !self.check_space(length, self.space.reusable) {
             // Later calls may delete what these write.
-            self.fetch.wants_copy = true;
+            self.incoming.wants_copy = true;
             return Ok(false);
         }
-        for call in calls.into_iter().take(usize::try_from(self.at.calls.saturating_sub(after.calls))?) {
+        for call in calls
+            .into_iter()
+            .take(usize::try_from(self.position.revision().calls.saturating_sub(after.calls))?)
+        {
             self.append(call)?;
             let is_synced = self.space.unsynced_bytes == 0;
             if is_synced && self.space.shortfall(0, self.space.reusable).is_some() {
@@ -108,7 +112,7 @@ impl Engine {
         }
         self.commit(false)?;
         // The source has found this revision in its journal. An anchor must not record a guessed version.
-        if !self.is_trusted && self.version.is_some() {
+        if !self.position.is_trusted() && self.version.is_some() {
             self.write_anchor()?;
         }
         Ok(self.header.head != after)
@@ -123,14 +127,14 @@ impl Engine {
         length: u64,
     ) -> DatabaseResult<bool> {
         if chunk.after.is_none() {
-            self.fetch.estimate = None;
+            self.incoming.estimate = None;
             self.discard_spool()?;
             let has_state = self.header.phase == Phase::Complete && self.header.head.calls > 0;
             if let Some(directory) = self
                 .space
                 .directory
                 .as_deref()
-                .filter(|_| has_state && self.fetch.in_place != Some(chunk.revision))
+                .filter(|_| has_state && self.incoming.in_place != Some(chunk.revision))
             {
                 let mut spool = Spool::create(
                     directory,
@@ -140,18 +144,18 @@ impl Engine {
                     SpoolContent::Rows(None),
                 )?;
                 spool.time = time;
-                self.fetch.spool = Some(spool);
+                self.incoming.spool = Some(spool);
             }
         }
         if let Some(estimate) = self
-            .fetch
+            .incoming
             .estimate
             .take_if(|estimate| estimate.revision == chunk.revision && estimate.after == chunk.after)
         {
             let old_rows = self.measure_old_rows(estimate.old_rows, length);
             return self.estimate_size(estimate.bytes + length, old_rows, chunk);
         }
-        let Some(spool) = &mut self.fetch.spool else {
+        let Some(spool) = &mut self.incoming.spool else {
             // The first chunk releases the space of the old rows.
             let fits = chunk.after.is_none() || self.check_space(length, self.space.reusable);
             return Ok(fits && self.store_rows(Some(source), version, time, chunk)?);
@@ -166,11 +170,11 @@ impl Engine {
             let old_rows = self.measure_old_rows(OldRows::default(), length);
             return self.estimate_size(bytes, old_rows, chunk);
         }
-        if bytes >= self.fetch.stopped_at_bytes || chunk.is_last {
-            self.fetch.missing_bytes = None;
+        if bytes >= self.incoming.stopped_at_bytes || chunk.is_last {
+            self.incoming.missing_bytes = None;
         }
         spool.append_rows(self.space.directory()?, chunk)?;
-        spool.completed_for = chunk.is_last.then_some(self.at);
+        spool.completed_for = chunk.is_last.then_some(self.position.revision());
         spool.save(self.space.directory()?)?;
         Ok(true)
     }
@@ -211,15 +215,15 @@ impl Engine {
             self.measure_reusable()?;
         }
         let earlier_shortage =
-            self.fetch.missing_bytes.filter(|_| bytes < self.fetch.stopped_at_bytes && !chunk.is_last);
+            self.incoming.missing_bytes.filter(|_| bytes < self.incoming.stopped_at_bytes && !chunk.is_last);
         let fits = self.check_space(needed, size + self.header.journal_bytes + self.space.reusable);
         if fits {
-            self.fetch.missing_bytes = earlier_shortage;
+            self.incoming.missing_bytes = earlier_shortage;
         } else {
-            self.fetch.stopped_at_bytes = bytes;
+            self.incoming.stopped_at_bytes = bytes;
         }
-        self.fetch.in_place = (fits && chunk.is_last).then_some(chunk.revision);
-        self.fetch.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
+        self.incoming.in_place = (fits && chunk.is_last).then_some(chunk.revision);
+        self.incoming.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
             revision: chunk.revision,
             after: chunk.end(),
             bytes,
@@ -238,7 +242,7 @@ impl Engine {
     ) -> DatabaseResult<bool> {
         let has_reached = matches!(&self.header.phase, Phase::Copying { after, .. } if *after == chunk.after);
         if chunk.after.is_none() {
-            self.fetch.wants_copy = false;
+            self.incoming.wants_copy = false;
             self.begin_copy(chunk.revision, version, time, source)?;
             self.write_anchor()?;
         } else if self.header.head != chunk.revision || !has_reached {
@@ -273,15 +277,15 @@ impl Engine {
                 source,
                 content.clone(),
             )?;
-            self.fetch.spool = Some(spool);
+            self.incoming.spool = Some(spool);
         }
         if !self.check_space(length_of(&chunk.bytes), 0) {
             return self.discard_spool().map(|()| false);
         }
         let is_next = |spool: &&mut Spool| spool.content == content && spool.end.offset == chunk.offset;
-        let Some(spool) = self.fetch.spool.as_mut().filter(is_next) else { return Ok(false) };
+        let Some(spool) = self.incoming.spool.as_mut().filter(is_next) else { return Ok(false) };
         spool.append(self.space.directory()?, &chunk.bytes)?;
-        spool.completed_for = (spool.end.offset >= chunk.file.length).then_some(self.at);
+        spool.completed_for = (spool.end.offset >= chunk.file.length).then_some(self.position.revision());
         spool.save(self.space.directory()?)?;
         Ok(true)
     }
@@ -289,23 +293,23 @@ impl Engine {
     /// Checks that `bytes` more fit if `freed` are released. Otherwise pauses the transfer, each time for longer.
     fn check_space(&mut self, bytes: u64, freed: u64) -> bool {
         self.space.measure();
-        self.fetch.missing_bytes = self.space.shortfall(bytes, freed);
-        if self.fetch.missing_bytes.is_some() {
-            self.fetch.wants_copy = false;
-            self.fetch.backoff_ticks = (2 * self.fetch.backoff_ticks).clamp(2, BACKOFF_TICKS_MAX);
-            self.fetch.backoff_ticks_left = self.fetch.backoff_ticks;
+        self.incoming.missing_bytes = self.space.shortfall(bytes, freed);
+        if self.incoming.missing_bytes.is_some() {
+            self.incoming.wants_copy = false;
+            self.incoming.backoff_ticks = (2 * self.incoming.backoff_ticks).clamp(2, BACKOFF_TICKS_MAX);
+            self.incoming.backoff_ticks_left = self.incoming.backoff_ticks;
         }
-        self.fetch.missing_bytes.is_none()
+        self.incoming.missing_bytes.is_none()
     }
 
     /// Returns whether a complete spool waits to replace the database.
     pub(super) fn is_installing(&self) -> bool {
-        self.fetch.spool.as_ref().is_some_and(|spool| spool.completed_for.is_some())
+        self.incoming.spool.as_ref().is_some_and(|spool| spool.completed_for.is_some())
     }
 
     /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a reader is in the way.
     pub(super) fn install_chunk(&mut self) -> DatabaseResult<bool> {
-        let Some(spool) = self.fetch.spool.as_mut().filter(|spool| spool.completed_for.is_some()) else {
+        let Some(spool) = self.incoming.spool.as_mut().filter(|spool| spool.completed_for.is_some()) else {
             return Ok(false);
         };
         let directory = self.space.directory()?;
@@ -350,7 +354,7 @@ impl Engine {
         let directory = self.space.directory()?;
         let database = self.database.as_mut().ok_or("it is closed")?;
         database.install_file(&ReceivedFile::new(COPY_FILE, &|to| directory.rename(COPY_FILE, to)))?;
-        self.fetch.wants_copy = false;
+        self.incoming.wants_copy = false;
         self.load()?;
         if (self.header.head, &self.header.phase) != (expected, &Phase::Complete) {
             return Err(
@@ -367,15 +371,17 @@ impl Engine {
         };
         self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
-        let is_for_this_history =
-            spool.completed_for.is_none_or(|snapshot| snapshot == self.at || self.is_anchored());
+        let is_for_this_history = spool
+            .completed_for
+            .is_none_or(|snapshot| snapshot == self.position.revision() || self.is_anchored());
         // The earlier process may have had another copy method.
-        let can_install = self.method == CopyMethod::File || matches!(spool.content, SpoolContent::Rows(_));
+        let can_install =
+            self.settings.copy_method == CopyMethod::File || matches!(spool.content, SpoolContent::Rows(_));
         if can_install && is_for_this_history && spool.exists(directory)? {
-            self.fetch.spool = Some(spool);
+            self.incoming.spool = Some(spool);
             return Ok(());
         }
-        if spool.completed_for == Some(self.at) && spool.revision == self.header.head {
+        if spool.completed_for == Some(self.position.revision()) && spool.revision == self.header.head {
             // The process ended right after it had installed the file.
             self.version = Some(spool.version);
             self.write_anchor()?;
@@ -384,7 +390,7 @@ impl Engine {
     }
 
     pub(super) fn discard_spool(&mut self) -> DatabaseResult<()> {
-        self.fetch.spool = None;
+        self.incoming.spool = None;
         if let Some(directory) = self.space.directory.as_deref() {
             Spool::remove(directory)?;
         }

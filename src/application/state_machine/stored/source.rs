@@ -6,10 +6,12 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, View};
-use super::engine::{Engine, Receiver, SentCopy};
+use super::engine::Engine;
 use super::journal::{self, Call, Header, Revision, length_of, seal};
 use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, Rows, RowsChunk};
-use super::readers::{DatabaseReader, OpenView, Reader};
+use super::readers::{DatabaseReader, Reader};
+use super::transfer_source::{Receiver, SentCopy};
+use super::views::OpenView;
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 
@@ -51,20 +53,20 @@ pub(super) enum ReadPlan {
 impl Engine {
     /// Decides what a node gets, and keeps that for it. There must be no open transaction.
     pub(super) fn plan(&mut self, service: Service, request: &Request) -> DatabaseResult<ReadPlan> {
-        let earlier = self.receivers.remove(&service.to).unwrap_or_default();
-        if !self.is_usable || request.receiver_state == ReceiverState::OutOfSpace {
+        let earlier = self.transfer_source.receivers.remove(&service.to).unwrap_or_default();
+        if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
         let mut receiver = Receiver { idle_ticks: 0, is_waiting: true, ..earlier };
         receiver
             .encoded
-            .take_if(|(receiver_state, _)| *receiver_state != request.receiver_state || request.offset == 0);
+            .take_if(|encoded| encoded.continues != request.receiver_state || request.offset == 0);
         let plan = match &receiver.encoded {
-            Some((_, chunk)) => ReadPlan::Encoded(chunk.clone()),
+            Some(encoded) => ReadPlan::Encoded(encoded.whole.clone()),
             None => self.plan_next(&mut receiver, service, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
-            self.receivers.insert(service.to, receiver);
+            self.transfer_source.receivers.insert(service.to, receiver);
         }
         Ok(plan)
     }
@@ -98,7 +100,9 @@ impl Engine {
             matches!(request.receiver_state, ReceiverState::Rows(revision, _) if revision == head);
         let copy = match receiver.copy.take().filter(|copy| !continues_head || copy.reader.revision == head) {
             Some(copy) => copy,
-            None if self.cooldown_ticks > 0 || (head.calls < request.calls_needed && !continues_head) => {
+            None if !self.transfer_source.can_begin_copy()
+                || (head.calls < request.calls_needed && !continues_head) =>
+            {
                 return Ok(ReadPlan::Nothing);
             }
             None => {
@@ -107,7 +111,8 @@ impl Engine {
         };
         receiver.calls = copy.reader.revision.calls;
         receiver.copy = Some(copy.clone());
-        let sends_file = self.method == CopyMethod::File && request.method == Some(CopyMethod::File);
+        let sends_file =
+            self.settings.copy_method == CopyMethod::File && request.method == Some(CopyMethod::File);
         Ok(match request.receiver_state.clone() {
             ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
             _ if sends_file => ReadPlan::File { copy, offset: 0 },

@@ -9,9 +9,10 @@
 use core::time::Duration;
 
 use super::database::DatabaseResult;
-use super::engine::{Engine, OnMismatch};
+use super::engine::Engine;
 use super::handle::DatabaseHandle;
 use super::journal::{self, Call, CallKind, Phase, Revision, StateGap};
+use super::position::OnMismatch;
 use crate::application::state_machine::{CallError, Context};
 use crate::base::id::LogIndex;
 
@@ -63,10 +64,10 @@ impl DatabaseHandle {
         self.with(|engine| {
             engine.has_recovered = true;
             if engine.is_fallback() {
-                engine.on_mismatch =
-                    engine.find_gap(resumes_at)?.map_or(OnMismatch::Skip, |_| OnMismatch::Skipping);
+                let log_gap = engine.find_gap(resumes_at)?;
+                engine.position.allow_skipping(log_gap);
             }
-            engine.is_usable = gap.is_none();
+            engine.position.on_checked(gap);
             Ok(gap)
         })
     }
@@ -85,13 +86,12 @@ impl DatabaseHandle {
     /// unless the log has led to them.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.with(|engine| {
-            let mode = core::mem::replace(&mut engine.on_mismatch, OnMismatch::Fail);
+            let mode = engine.position.stop_skipping();
             let rows = engine.revision_before(context.index)?;
-            if mode == OnMismatch::Fail || (mode == OnMismatch::Skip && engine.at == rows) {
+            if mode == OnMismatch::Fail || (mode == OnMismatch::Skip && engine.position.revision() == rows) {
                 return Ok(None);
             }
-            engine.at = rows;
-            engine.replayed.clear();
+            engine.position.adopt(rows);
             let was_raised = engine.next_recorded()?.is_some_and(|next| next.kind == CallKind::Raise);
             if was_raised || engine.head_version() < context.version {
                 engine.call(Call::new(context, CallKind::Raise))?;

@@ -272,7 +272,11 @@ fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
 fn replay_of_another_command_fails_unless_an_anchor_vouches_for_the_rows() {
     for is_anchored in [false, true] {
         let (mut stored, snapshot) = with_records();
-        stored.handle.lock().is_trusted = is_anchored;
+        if is_anchored {
+            stored.handle.lock().position.trust();
+        } else {
+            stored.handle.lock().position.distrust();
+        }
         stored.restore(&snapshot).unwrap();
         assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), LogIndex::new(100)), Ok(None));
         assert_eq!(stored.try_apply(&Context::new(LogIndex::new(3), 1), b"other").is_ok(), is_anchored);
@@ -320,7 +324,7 @@ fn forced_recovery_and_verification_agree_on_the_end_of_the_log() {
 #[test]
 fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
     let (mut stored, snapshot) = with_records();
-    stored.handle.lock().is_trusted = true;
+    stored.handle.lock().position.trust();
     stored.restore(&snapshot).unwrap();
     stored.handle.with(|engine| engine.write(vec![(4, Some(b"corrupt".to_vec()))], true)).unwrap();
     stored.handle.with(Engine::load).unwrap();
@@ -466,10 +470,10 @@ fn shortage_of_space_ends_when_a_smaller_copy_is_complete() {
     for (is_last, missing_bytes) in [(false, Some(1)), (true, None)] {
         let stored = behind();
         let mut engine = stored.handle.lock();
-        engine.fetch.missing_bytes = Some(1);
-        engine.fetch.stopped_at_bytes = 1000;
+        engine.incoming.missing_bytes = Some(1);
+        engine.incoming.stopped_at_bytes = 1000;
         assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
-        assert_eq!(engine.fetch.missing_bytes, missing_bytes);
+        assert_eq!(engine.incoming.missing_bytes, missing_bytes);
     }
 }
 
@@ -481,8 +485,8 @@ fn file_that_fits_only_in_place_of_the_database_waits_for_a_reader() {
     let _reader = engine.view().unwrap();
     let chunk = FileChunk { revision: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
     assert!(!engine.receive_file(NodeId::new(1), &chunk).unwrap());
-    assert!(engine.fetch.spool.is_none());
-    assert_eq!((engine.header.head.calls, engine.fetch.missing_bytes), (1, None));
+    assert!(engine.incoming.spool.is_none());
+    assert_eq!((engine.header.head.calls, engine.incoming.missing_bytes), (1, None));
 }
 
 #[test]
@@ -494,7 +498,7 @@ fn spool_that_lacks_its_first_rows_is_discarded_and_the_state_stays() {
     spool.append_rows(directory, &one_row(Some("earlier"), false)).unwrap();
     spool.verify(directory).unwrap();
     spool.completed_for = Some(LATER);
-    engine.fetch.spool = Some(spool);
+    engine.incoming.spool = Some(spool);
     assert!(engine.install_chunk().unwrap());
     assert!(!engine.is_installing());
     assert_eq!((engine.header.head.calls, &engine.header.phase), (1, &Phase::Complete));
@@ -555,7 +559,7 @@ fn source_keeps_no_fragments_for_a_receiver_that_it_does_not_serve() {
     let service = Service { to: NodeId::new(1).unwrap(), bytes: 1, is_latest: true, copy_id: 1 };
     let request = after(1..=1, &[]).handle.lock().request(Some(StateGap::Empty), 1);
     source.handle.serve(service, &request).unwrap();
-    assert!(source.handle.lock().receivers.is_empty());
+    assert!(source.handle.lock().transfer_source.receivers.is_empty());
 }
 
 #[test]
@@ -572,7 +576,7 @@ fn data_directory_does_not_replace_the_directory_that_the_application_has_named(
 fn closed_database_can_neither_keep_its_state_nor_be_tampered_with() {
     let stored = after(1..=1, &[b"first"]);
     stored.handle.lock().space.directory = Some(Box::<Disk>::default());
-    stored.handle.lock().is_trusted = true;
+    stored.handle.lock().position.trust();
     let inspect = || [stored.can_keep_state(), stored.tamper(&Context::new(LATER.index, 1), b"other")];
     assert_eq!(inspect(), [true; 2]);
     stored.handle.lock().close();
@@ -594,12 +598,12 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     };
     for (after, key, measured) in [(None, "a", 1000), (Some("a"), "b", 2000)] {
         assert!(receive(&mut engine, &chunk(after, key, false)));
-        let old_rows = &engine.fetch.estimate.as_ref().unwrap().old_rows;
+        let old_rows = &engine.incoming.estimate.as_ref().unwrap().old_rows;
         assert_eq!(old_rows.bytes, measured);
         assert_eq!(old_rows.after, Some(Bytes::from(key)));
     }
     assert!(receive(&mut engine, &chunk(Some("b"), "c", true)));
-    assert_eq!(engine.fetch.in_place, Some(LATER));
+    assert_eq!(engine.incoming.in_place, Some(LATER));
 }
 
 #[test]
@@ -612,7 +616,7 @@ fn unused_pages_count_as_room_for_a_copy() {
         engine.space.directory = Some(Disk::with_free(0));
         let rows = vec![(Bytes::from("key"), Bytes::from(vec![1_u8; 1000]))];
         receive(&mut engine, &Chunk::Rows(RowsChunk { rows, ..one_row(None, true) }));
-        assert_eq!(engine.fetch.in_place, in_place);
+        assert_eq!(engine.incoming.in_place, in_place);
     }
 }
 
@@ -648,7 +652,7 @@ fn full_database_is_synced_once_after_a_view_has_closed() {
 #[cfg(feature = "knobs")]
 fn failed_database_does_not_count_as_a_kept_state() {
     let stored = behind();
-    stored.handle.lock().is_trusted = true;
+    stored.handle.lock().position.trust();
     assert!(stored.can_keep_state());
     stored.handle.with(|_| Err::<(), _>("the sync has failed".into())).unwrap_err();
     assert!(!stored.can_keep_state());

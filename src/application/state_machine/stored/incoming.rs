@@ -1,0 +1,44 @@
+//! The progress of a transfer to this node. [`receiver`](super::receiver) has the steps.
+
+use bytes::Bytes;
+
+use super::journal::Revision;
+use super::spool::Spool;
+
+/// A transfer to this node.
+#[derive(Default)]
+pub(super) struct IncomingTransfer {
+    /// Beginning of a chunk that arrives in fragments, and the checksum of that chunk.
+    pub(super) partial: Vec<u8>,
+    pub(super) checksum: u64,
+    pub(super) spool: Option<Spool>,
+    /// Whether the missing calls have not fitted, so that a copy is tried.
+    pub(super) wants_copy: bool,
+    pub(super) estimate: Option<SizeEstimate>,
+    /// The revision whose rows fit, but only in place of the old ones.
+    pub(super) in_place: Option<Revision>,
+    /// Disk space that the last chunk lacked.
+    pub(super) missing_bytes: Option<u64>,
+    /// Bytes of rows after which that was found. The shortage counts until another attempt gets further.
+    pub(super) stopped_at_bytes: u64,
+    /// Ticks that are left of the backoff after that, and its whole length.
+    pub(super) backoff_ticks_left: u32,
+    pub(super) backoff_ticks: u32,
+}
+
+/// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
+pub(super) struct SizeEstimate {
+    pub(super) revision: Revision,
+    pub(super) after: Option<Bytes>,
+    pub(super) bytes: u64,
+    pub(super) old_rows: OldRows,
+}
+
+/// The part of the receiver's own rows that an estimate has measured.
+#[derive(Default)]
+pub(super) struct OldRows {
+    pub(super) bytes: u64,
+    /// The key after which the measurement continues.
+    pub(super) after: Option<Bytes>,
+    pub(super) has_ended: bool,
+}

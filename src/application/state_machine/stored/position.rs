@@ -1,0 +1,154 @@
+//! The position of a node in the history of its database, and what the node knows about that database.
+//!
+//! | The database is | if it is known to | from | until |
+//! |---|---|---|---|
+//! | *usable* | contain the position | a check that finds no gap | a snapshot is restored, or the state is replaced |
+//! | *trusted* | belong to the same history | a check that finds no gap, or an anchor | a backup is restored into it |
+//!
+//! A node makes calls only on a usable database. It anchors a trusted one to each snapshot that the rows do not match.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::database::DatabaseResult;
+use super::journal::{Call, Revision, StateGap};
+
+/// How far the node's log has come. This is behind the head of the database while the journal is replayed.
+pub(super) struct ReplayPosition {
+    revision: Revision,
+    /// The revision before the last snapshot was restored.
+    before_snapshot: Revision,
+    /// Version of the state machine in that snapshot.
+    snapshot_version: u16,
+    is_usable: bool,
+    is_trusted: bool,
+    on_mismatch: OnMismatch,
+    /// Calls after `revision` that were read from the journal.
+    recorded: VecDeque<Call>,
+}
+
+/// What a replay does with a call that the journal does not have next.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum OnMismatch {
+    Fail,
+    /// A [forced recovery](super::survivor) skips it, and all later ones.
+    Skip,
+    /// That has happened.
+    Skipping,
+}
+
+impl ReplayPosition {
+    /// Returns the position before the first call, in a database of which nothing is known.
+    pub(super) fn new() -> ReplayPosition {
+        ReplayPosition {
+            revision: Revision::default(),
+            before_snapshot: Revision::default(),
+            snapshot_version: 1,
+            is_usable: false,
+            is_trusted: false,
+            on_mismatch: OnMismatch::Fail,
+            recorded: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    pub(super) fn before_snapshot(&self) -> Revision {
+        self.before_snapshot
+    }
+
+    pub(super) fn snapshot_version(&self) -> u16 {
+        self.snapshot_version
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        self.is_usable
+    }
+
+    pub(super) fn is_trusted(&self) -> bool {
+        self.is_trusted
+    }
+
+    /// Returns whether a forced recovery skips all further calls.
+    pub(super) fn is_skipping(&self) -> bool {
+        self.on_mismatch == OnMismatch::Skipping
+    }
+
+    /// Returns the next call that was read from the journal.
+    pub(super) fn next_recorded(&self) -> Option<&Call> {
+        self.recorded.front()
+    }
+
+    /// Records the result of comparing the database with this position.
+    pub(super) fn on_checked(&mut self, gap: Option<StateGap>) {
+        self.is_usable = gap.is_none();
+    }
+
+    /// Records that the state in the database is about to be replaced.
+    pub(super) fn on_replacing_state(&mut self) {
+        self.is_usable = false;
+    }
+
+    /// Records that the database belongs to the node's history.
+    pub(super) fn trust(&mut self) {
+        self.is_trusted = true;
+    }
+
+    /// Records that the database may belong to any history.
+    pub(super) fn distrust(&mut self) {
+        self.is_trusted = false;
+    }
+
+    /// Moves to the revision of a snapshot, which the database may lack.
+    pub(super) fn restore_snapshot(&mut self, revision: Revision, version: u16) {
+        self.before_snapshot = self.revision;
+        self.revision = revision;
+        self.snapshot_version = version;
+        self.is_usable = false;
+        self.recorded.clear();
+    }
+
+    /// Moves to a revision that the database has got by a call or from a backup.
+    pub(super) fn advance_to(&mut self, revision: Revision) {
+        self.revision = revision;
+    }
+
+    /// Moves to the revision of the rows with which a forced recovery continues.
+    pub(super) fn adopt(&mut self, revision: Revision) {
+        self.revision = revision;
+        self.recorded.clear();
+    }
+
+    /// Supplies the calls that follow this position in the journal.
+    pub(super) fn set_recorded(&mut self, calls: Vec<Call>) {
+        self.recorded = calls.into();
+    }
+
+    /// Moves past a call, which must be the next recorded one. Returns its recorded answer.
+    pub(super) fn replay(&mut self, call: &Call) -> DatabaseResult<Bytes> {
+        let after = self.revision.after(call);
+        let recorded = self.recorded.pop_front().filter(|recorded| self.revision.after(recorded) == after);
+        self.revision = after;
+        match recorded {
+            Some(recorded) => Ok(recorded.answer),
+            None if self.on_mismatch == OnMismatch::Skip => {
+                self.on_mismatch = OnMismatch::Skipping;
+                Ok(Bytes::new())
+            }
+            None => Err("the database belongs to another cluster; use the right one, or an empty one".into()),
+        }
+    }
+
+    /// Lets a forced recovery skip the calls that the journal lacks. With a `gap`, that is all of them.
+    pub(super) fn allow_skipping(&mut self, gap: Option<StateGap>) {
+        self.on_mismatch = if gap.is_some() { OnMismatch::Skipping } else { OnMismatch::Skip };
+    }
+
+    /// Makes a mismatch an error again. Returns how it was handled until now.
+    pub(super) fn stop_skipping(&mut self) -> OnMismatch {
+        core::mem::replace(&mut self.on_mismatch, OnMismatch::Fail)
+    }
+}
