@@ -50,6 +50,11 @@ const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// Maximum length of a metadata command, which may list thousands of partitions.
 const COMMAND_BYTES_MAX: usize = 256;
 
+// The descriptions of the requests that carry the application's data.
+const COMMAND: &str = "command";
+const QUERY: &str = "query";
+const RECORDS: &str = "records";
+
 /// The kinds of events, each with its own rate limit.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum EventKind {
@@ -180,8 +185,8 @@ pub(crate) struct Source {
 impl Source {
     /// Notes what a request is, before the node takes it.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> Audited {
-        let (request, logging) = describe(request);
-        Audited { source: Arc::clone(self), request, logging, topics: None }
+        let Description { text, logging } = describe(request);
+        Audited { source: Arc::clone(self), request: text, logging, topics: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
@@ -210,12 +215,15 @@ enum ResultLogging {
 }
 
 impl Audited {
-    /// Returns a question that the node must get before the request, and the receiver of its answer.
+    /// Returns the request for the names of topics that the node must get before this one, and the receiver of the names.
     pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
         if self.logging == ResultLogging::Nothing {
             return None;
         }
-        Some((TopicNames::lookup_request(request)?, self.topics.insert(TopicNames::default()).clone()))
+        let lookup = TopicNames::lookup_request(&request.clone().into())?;
+        let topics = TopicNames::default();
+        self.topics = Some(topics.clone());
+        Some((lookup, topics))
     }
 
     pub(crate) fn end(mut self, reply: &Reply) {
@@ -286,94 +294,134 @@ fn result_in(logging: ResultLogging, reply: &Reply) -> Option<String> {
     })
 }
 
-/// Describes a request without its data.
-#[expect(clippy::wildcard_enum_match_arm, reason = "every other metadata command is privileged")]
-fn describe(request: &Request) -> (Cow<'static, str>, ResultLogging) {
-    let ordinary = |text: &'static str| (Cow::Borrowed(text), ResultLogging::Nothing);
-    let privileged = |text: String| (Cow::Owned(text), ResultLogging::Plain);
-    match request {
-        Request::Propose(Proposal::Command(_) | Proposal::Once { .. }) => ordinary("command"),
-        Request::Propose(Proposal::Open { .. }) => ordinary("open a session"),
-        Request::Propose(proposal @ Proposal::Metadata(command)) => match &**command {
-            Command::CreateTopic { spec, .. } => privileged(format!("create topic {:?}", spec.name)),
-            // Every client that uses locks or watches asks for this once.
-            Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
-                ordinary("raise the feature level")
-            }
-            other => privileged(escaped(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
-        },
-        // An exchange of producers is large, and the node refuses one with a deletion.
-        Request::QueryStale { .. } if request.direction() == Some(Direction::Write) => ordinary("records"),
-        Request::QueryStale { .. } => match RemoteRequest::from(request.clone()) {
-            RemoteRequest::Exchange(_, exchange) => {
-                let deletions =
-                    exchange.deletions().map(|(id, offset)| format!("partition {id} before {offset}"));
-                let deletions: Vec<_> = deletions.collect();
-                if deletions.is_empty() {
-                    ordinary("records")
-                } else {
-                    privileged(format!("trim {}", deletions.join(", ")))
-                }
-            }
-            RemoteRequest::Node(request) => describe_node_request(request),
-            RemoteRequest::Illegal => ordinary("internal request"),
-            _ => ordinary("query"),
-        },
-        Request::Query { .. } => ordinary("query"),
-        Request::Ask { .. } => ordinary("records"),
-        Request::Status | Request::Members | Request::Explain { .. } => ordinary("status"),
-        Request::Metadata | Request::FollowMetadata { .. } => ordinary("read the metadata"),
-        Request::Entries { from, .. } => privileged(format!("read the log from index {from}")),
-        Request::AddMember { node, address, .. } => privileged(format!("add node {node} at {address}")),
-        Request::ChangeMembers(steps) => {
-            privileged(escaped(COMMAND_BYTES_MAX, format_args!("change the members: {steps:?}")))
-        }
-        Request::HandOver { to: Some(node) } => privileged(format!("transfer the leadership to node {node}")),
-        Request::HandOver { to: None } => privileged("transfer the leadership".to_owned()),
-        Request::Record => privileged("write a flight recording".to_owned()),
+/// What the audit log says about a request. It has none of the request's data.
+struct Description {
+    text: Cow<'static, str>,
+    logging: ResultLogging,
+}
+
+impl Description {
+    /// Describes a request that is logged only if it is refused.
+    fn ordinary(text: &'static str) -> Description {
+        Description { text: text.into(), logging: ResultLogging::Nothing }
+    }
+
+    fn privileged(text: impl Into<Cow<'static, str>>) -> Description {
+        Description { text: text.into(), logging: ResultLogging::Plain }
     }
 }
 
-fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, ResultLogging) {
+fn describe(request: &Request) -> Description {
+    // Requests with data are frequent and large, so they are neither cloned nor decoded. That includes an exchange of
+    // producers, which the node refuses if it has a deletion.
+    if matches!(request, Request::Propose(Proposal::Command(_) | Proposal::Once { .. })) {
+        Description::ordinary(COMMAND)
+    } else if matches!(request, Request::Query { .. }) {
+        Description::ordinary(QUERY)
+    } else if matches!(request, Request::Ask { .. }) || request.direction() == Some(Direction::Write) {
+        Description::ordinary(RECORDS)
+    } else {
+        describe_decoded(request.clone().into())
+    }
+}
+
+fn describe_decoded(request: RemoteRequest) -> Description {
+    match request {
+        RemoteRequest::Propose(proposal) => describe_proposal(&proposal),
+        RemoteRequest::Query(_) | RemoteRequest::QueryStale(_) | RemoteRequest::Unknown => {
+            Description::ordinary(QUERY)
+        }
+        RemoteRequest::Partition { .. } => Description::ordinary(RECORDS),
+        RemoteRequest::Exchange(_, exchange) => {
+            let deletions: Vec<String> =
+                exchange.deletions().map(|(id, offset)| format!("partition {id} before {offset}")).collect();
+            if deletions.is_empty() {
+                Description::ordinary(RECORDS)
+            } else {
+                Description::privileged(format!("trim {}", deletions.join(", ")))
+            }
+        }
+        RemoteRequest::Node(request) => describe_node_request(request),
+        RemoteRequest::Illegal => Description::ordinary("internal request"),
+        RemoteRequest::Status | RemoteRequest::Members | RemoteRequest::Explain { .. } => {
+            Description::ordinary("status")
+        }
+        RemoteRequest::Metadata | RemoteRequest::FollowMetadata { .. } => {
+            Description::ordinary("read the metadata")
+        }
+        RemoteRequest::Entries { from, .. } => {
+            Description::privileged(format!("read the log from index {from}"))
+        }
+        RemoteRequest::AddMember { node, address, .. } => {
+            Description::privileged(format!("add node {node} at {address}"))
+        }
+        RemoteRequest::ChangeMembers(steps) => {
+            Description::privileged(escaped(COMMAND_BYTES_MAX, format_args!("change the members: {steps:?}")))
+        }
+        RemoteRequest::HandOver { to: Some(node) } => {
+            Description::privileged(format!("transfer the leadership to node {node}"))
+        }
+        RemoteRequest::HandOver { to: None } => Description::privileged("transfer the leadership"),
+        RemoteRequest::WriteFlight => Description::privileged("write a flight recording"),
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other metadata command is privileged")]
+fn describe_proposal(proposal: &Proposal) -> Description {
+    match proposal {
+        Proposal::Command(_) | Proposal::Once { .. } => Description::ordinary(COMMAND),
+        Proposal::Open { .. } => Description::ordinary("open a session"),
+        Proposal::Metadata(command) => match &**command {
+            Command::CreateTopic { spec, .. } => {
+                Description::privileged(format!("create topic {:?}", spec.name))
+            }
+            // Every client that uses locks or watches asks for this once.
+            Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
+                Description::ordinary("raise the feature level")
+            }
+            other => Description::privileged(escaped(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
+        },
+    }
+}
+
+fn describe_node_request(request: NodeRequest) -> Description {
     match request {
         NodeRequest::Health | NodeRequest::Lineage | NodeRequest::AwaitApplied(_) => {
-            ("status".into(), ResultLogging::Nothing)
+            Description::ordinary("status")
         }
-        NodeRequest::VirtualNodes => ("read the size of the ring".into(), ResultLogging::Nothing),
-        NodeRequest::Moves => ("list the moves".into(), ResultLogging::Nothing),
-        NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => (
-            format!("set the replication factor of topic {topic} to {replicas}").into(),
-            ResultLogging::Plain,
-        ),
-        NodeRequest::Snapshot => ("take a snapshot".into(), ResultLogging::Plain),
+        NodeRequest::VirtualNodes => Description::ordinary("read the size of the ring"),
+        NodeRequest::Moves => Description::ordinary("list the moves"),
+        NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => {
+            Description::privileged(format!("set the replication factor of topic {topic} to {replicas}"))
+        }
+        NodeRequest::Snapshot => Description::privileged("take a snapshot"),
         NodeRequest::ScrubRate(rate) => {
-            (format!("limit the scrub to {rate} bytes per second").into(), ResultLogging::Plain)
+            Description::privileged(format!("limit the scrub to {rate} bytes per second"))
         }
-        NodeRequest::Priority(priority) => {
-            (format!("set the priority to {priority}").into(), ResultLogging::Plain)
-        }
-        NodeRequest::Export(_, ExportRequest::Begin { .. }) => {
-            ("export the state".into(), ResultLogging::Plain)
-        }
-        NodeRequest::Export(..) => ("continue an export".into(), ResultLogging::Nothing),
-        NodeRequest::Policy => ("read the access policy".into(), ResultLogging::Plain),
+        NodeRequest::Priority(priority) => Description::privileged(format!("set the priority to {priority}")),
+        NodeRequest::Export(_, ExportRequest::Begin { .. }) => Description::privileged("export the state"),
+        NodeRequest::Export(..) => Description::ordinary("continue an export"),
+        NodeRequest::Policy => Description::privileged("read the access policy"),
         NodeRequest::ChangePolicy(change) => {
-            (escaped(TEXT_BYTES_MAX, change).into(), ResultLogging::PolicyChange)
+            Description { text: escaped(TEXT_BYTES_MAX, change).into(), logging: ResultLogging::PolicyChange }
         }
         NodeRequest::EndSessions(Termination { sessions, release }) => {
             let sessions = Vec::from_iter(sessions.iter().map(ToString::to_string)).join(", ");
             let when = if release == Release::UnsafeImmediate { " immediately" } else { "" };
-            (format!("end{when} the sessions {sessions}").into(), ResultLogging::PolicyChange)
+            let text = format!("end{when} the sessions {sessions}").into();
+            Description { text, logging: ResultLogging::PolicyChange }
         }
         NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
-            ("list sessions".into(), ResultLogging::Plain)
+            Description::privileged("list sessions")
         }
-        NodeRequest::Access(_) => ("ask about access".into(), ResultLogging::Nothing),
+        NodeRequest::Access(_) => Description::ordinary("ask about access"),
         // A signer polls for these, and a join is logged with the address of the joining node.
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
-            ("read the joins".into(), ResultLogging::Nothing)
+            Description::ordinary("read the joins")
         }
-        NodeRequest::Enroll(request) => (describe_enrollment(request).into(), ResultLogging::Enrollment),
+        NodeRequest::Enroll(request) => {
+            Description { text: describe_enrollment(request).into(), logging: ResultLogging::Enrollment }
+        }
     }
 }
 

@@ -34,7 +34,7 @@ fn text_stays_on_one_line_and_has_no_token() {
     assert_eq!(escaped(100, "a\n\u{1b}[2Jü"), r"a\n\u{1b}[2Jü");
     assert_eq!(escaped(3, "abcdef"), "abc…");
     let revoke = EnrollmentRequest::Change(Change::Revoke("rivven1-prod-0123456789abcdef".to_owned()));
-    assert_eq!(describe(&NodeRequest::Enroll(revoke).into()).0, "revoke token (not an ID)");
+    assert_eq!(describe(&NodeRequest::Enroll(revoke).into()).text, "revoke token (not an ID)");
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,13 +16,13 @@ use crate::partition::metadata::Command;
 pub(in crate::driver) struct TopicNames(Arc<OnceLock<Vec<(TopicId, String)>>>);
 
 impl TopicNames {
-    /// Returns the question for the names, if a request changes existing topics.
-    pub(super) fn lookup_request(request: &Request) -> Option<Request> {
-        let topics: BTreeSet<TopicId> = if let Request::Propose(Proposal::Metadata(command)) = request {
+    /// Returns the request for the names, if a request changes existing topics.
+    pub(super) fn lookup_request(request: &RemoteRequest) -> Option<Request> {
+        let topics: BTreeSet<TopicId> = if let RemoteRequest::Propose(Proposal::Metadata(command)) = request {
             [topic_of(command)?].into()
-        } else if let Some(exchange) = request.exchange() {
+        } else if let RemoteRequest::Exchange(_, exchange) = request {
             exchange.deletions().map(|(partition, _)| partition.topic).collect()
-        } else if let RemoteRequest::Node(NodeRequest::SetFactor(change)) = request.clone().into() {
+        } else if let RemoteRequest::Node(NodeRequest::SetFactor(change)) = request {
             [change.topic].into()
         } else {
             return None;
