@@ -24,9 +24,16 @@ pub(super) struct Callers {
     started: Instant,
     latencies: Latencies,
     write_started_at: Option<Instant>,
-    duplicate_id: Option<(Instant, NodeId)>,
-    raft_violation: Option<(Instant, NodeId)>,
+    duplicate_id: Option<Alarm>,
+    raft_violation: Option<Alarm>,
     pub(super) describe_host: Option<DescribeHost>,
+}
+
+/// The last occurrence of an alarm.
+#[derive(Clone, Copy)]
+struct Alarm {
+    at: Instant,
+    node: NodeId,
 }
 
 struct Waiting {
@@ -127,18 +134,17 @@ impl Callers {
 
     pub(super) fn on_event(&mut self, now: Instant, own: NodeId, event: &Event) {
         if let Event::Alarm { from, .. } = event {
-            self.raft_violation = Some((now, *from));
+            self.raft_violation = Some(Alarm { at: now, node: *from });
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
-            self.duplicate_id = Some((now, *node));
+            self.duplicate_id = Some(Alarm { at: now, node: *node });
         } else if let Event::Gossip(swim::Event::Fenced) = event {
-            self.duplicate_id = Some((now, own));
+            self.duplicate_id = Some(Alarm { at: now, node: own });
         }
     }
 
     fn vitals(&self, now: Instant, wall: WallSeconds) -> Vitals {
-        let recent = |alarm: Option<(Instant, NodeId)>| {
-            alarm.filter(|(at, _)| now < *at + ALARM_TIME).map(|(_, node)| node)
-        };
+        let recent =
+            |alarm: Option<Alarm>| alarm.filter(|alarm| now < alarm.at + ALARM_TIME).map(|alarm| alarm.node);
         let mut vitals = Vitals {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             uptime: now.saturating_since(self.started),

@@ -30,7 +30,7 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    /// Notes an input that a node with these indexes is about to handle.
+    /// Records an input that a node with these indexes is about to handle.
     pub(super) fn on_input(
         &mut self,
         now: Instant,
@@ -42,7 +42,7 @@ impl Demand {
             !matches!(request, Request::Propose(_)) || is_concurrent()
         } else if let Input::Message { message, .. } = input {
             let is_proposal = matches!(message, Message::Forward { .. } | Message::Forwards { .. });
-            is_read_or_bulk(message) || is_proposal && is_concurrent()
+            is_read_or_bulk(message) || (is_proposal && is_concurrent())
         } else {
             false
         };
@@ -52,7 +52,7 @@ impl Demand {
         }
     }
 
-    /// Notes an output that the node is about to return.
+    /// Records an output that the node is about to return.
     pub(super) fn on_output(&mut self, now: Instant, output: &Output) {
         if let Output::Write(batch) = output {
             let is_idle = self.is_idle_during(now, batch);
@@ -62,10 +62,14 @@ impl Demand {
 
     /// Returns the kind of the task that the node has just returned.
     pub(super) fn kind_of(&mut self, task: &StoreTask) -> OperationKind {
-        self.write.take().unwrap_or(if task.is_read() { OperationKind::Read } else { OperationKind::Other })
+        match self.write.take() {
+            Some(kind) => kind,
+            None if task.is_read() => OperationKind::Read,
+            None => OperationKind::Other,
+        }
     }
 
-    /// Notes a batch, and returns whether the node will probably be idle until it is durable.
+    /// Counts a batch, and returns whether the node will probably be idle until it is durable.
     fn is_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
         let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);

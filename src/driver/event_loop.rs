@@ -142,14 +142,18 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     async fn drive(&mut self) -> Result<(), DriverError> {
         let mut timer = Timer::new();
-        while catch_panic(|| self.drain())??.is_continue() {
+        loop {
+            let drained = catch_panic(|| self.drain()).flatten()?;
+            if drained.is_break() {
+                break;
+            }
             let Some(deadline) = self.node.deadline() else { break };
             let due =
                 if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
                 biased;
                 result = self.workers.next_result() => self.complete(result)?,
-                inbound = next(&mut self.inputs, &mut self.inbox) => {
+                inbound = next_inbound(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
                     self.receive(inbound)?;
                 }
@@ -276,7 +280,10 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 }
 
 /// Waits for a message in either queue. Returns `None` when the inbox is closed.
-async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<Inbound>) -> Option<Inbound> {
+async fn next_inbound(
+    inputs: &mut mpsc::Receiver<Inbound>,
+    inbox: &mut mpsc::Receiver<Inbound>,
+) -> Option<Inbound> {
     tokio::select! {
         biased;
         Some(input) = inputs.recv() => Some(input),

@@ -8,24 +8,30 @@ use crate::base::sorted_map::SortedMap;
 
 /// The number of connections with each expiry and name. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Expiries(Arc<Mutex<SortedMap<(u64, Principal), usize>>>);
+pub(crate) struct Expiries(Arc<Mutex<SortedMap<Key, usize>>>);
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Key {
+    expires: u64,
+    holder: Principal,
+}
 
 /// The entry of one connection. Dropping it removes the entry.
 pub(crate) struct Entry {
     expiries: Expiries,
-    key: (u64, Principal),
+    key: Key,
 }
 
 impl Expiries {
     pub(crate) fn add(&self, expires: u64, holder: Principal) -> Entry {
-        let key = (expires, holder);
+        let key = Key { expires, holder };
         *lock(&self.0).entry(key).or_default() += 1;
         Entry { expiries: self.clone(), key }
     }
 
     /// Returns the name and the expiry of the certificate that expires first.
     pub(crate) fn first(&self) -> Option<(String, u64)> {
-        lock(&self.0).keys().next().map(|(expires, holder)| (holder.to_string(), *expires))
+        lock(&self.0).keys().next().map(|key| (key.holder.to_string(), key.expires))
     }
 }
 

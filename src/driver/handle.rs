@@ -42,7 +42,7 @@ pub struct Handle {
     inbox: mpsc::Sender<Inbound>,
     /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
     inputs: mpsc::Sender<Inbound>,
-    /// One permit for each caller that may wait for room in the queue.
+    /// One permit for each caller that may wait for a slot in the queue.
     callers: Arc<Semaphore>,
     /// The last sender that was announced in the inbox.
     announced: Arc<Mutex<Option<Sender>>>,
@@ -99,14 +99,15 @@ impl Handle {
         lineage: Option<crate::node::Lineage>,
         message: Input,
     ) {
-        let Ok(slots) = self.inputs.reserve_many(2).await else { return };
+        let Ok(mut slots) = self.inputs.reserve_many(2).await else { return };
+        let mut send = |input| slots.next().expect("two slots are reserved").send(Inbound::Input(input));
         // The lock keeps other messages from coming between an announcement and its message.
         let mut announced = lock(&self.lineage);
-        let announcement = (core::mem::replace(&mut *announced, lineage) != lineage)
-            .then(|| Input::peer_lineage(own, lineage));
-        for (slot, input) in slots.zip(announcement.into_iter().chain([message])) {
-            slot.send(Inbound::Input(input));
+        if *announced != lineage {
+            *announced = lineage;
+            send(Input::peer_lineage(own, lineage));
         }
+        send(message);
     }
 
     /// Sends a request, and waits while the queue is full.
@@ -167,7 +168,7 @@ impl Handle {
     async fn enqueue(&self, sender: &Sender, request: Request, reply_to: ReplyTo) -> Option<Inbound> {
         let from = sender.principal.role();
         let request = Inbound::Request { from, request, reply_to };
-        // Usually the queue has room, and the sender is announced already.
+        // Usually the queue has a free slot, and the sender is announced already.
         if let Ok(slot) = self.inbox.try_reserve() {
             let announced = lock(&self.announced);
             if announced.as_ref() == Some(sender) {
@@ -176,11 +177,14 @@ impl Handle {
             }
         }
         let _permit = self.callers.acquire().await;
+        // The second attempt reserves a slot for the announcement, too.
         for count in 1..=2 {
             let Ok(mut slots) = self.inbox.reserve_many(count).await else { break };
             // The lock keeps other requests from coming between an announcement and its request.
             let mut announced = lock(&self.announced);
-            if *announced.as_ref().unwrap_or(&from.into()) != *sender {
+            // Before the first announcement, the node knows a sender by its role alone.
+            let assumed = announced.unwrap_or_else(|| from.into());
+            if assumed != *sender {
                 if count == 1 {
                     continue;
                 }

@@ -75,9 +75,9 @@ pub fn list() -> Vec<Metric> {
     let mut metrics = Vec::new();
     for line in TABLE.lines() {
         section = line.strip_prefix("## ").unwrap_or(section);
-        let cells = line.strip_prefix("| `").and_then(|line| line.strip_suffix(" |"));
-        let mut cells = cells.into_iter().flat_map(|cells| cells.splitn(3, " | "));
-        if let (Some(name), Some(kind), Some(meaning)) = (cells.next(), cells.next(), cells.next()) {
+        let Some(row) = line.strip_prefix("| `").and_then(|line| line.strip_suffix(" |")) else { continue };
+        let cells: Vec<&str> = row.splitn(3, " | ").collect();
+        if let [name, kind, meaning] = cells[..] {
             metrics.push(Metric {
                 name: name.trim_end_matches('`'),
                 is_counter: kind == "counter",
@@ -125,7 +125,8 @@ impl Totals<'_> {
     /// Adds the growth of a total to its counter, which may have counted for an earlier node of this process.
     fn export(&mut self, counter: &Counter, total: u64) {
         let last = self.0.next().expect("each counter has a place");
-        counter.increment(total.saturating_sub(core::mem::replace(last, total)));
+        counter.increment(total.saturating_sub(*last));
+        *last = total;
     }
 }
 
@@ -190,8 +191,10 @@ fn reset_gauges(has_gossip: bool) {
     for kind in Problem::KINDS {
         gauge!("rivven_problems", "kind" => *kind).set(0);
     }
-    for state in STATES.iter().filter(|_| has_gossip) {
-        gauge!("rivven_members", "state" => state.to_string()).set(0);
+    if has_gossip {
+        for state in STATES {
+            gauge!("rivven_members", "state" => state.to_string()).set(0);
+        }
     }
 }
 
@@ -239,7 +242,10 @@ fn export_health(health: &Health, totals: &mut Totals<'_>) {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
         gauge!("rivven_problems", "kind" => *kind).set(count_as_f64(count));
     }
-    let is_independent = |problem: &Problem| matches!((problem, &health.lineage), (Problem::OtherCluster { lineage: Some(other), .. }, Some(own)) if other.is_independent_of(own));
+    let is_independent = |problem: &Problem| {
+        let Problem::OtherCluster { lineage: Some(other), .. } = problem else { return false };
+        health.lineage.as_ref().is_some_and(|own| other.is_independent_of(own))
+    };
     gauge!("rivven_independent_cluster").set(flag_as_f64(health.problems.iter().any(is_independent)));
     gauge!("rivven_write_seconds").set(health.write_time.as_secs_f64());
     gauge!("rivven_state_unreadable").set(flag_as_f64(health.unreadable_state.is_some()));
@@ -356,8 +362,12 @@ fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
         let factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
         let in_sync = view.partition.in_sync.len();
         leading += 1;
-        under_replicated += usize::from(racks.is_under_replicated(&view.partition, factor));
-        below_min += usize::from(in_sync < view.min_in_sync);
+        if racks.is_under_replicated(&view.partition, factor) {
+            under_replicated += 1;
+        }
+        if in_sync < view.min_in_sync {
+            below_min += 1;
+        }
     }
     gauge!("rivven_replicas").set(count_as_f64(replicas.iter().count()));
     gauge!("rivven_replicas_leading").set(count_as_f64(leading));

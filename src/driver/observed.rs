@@ -45,6 +45,10 @@ impl<S, O> Observed<S, O> {
         self.node.as_ref().expect(RUNNING)
     }
 
+    fn node_mut(&mut self) -> &mut NodeMachine<S> {
+        self.node.as_mut().expect(RUNNING)
+    }
+
     fn parts(&mut self) -> (&mut NodeMachine<S>, &mut O) {
         (self.node.as_mut().expect(RUNNING), &mut self.observer)
     }
@@ -56,7 +60,8 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
     }
 
     fn policy(&self) -> &Policy {
-        self.node().policy().1
+        let (_, policy) = self.node().policy();
+        policy
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -68,7 +73,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
     }
 
     fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming)) {
-        self.parts().0.drain_timings(report);
+        self.node_mut().drain_timings(report);
     }
 
     fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand) {
@@ -96,7 +101,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
 
     #[cfg(feature = "quic-base")]
     fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance {
-        self.parts().0.detach_maintenance()
+        self.node_mut().detach_maintenance()
     }
 
     fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)> {

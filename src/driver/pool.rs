@@ -25,9 +25,15 @@ struct Queue {
     is_closed: bool,
 }
 
+#[derive(Default)]
+struct Shared {
+    queue: Mutex<Queue>,
+    has_changed: Condvar,
+}
+
 /// A pool of threads. They end when it is dropped.
 pub(super) struct Pool {
-    shared: Arc<(Mutex<Queue>, Condvar)>,
+    shared: Arc<Shared>,
     /// Each thread has a clone.
     alive: mpsc::Sender<!>,
     /// Closes when the pool is dropped and all threads have ended.
@@ -48,12 +54,12 @@ impl Pool {
     /// The job finds the current runtime and span there. It must not panic.
     pub(super) fn run(&self, job: impl FnOnce() + Send + 'static) {
         let job = Box::new(in_context(job));
-        let mut queue = lock(&self.shared.0);
+        let mut queue = lock(&self.shared.queue);
         queue.jobs.push_back(job);
         let has_thread = queue.idle >= queue.jobs.len();
         drop(queue);
         if has_thread {
-            self.shared.1.notify_one();
+            self.shared.has_changed.notify_one();
         } else if let Err(error) = self.add_thread(IDLE_TIME) {
             tracing::warn!(%error, "cannot start a thread, so a background job waits; raise the limit (`ulimit -u`)");
         }
@@ -70,7 +76,7 @@ impl Pool {
         let shared = Arc::clone(&self.shared);
         let alive = self.alive.clone();
         let work = move || {
-            while let Some(job) = next(&shared, idle_time) {
+            while let Some(job) = next_job(&shared, idle_time) {
                 job();
             }
             drop(alive);
@@ -85,11 +91,12 @@ impl Pool {
 }
 
 /// Waits for a job. Returns `None` if the thread is to end.
-fn next((queue, has_changed): &(Mutex<Queue>, Condvar), idle_time: Duration) -> Option<Job> {
-    let mut queue = lock(queue);
+fn next_job(shared: &Shared, idle_time: Duration) -> Option<Job> {
+    let mut queue = lock(&shared.queue);
     queue.idle += 1;
-    let waited =
-        has_changed.wait_timeout_while(queue, idle_time, |queue| queue.jobs.is_empty() && !queue.is_closed);
+    let waited = shared
+        .has_changed
+        .wait_timeout_while(queue, idle_time, |queue| queue.jobs.is_empty() && !queue.is_closed);
     let (mut queue, _) = unpoisoned(waited);
     queue.idle -= 1;
     queue.jobs.pop_front()
@@ -97,7 +104,7 @@ fn next((queue, has_changed): &(Mutex<Queue>, Condvar), idle_time: Duration) -> 
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        lock(&self.shared.0).is_closed = true;
-        self.shared.1.notify_all();
+        lock(&self.shared.queue).is_closed = true;
+        self.shared.has_changed.notify_all();
     }
 }

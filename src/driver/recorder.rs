@@ -305,7 +305,9 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
     let mut flights: Vec<PathBuf> = files.filter(|path| is_flight(path)).collect();
     // Earlier recordings may have another node ID, or a later time if the clock was set back.
     flights.sort_by_cached_key(|flight| {
-        (*flight == path, flight.to_string_lossy().rsplit('-').next().map(str::to_owned))
+        let is_new = *flight == path;
+        let timestamp = flight.to_string_lossy().rsplit('-').next().map(str::to_owned);
+        (is_new, timestamp)
     });
     let surplus = flights.len().saturating_sub(FILES_MAX);
     flights.into_iter().take(surplus).try_for_each(fs::remove_file)?;

@@ -170,7 +170,9 @@ impl Threads {
                     return Poll::Pending;
                 };
                 state.is_away = true;
-                if state.left_at.replace(Instant::now()).is_none() {
+                let is_standby_asleep = state.left_at.is_none();
+                state.left_at = Some(Instant::now());
+                if is_standby_asleep {
                     drop(state);
                     self.has_changed.notify_one();
                 }

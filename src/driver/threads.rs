@@ -11,10 +11,16 @@ use crate::storage::Storage;
 /// The storage thread, whose operations are of type `T`, and the threads for jobs.
 pub(super) struct Threads<T: Operation> {
     /// `None` once closed, like the pool.
-    store: Option<(StorageThread<T>, oneshot::Receiver<()>)>,
+    store: Option<RunningStore<T>>,
     /// Thread of the state machine, from its first job on.
     executor: Option<ExecutorThread>,
     pool: Option<Pool>,
+}
+
+struct RunningStore<T: Operation> {
+    thread: StorageThread<T>,
+    /// Closes when the thread has dropped the store.
+    stopped: oneshot::Receiver<()>,
 }
 
 impl<T: Operation> Threads<T> {
@@ -24,12 +30,13 @@ impl<T: Operation> Threads<T> {
         maintenance: Maintenance,
     ) -> std::io::Result<Threads<T>> {
         let pool = Some(Pool::start()?);
-        Ok(Threads { store: Some(StorageThread::start(storage, outbox, maintenance)?), executor: None, pool })
+        let (thread, stopped) = StorageThread::start(storage, outbox, maintenance)?;
+        Ok(Threads { store: Some(RunningStore { thread, stopped }), executor: None, pool })
     }
 
     pub(super) fn submit(&self, kind: OperationKind, operation: T) {
-        if let Some((thread, _)) = &self.store {
-            thread.send(kind, operation);
+        if let Some(store) = &self.store {
+            store.thread.send(kind, operation);
         }
     }
 
@@ -41,7 +48,9 @@ impl<T: Operation> Threads<T> {
     ) {
         let Some(pool) = &self.pool else { return };
         if uses_state_machine {
-            self.executor = self.executor.take().or_else(|| ExecutorThread::start().ok());
+            if self.executor.is_none() {
+                self.executor = ExecutorThread::start().ok();
+            }
             if let Some(executor) = &self.executor {
                 return executor.run(Box::new(job));
             }
@@ -51,7 +60,7 @@ impl<T: Operation> Threads<T> {
 
     /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
     pub(super) async fn close(&mut self) {
-        if let Some((thread, stopped)) = self.store.take() {
+        if let Some(RunningStore { thread, stopped }) = self.store.take() {
             drop(thread);
             let _ = stopped.await;
         }

@@ -89,7 +89,11 @@ impl Leadership {
 impl<S: StateMachine> Observer<S> for Watcher {
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         let leadership = Leadership::of(node);
-        self.leadership.send_if_modified(|before| core::mem::replace(before, leadership) != leadership);
+        self.leadership.send_if_modified(|before| {
+            let is_new = *before != leadership;
+            *before = leadership;
+            is_new
+        });
         self.members.send_if_modified(|before| {
             let is_new = before.as_ref() != node.membership();
             if is_new {

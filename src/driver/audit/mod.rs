@@ -86,19 +86,28 @@ struct Window {
 
 /// The rate limits of one node.
 #[derive(Debug, Default)]
-pub(crate) struct AuditLog(Mutex<SortedMap<(Option<Principal>, EventKind), Window>>);
+pub(crate) struct AuditLog(Mutex<SortedMap<WindowKey, Window>>);
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct WindowKey {
+    /// `None` for the peers without a name, and for the callers beyond [`WINDOWS_MAX`].
+    caller: Option<Principal>,
+    kind: EventKind,
+}
 
 impl AuditLog {
     /// Returns the number of events that were suppressed before this one, or `None` if this one is.
     fn admit(&self, caller: Option<Principal>, kind: EventKind) -> Option<u64> {
         let now = Instant::now();
         let mut windows = lock(&self.0);
-        if windows.len() >= WINDOWS_MAX && !windows.contains_key(&(caller, kind)) {
+        let mut key = WindowKey { caller, kind };
+        if windows.len() >= WINDOWS_MAX && !windows.contains_key(&key) {
             windows.retain(|_, window| now < window.ends_at);
+            if windows.len() >= WINDOWS_MAX {
+                key.caller = None;
+            }
         }
-        let has_capacity = windows.len() < WINDOWS_MAX || windows.contains_key(&(caller, kind));
-        let window = windows.entry((caller.filter(|_| has_capacity), kind));
-        let window = window.or_insert(Window { ends_at: now, written: 0, suppressed: 0 });
+        let window = windows.entry(key).or_insert(Window { ends_at: now, written: 0, suppressed: 0 });
         if window.ends_at <= now {
             window.ends_at = now + PERIOD;
             window.written = 0;
@@ -114,9 +123,8 @@ impl AuditLog {
     /// Logs the request of a peer without a certificate.
     #[cfg(feature = "quic-base")]
     pub(crate) fn stranger(&self, address: SocketAddr, request: &str, result: Result<&str, &str>) {
-        if let Some(suppressed) =
-            self.admit(None, if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal })
-        {
+        let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
+        if let Some(suppressed) = self.admit(None, kind) {
             write(None, Some(address), request, result, suppressed);
         }
     }
@@ -142,13 +150,15 @@ pub(crate) fn write(
     let caller = sender.map_or_else(|| "unknown".to_owned(), |sender| sender.principal.to_string());
     let certificate = sender.and_then(|sender| sender.certificate).map(tracing::field::display);
     let address = address.map(tracing::field::display);
-    let suppressed = Some(suppressed).filter(|count| *count > 0);
+    let suppressed = (suppressed > 0).then_some(suppressed);
     let request = escaped(TEXT_BYTES_MAX, request);
-    match result.map(|it| escaped(TEXT_BYTES_MAX, it)).map_err(|it| escaped(TEXT_BYTES_MAX, it)) {
+    match result {
         Ok(result) => {
+            let result = escaped(TEXT_BYTES_MAX, result);
             tracing::info!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "allowed");
         }
         Err(result) => {
+            let result = escaped(TEXT_BYTES_MAX, result);
             tracing::warn!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "refused");
         }
     }
@@ -156,21 +166,32 @@ pub(crate) fn write(
 
 /// Formats a value up to a length, and escapes control characters, so that every subscriber writes one line.
 fn escaped(bytes_max: usize, value: impl fmt::Display) -> String {
-    struct Limited(String, usize);
+    struct Limited {
+        output: String,
+        bytes_max: usize,
+    }
+
     impl fmt::Write for Limited {
         fn write_str(&mut self, text: &str) -> fmt::Result {
-            text.chars().try_for_each(|character| match character {
-                _ if self.0.len() >= self.1 => Err(fmt::Error),
-                character if character.is_control() => write!(self.0, "{}", character.escape_debug()),
-                character => self.0.write_char(character),
-            })
+            for character in text.chars() {
+                if self.output.len() >= self.bytes_max {
+                    return Err(fmt::Error);
+                }
+                if character.is_control() {
+                    write!(self.output, "{}", character.escape_debug())?;
+                } else {
+                    self.output.push(character);
+                }
+            }
+            Ok(())
         }
     }
-    let mut limited = Limited(String::new(), bytes_max);
+
+    let mut limited = Limited { output: String::new(), bytes_max };
     if write!(limited, "{value}").is_err() {
-        limited.0.push('…');
+        limited.output.push('…');
     }
-    limited.0
+    limited.output
 }
 
 /// Where requests come from.
@@ -183,7 +204,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Notes what a request is, before the node takes it.
+    /// Records what a request is, before the node takes it.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> Audited {
         let Description { text, logging } = describe(request);
         Audited { source: Arc::clone(self), request: text, logging, topics: None }
@@ -231,8 +252,8 @@ impl Audited {
         if let Some(reason) = refusal_in(reply) {
             metrics::counter!("rivven_requests_denied_total").increment(1);
             self.write(EventKind::Refusal, Err(&reason));
-        } else if let Some(result) =
-            (logging != ResultLogging::Nothing).then(|| result_in(logging, reply)).flatten()
+        } else if logging != ResultLogging::Nothing
+            && let Some(result) = result_in(logging, reply)
         {
             self.write(EventKind::Privileged, Ok(&result));
         }
@@ -262,8 +283,10 @@ fn refusal_in(reply: &Reply) -> Option<String> {
     if let Reply::Rejected(Rejection::Denied(reason)) = reply {
         return Some(reason.clone());
     }
-    let is_forbidden = matches!(reply, Reply::Rejected(Rejection::Forbidden));
-    is_forbidden.then(|| "its role does not allow the request".to_owned()).or_else(|| reply.denied_question())
+    if let Reply::Rejected(Rejection::Forbidden) = reply {
+        return Some("its role does not allow the request".to_owned());
+    }
+    reply.denied_question()
 }
 
 /// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.

@@ -31,7 +31,7 @@ pub struct ThreadDisk {
     shared: Arc<Shared>,
     has_saver: bool,
     results: mpsc::UnboundedReceiver<Completion>,
-    /// Result of the check for room that is in progress.
+    /// Result of the check for free space that is in progress.
     space_check: Option<oneshot::Receiver<bool>>,
 }
 
@@ -43,7 +43,7 @@ impl Operation for Call {
     type Output = Completion;
 
     fn run(self, storage: &mut dyn Storage) -> Option<Completion> {
-        self.0(storage)
+        (self.0)(storage)
     }
 }
 

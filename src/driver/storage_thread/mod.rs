@@ -51,12 +51,17 @@ pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
 struct Queue<T> {
     /// All operations but reads, in order.
     writes: VecDeque<(OperationKind, T)>,
-    /// Reads, each with the number of writes that were queued before it.
-    reads: VecDeque<(u64, T)>,
+    reads: VecDeque<QueuedRead<T>>,
     writes_queued: u64,
     writes_taken: u64,
     /// Whether the last operation was a write.
     was_last_write: bool,
+}
+
+struct QueuedRead<T> {
+    /// Number of writes that were queued before it.
+    writes_before: u64,
+    operation: T,
 }
 
 impl<T> Queue<T> {
@@ -72,7 +77,7 @@ impl<T> Queue<T> {
 
     fn push(&mut self, kind: OperationKind, operation: T) {
         if kind == OperationKind::Read {
-            self.reads.push_back((self.writes_queued, operation));
+            self.reads.push_back(QueuedRead { writes_before: self.writes_queued, operation });
         } else {
             self.writes_queued += 1;
             self.writes.push_back((kind, operation));
@@ -84,10 +89,10 @@ impl<T> Queue<T> {
         let is_turn_of_reads =
             self.was_last_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
         self.was_last_write = false;
-        if let Some((_, read)) =
-            self.reads.pop_front_if(|(before, _)| is_turn_of_reads && *before <= self.writes_taken)
+        if is_turn_of_reads
+            && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.writes_taken)
         {
-            return Some((OperationKind::Read, read));
+            return Some((OperationKind::Read, read.operation));
         }
         let write = self.writes.pop_front()?;
         self.writes_taken += 1;
@@ -141,7 +146,8 @@ impl<T: Operation> StorageThread<T> {
         state.queue.push(kind, operation);
         drop(state);
         let shared = Arc::clone(&self.0);
-        if !(may_write_inline && runtime::defer(Box::new(move || shared.write_inline()))) {
+        let is_deferred = may_write_inline && runtime::defer(Box::new(move || shared.write_inline()));
+        if !is_deferred {
             self.0.has_changed.notify_one();
         }
     }
@@ -207,7 +213,7 @@ impl<T: Operation> Shared<T> {
             None
         };
         let state = self.state();
-        // After a pause, the storage thread sleeps without a timeout, and has to schedule its maintenance.
+        // Without maintenance to do, the storage thread sleeps without a timeout, and has to schedule its maintenance.
         let has_maintenance = had_no_maintenance
             && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
         let has_work = state.queue.len() > 0 || state.is_closed || has_maintenance;
