@@ -61,6 +61,16 @@ enum Corruption {
     ChangesForged,
 }
 
+impl Corruption {
+    const ALL: [Corruption; 5] = [
+        Corruption::Intact,
+        Corruption::Flipped,
+        Corruption::Truncated,
+        Corruption::PieceMissing,
+        Corruption::ChangesForged,
+    ];
+}
+
 /// Backs up the store that `open` returns. The error is that of reading it.
 pub(super) fn play<S: Storage>(
     run: &mut Run,
@@ -95,14 +105,7 @@ fn resume(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>,
 }
 
 fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
-    let corruptions = [
-        Corruption::Intact,
-        Corruption::Flipped,
-        Corruption::Truncated,
-        Corruption::PieceMissing,
-        Corruption::ChangesForged,
-    ];
-    let corruption = *pick(&mut run.rng, &corruptions);
+    let corruption = *pick(&mut run.rng, &Corruption::ALL);
     let is_of_cluster = run.rng.chance(1, 4);
     let file = corrupted_copy(&mut run.rng, intact, corruption, is_of_cluster);
     let node = *pick(&mut run.rng, &[1, 1, 1, 1, 2, 3]);
