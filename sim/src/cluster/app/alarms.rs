@@ -7,10 +7,10 @@ use rivven_cluster::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
 /// Number of alarms that ring in one call. The others need further calls.
-const AT_ONCE: usize = 2;
+const ALARMS_PER_CALL: usize = 2;
 /// One delay in this many sets a crowd of alarms in the same millisecond, for which a leader appends bursts of timers.
-const CROWD_EVERY: u128 = 8;
-const CROWD: u64 = 20;
+const BURST_EVERY: u128 = 8;
+const BURST_ALARMS: u64 = 20;
 
 /// Alarms that clients have set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -26,7 +26,7 @@ pub(crate) struct Alarms {
 impl Alarms {
     pub(crate) fn set(&mut self, context: &Context, delay: Duration) {
         self.latest = context.time;
-        let count = if delay.as_millis() % CROWD_EVERY == 1 { CROWD } else { 1 };
+        let count = if delay.as_millis() % BURST_EVERY == 1 { BURST_ALARMS } else { 1 };
         self.pending.extend((0..count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
     }
 
@@ -38,7 +38,7 @@ impl Alarms {
         let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
         self.has_rung_early |= !is_due(self);
         self.latest = context.time;
-        for _ in 0..AT_ONCE {
+        for _ in 0..ALARMS_PER_CALL {
             if is_due(self) {
                 self.pending.pop_first();
                 self.rung = self.rung.wrapping_add(context.index.value());

@@ -116,8 +116,8 @@ pub trait Application: Clone {
 
     /// Generates a client's next call.
     ///
-    /// To keep the run deterministic, take all randomness from `choices`.
-    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call;
+    /// To keep the run deterministic, take all randomness from `rng`.
+    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call;
 
     /// Updates a client's memory with the result of its last call.
     fn told(&self, _memory: &mut Self::Memory, _call: &Call, _answer: &[u8]) {}

@@ -80,8 +80,8 @@ impl<'a> Application for Erased<'a> {
         machine.get_ref().0.check()
     }
 
-    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call {
-        memory.get_or_insert_with(|| self.0.memory()).call(ticket, choices)
+    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
+        memory.get_or_insert_with(|| self.0.memory()).call(ticket, rng)
     }
 
     fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
@@ -172,14 +172,14 @@ impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
 }
 
 pub(crate) trait AnyMemory<'a> {
-    fn call(&mut self, ticket: Ticket, choices: &mut Stream) -> Call;
+    fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call;
     fn told(&mut self, call: &Call, answer: &[u8]);
     fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a>;
 }
 
 impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
-    fn call(&mut self, ticket: Ticket, choices: &mut Stream) -> Call {
-        self.app.call(&mut self.value, ticket, choices)
+    fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call {
+        self.app.call(&mut self.value, ticket, rng)
     }
 
     fn told(&mut self, call: &Call, answer: &[u8]) {

@@ -72,13 +72,13 @@ pub struct Counts {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    places: SortedMap<Ticket, usize>,
+    positions: SortedMap<Ticket, usize>,
 }
 
 impl History {
     /// Records a call.
     pub fn call(&mut self, ticket: Ticket, call: Call, at: u64) {
-        self.places.insert(ticket, self.operations.len());
+        self.positions.insert(ticket, self.operations.len());
         let returned = None;
         let outcome = Outcome::Unknown;
         self.operations.push(Operation { ticket, call, called: at, returned, outcome });
@@ -86,8 +86,8 @@ impl History {
 
     /// Records the outcome of a call.
     pub fn end(&mut self, ticket: Ticket, at: u64, outcome: Outcome) {
-        let Some(place) = self.places.get(&ticket) else { return };
-        let operation = &mut self.operations[*place];
+        let Some(position) = self.positions.get(&ticket) else { return };
+        let operation = &mut self.operations[*position];
         operation.returned = Some(at);
         operation.outcome = outcome;
     }
@@ -99,7 +99,7 @@ impl History {
 
     /// Returns the call with this ticket.
     pub fn find(&self, ticket: Ticket) -> Option<&Operation> {
-        self.places.get(&ticket).map(|place| &self.operations[*place])
+        self.positions.get(&ticket).map(|position| &self.operations[*position])
     }
 
     /// Counts the calls by outcome.
@@ -151,7 +151,7 @@ impl Line {
             Outcome::Unknown => (None, None, "unknown"),
         };
         let call = app.register(&operation.call, answer.map(|answer| &answer[..]));
-        let (op, key, value, result) = call.map_or_else(|| in_hex(operation, answer), in_words);
+        let (op, key, value, result) = call.map_or_else(|| hex_fields(operation, answer), register_fields);
         Line {
             client: operation.ticket.client,
             op,
@@ -168,7 +168,7 @@ impl Line {
 
 type OperationFields = (&'static str, String, serde_json::Value, serde_json::Value);
 
-fn in_words(call: RegisterCall) -> OperationFields {
+fn register_fields(call: RegisterCall) -> OperationFields {
     use serde_json::Value::Null;
     match call.action {
         RegisterAction::Read { found } => ("read", call.key, Null, found.flatten().into()),
@@ -179,7 +179,7 @@ fn in_words(call: RegisterCall) -> OperationFields {
     }
 }
 
-fn in_hex(operation: &Operation, answer: Option<&Bytes>) -> OperationFields {
+fn hex_fields(operation: &Operation, answer: Option<&Bytes>) -> OperationFields {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let result = answer.map(|answer| hex(answer)).into();
     let name = match operation.call {

@@ -100,25 +100,25 @@ pub enum Query {
     NextAlarm(u64),
 }
 
-fn account(choices: &mut Stream) -> String {
-    format!("account {}", choices.below(ACCOUNTS))
+fn account(rng: &mut Stream) -> String {
+    format!("account {}", rng.below(ACCOUNTS))
 }
 
 impl Command {
     /// Draws a command that leaves the encoding alone.
-    pub fn draw(choices: &mut Stream) -> Command {
-        match choices.below(8) {
-            0 => Command::Close(account(choices)),
-            1..4 => Command::Deposit(account(choices), choices.between(1, 100)),
-            _ => Command::Transfer(account(choices), account(choices), choices.between(1, 50)),
+    pub fn draw(rng: &mut Stream) -> Command {
+        match rng.below(8) {
+            0 => Command::Close(account(rng)),
+            1..4 => Command::Deposit(account(rng), rng.between(1, 100)),
+            _ => Command::Transfer(account(rng), account(rng), rng.between(1, 50)),
         }
     }
 }
 
 impl Query {
     /// Draws a query for a balance.
-    pub fn draw(choices: &mut Stream) -> Query {
-        Query::Balance(account(choices))
+    pub fn draw(rng: &mut Stream) -> Query {
+        Query::Balance(account(rng))
     }
 }
 

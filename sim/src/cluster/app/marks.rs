@@ -13,13 +13,13 @@ pub(crate) struct Marks {
 
 impl Marks {
     /// Records that a node asks whether the state is larger than `limit`.
-    pub(crate) fn asked(mut self, limit: usize, is_larger: Option<bool>) -> Marks {
-        self = self.passed();
+    pub(crate) fn on_size_query(mut self, limit: usize, is_larger: Option<bool>) -> Marks {
+        self = self.on_leave();
         Marks { open: Some((limit, is_larger)), ..self }
     }
 
     /// Records that the state is encoded.
-    pub(crate) fn encoded(mut self, length: usize) -> Marks {
+    pub(crate) fn on_encode(mut self, length: usize) -> Marks {
         let Some((limit, _)) = self.open.take() else { return self };
         if self.was_encoded && length.min(self.measured) > 2 * limit {
             self.fault = Some("encodes a large state at each comparison");
@@ -28,7 +28,7 @@ impl Marks {
     }
 
     /// Records that the node has left the mark.
-    pub(crate) fn passed(mut self) -> Marks {
+    pub(crate) fn on_leave(mut self) -> Marks {
         let Some((limit, is_larger)) = self.open.take() else { return self };
         if is_larger == Some(false) && self.measured <= limit {
             self.fault = Some("does not compare a small state");

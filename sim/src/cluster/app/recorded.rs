@@ -178,7 +178,7 @@ impl<M> Recorded<M> {
     }
 
     /// Returns a command as its client has created it.
-    fn bare<'a>(&self, command: &'a [u8]) -> &'a [u8] {
+    fn strip_ticket<'a>(&self, command: &'a [u8]) -> &'a [u8] {
         match Ticket::unwrap(command) {
             Some((_, bare)) if self.has_tickets => bare,
             Some(_) | None => command,
@@ -190,7 +190,7 @@ impl<M> Recorded<M> {
         Recorded { changes: records.then(RefCell::default), ..self }
     }
 
-    fn note_change(&self, context: &Context, change: impl FnOnce() -> Change) {
+    fn record_change(&self, context: &Context, change: impl FnOnce() -> Change) {
         if let Some(changes) = &self.changes {
             changes.borrow_mut().push((*context, change()));
         }
@@ -221,7 +221,7 @@ impl<M> Recorded<M> {
     }
 
     /// Returns the deadline that it has last told its node.
-    pub(crate) fn told_deadline(&self) -> Option<Duration> {
+    pub(crate) fn reported_deadline(&self) -> Option<Duration> {
         self.condition.get().deadline
     }
 
@@ -231,18 +231,18 @@ impl<M> Recorded<M> {
     }
 
     #[track_caller]
-    fn note_call(&self) {
-        let place = Location::caller();
+    fn track_call(&self) {
+        let location = Location::caller();
         self.update(|condition| {
             if condition.is_offloaded && condition.is_on_task {
-                condition.blocked_in.get_or_insert(place);
+                condition.blocked_in.get_or_insert(location);
             }
         });
     }
 
     /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
     pub(crate) fn end_step(&self) -> Option<&'static str> {
-        self.marks.update(Marks::passed);
+        self.marks.update(Marks::on_leave);
         self.marks.get().fault
     }
 
@@ -302,8 +302,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn raised(&mut self, context: &Context) {
-        self.note_call();
-        self.note_change(context, || Change::Raise);
+        self.track_call();
+        self.record_change(context, || Change::Raise);
         self.machine.raised(context);
     }
 
@@ -321,7 +321,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     /// Passes on a command without its ticket, and records it.
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        self.note_call();
+        self.track_call();
         if self.condition.get().is_poisoned && command == poison() {
             if context.index.value().is_multiple_of(2) {
                 return Err(ApplyError::new(INJECTED));
@@ -330,9 +330,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             std::panic::resume_unwind(Box::new(INJECTED));
         }
         let _limits = self.enter_limits(context);
-        let bare = self.bare(command);
+        let bare = self.strip_ticket(command);
         // A command can reach the disk although its commit fails.
-        self.note_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
+        self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
         let answer = self.machine.try_apply(context, bare)?;
         if let Some(executed) = &self.executed {
             let index = context.index;
@@ -362,15 +362,15 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.note_call();
+        self.track_call();
         let deadline = self.machine.next_deadline();
         self.update(|condition| condition.deadline = deadline);
         deadline
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.note_call();
-        self.note_change(context, || Change::Timer);
+        self.track_call();
+        self.record_change(context, || Change::Timer);
         let _limits = self.enter_limits(context);
         self.machine.deadline_reached(context);
     }
@@ -380,18 +380,18 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        self.note_call();
+        self.track_call();
         self.machine.query_in(context, query)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        self.note_call();
+        self.track_call();
         self.optional(|machine| machine.freeze_query(context, query))
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.note_call();
-        self.note_change(context, || Change::SessionEnd(session));
+        self.track_call();
+        self.record_change(context, || Change::SessionEnd(session));
         let _limits = self.enter_limits(context);
         self.machine.session_ended(context, session);
         if self.executed.is_some() {
@@ -400,7 +400,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn recovered(&mut self, context: &Context) {
-        self.note_change(context, || Change::Recovery);
+        self.record_change(context, || Change::Recovery);
         self.machine.recovered(context);
     }
 
@@ -409,12 +409,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        self.note_call();
-        self.optional(|machine| machine.grows(self.bare(command)))
+        self.track_call();
+        self.optional(|machine| machine.grows(self.strip_ticket(command)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        self.note_call();
+        self.track_call();
         self.machine.waits_for(query)
     }
 
@@ -423,7 +423,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        self.note_call();
+        self.track_call();
         self.optional(|machine| machine.changed_keys(after))
     }
 
@@ -432,26 +432,26 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.note_call();
+        self.track_call();
         let state = self.machine.snapshot();
-        self.marks.update(|marks| marks.encoded(state.len()));
+        self.marks.update(|marks| marks.on_encode(state.len()));
         state
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.note_call();
+        self.track_call();
         let is_larger = self.optional(|machine| machine.is_larger_than(bytes));
-        self.marks.update(|marks| marks.asked(bytes, is_larger));
+        self.marks.update(|marks| marks.on_size_query(bytes, is_larger));
         is_larger
     }
 
     fn verifier(&self) -> Option<Decoder> {
-        self.note_call();
+        self.track_call();
         self.optional(|machine| machine.verifier())
     }
 
     fn freeze(&self) -> Frozen {
-        self.note_call();
+        self.track_call();
         self.optional(|machine| machine.freeze())
     }
 
@@ -468,7 +468,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.note_call();
+        self.track_call();
         if self.condition.get().fails_to_restore {
             return Err(RestoreError(INJECTED.to_owned()));
         }

@@ -8,22 +8,23 @@ use crate::cluster::app::Call;
 use crate::cluster::app::history::{History, Outcome};
 
 /// Compares the outcomes that clients received with the commands that nodes applied.
-pub(super) fn judge(history: &History, commands: &StateMachineSafety) -> Verdict {
+pub(super) fn check(history: &History, commands: &StateMachineSafety) -> Verdict {
     for operation in history.operations() {
         let Call::Command(command) = &operation.call else { continue };
         let ticketed = operation.ticket.wrap(command);
-        let place = commands.place_of(&ticketed);
+        let place = commands.index_of(&ticketed);
         match &operation.outcome {
             Outcome::Done { index, .. } if place != Some(*index) && !commands.may_be_lost(*index) => {
-                let what = format!(
+                let description = format!(
                     "{:?} was acknowledged at index {index}, but was executed at {place:?}",
                     operation.ticket
                 );
-                return broken(Rule::Acknowledged, what);
+                return broken(Rule::Acknowledged, description);
             }
             Outcome::Failed { reason } if place.is_some() => {
-                let what = format!("{:?} failed ({reason}), but was executed at {place:?}", operation.ticket);
-                return broken(Rule::Acknowledged, what);
+                let description =
+                    format!("{:?} failed ({reason}), but was executed at {place:?}", operation.ticket);
+                return broken(Rule::Acknowledged, description);
             }
             Outcome::Done { .. } | Outcome::Failed { .. } | Outcome::Unknown => {}
         }
@@ -38,7 +39,7 @@ mod tests {
     use bytes::Bytes;
     use rivven_cluster::id::LogIndex;
 
-    fn judge(outcome: Outcome, executed_at: Option<u64>) -> Verdict {
+    fn check(outcome: Outcome, executed_at: Option<u64>) -> Verdict {
         let ticket = Ticket { client: 1, operation: 1 };
         let command = Bytes::from("a");
         let mut commands = StateMachineSafety::default();
@@ -48,23 +49,23 @@ mod tests {
         let mut history = History::default();
         history.call(ticket, Call::Command(command), 1);
         history.end(ticket, 2, outcome);
-        super::judge(&history, &commands)
+        super::check(&history, &commands)
     }
 
     #[test]
     fn a_lost_or_moved_acknowledged_command_is_a_violation() {
         let done = || Outcome::Done { index: LogIndex::new(2), answer: Bytes::new() };
-        assert_eq!(judge(done(), Some(2)), Ok(()));
-        assert!(judge(done(), None).is_err());
-        assert!(judge(done(), Some(3)).is_err());
+        assert_eq!(check(done(), Some(2)), Ok(()));
+        assert!(check(done(), None).is_err());
+        assert!(check(done(), Some(3)).is_err());
     }
 
     #[test]
     fn applied_command_is_a_violation_if_reported_failed_but_not_if_unknown() {
         let failed = || Outcome::Failed { reason: "busy".to_owned() };
-        assert_eq!(judge(failed(), None), Ok(()));
-        assert!(judge(failed(), Some(2)).is_err());
-        assert_eq!(judge(Outcome::Unknown, Some(2)), Ok(()));
-        assert_eq!(judge(Outcome::Unknown, None), Ok(()));
+        assert_eq!(check(failed(), None), Ok(()));
+        assert!(check(failed(), Some(2)).is_err());
+        assert_eq!(check(Outcome::Unknown, Some(2)), Ok(()));
+        assert_eq!(check(Outcome::Unknown, None), Ok(()));
     }
 }

@@ -10,38 +10,38 @@ use super::{Rule, Verdict, Watched, broken};
 /// Remembers where the last loss was.
 #[derive(Default)]
 pub struct AfterLoss {
-    /// Highest index of any log before the loss. The cluster goes on above it.
-    last: Option<LogIndex>,
+    /// Highest index of any log before the loss. The cluster continues above it.
+    last_before_loss: Option<LogIndex>,
 }
 
 impl AfterLoss {
-    /// Records that the cluster goes on above an index.
-    pub fn continues_above(&mut self, last: LogIndex) {
-        self.last = Some(last);
+    /// Records that the cluster continues above an index.
+    pub fn on_recovery(&mut self, last: LogIndex) {
+        self.last_before_loss = Some(last);
     }
 
     /// Checks whether something that a client knew before the loss is still valid at an index.
     fn survives(&self, known: LogIndex, at: LogIndex) -> bool {
-        self.last.is_some_and(|last| known <= last && at > last)
+        self.last_before_loss.is_some_and(|last| known <= last && at > last)
     }
 
     /// Checks an answer to a client that watches keys.
-    pub fn watched(&self, watched: &Watched) -> Verdict {
+    pub fn check_watch(&self, watched: &Watched) -> Verdict {
         let Watched { watch, after, changes, .. } = watched;
         if self.survives(*after, changes.until) {
-            let what =
+            let description =
                 format!("watch {watch} goes on from index {after}, before a loss, to {}", changes.until);
-            return broken(Rule::Watches, what);
+            return broken(Rule::Watches, description);
         }
         Ok(())
     }
 
     /// Checks a command of a session, which was executed at an index.
-    pub fn executed(&self, session: LogIndex, at: LogIndex) -> Verdict {
+    pub fn check_session(&self, session: LogIndex, at: LogIndex) -> Verdict {
         if self.survives(session, at) {
-            let what =
+            let description =
                 format!("session {session} is older than a loss, and still executed a command at index {at}");
-            return broken(Rule::Leases, what);
+            return broken(Rule::Leases, description);
         }
         Ok(())
     }
@@ -56,17 +56,17 @@ mod tests {
     #[test]
     fn sessions_and_watches_must_not_survive_a_forced_recovery() {
         let mut checker = AfterLoss::default();
-        let judge = |checker: &AfterLoss, known: u64, at: u64| {
+        let check = |checker: &AfterLoss, known: u64, at: u64| {
             let known = LogIndex::new(known);
             let at = LogIndex::new(at);
             let changes = Changes { changes: Vec::new(), until: at };
             let watched = Watched { watch: 1, range: Range::all(), after: known, changes };
-            assert_eq!(checker.watched(&watched).is_ok(), checker.executed(known, at).is_ok());
-            checker.executed(known, at).is_ok()
+            assert_eq!(checker.check_watch(&watched).is_ok(), checker.check_session(known, at).is_ok());
+            checker.check_session(known, at).is_ok()
         };
-        assert!(judge(&checker, 5, 900));
-        checker.continues_above(LogIndex::new(10));
-        assert!(!judge(&checker, 5, 900));
-        assert!(judge(&checker, 5, 9) && judge(&checker, 800, 900));
+        assert!(check(&checker, 5, 900));
+        checker.on_recovery(LogIndex::new(10));
+        assert!(!check(&checker, 5, 900));
+        assert!(check(&checker, 5, 9) && check(&checker, 800, 900));
     }
 }

@@ -5,23 +5,23 @@ use core::time::Duration;
 use rivven_cluster::partition::metadata::Partition;
 use rivven_cluster::primitives::{saturating_u64, to_u64};
 
-use super::liveness::{Liveness, judged, lacks_session};
+use super::liveness::{Liveness, lacks_session, required_calls};
 use super::service::{CallReport, Needs, Service};
 use super::{Checkers, Exemption, Rule, broken};
 use crate::cluster::app::history::History;
 use crate::cluster::scenario::shape::Shape;
 
-/// Most elections that a healthy quorum may hold while it is judged: a resignation, and the return of a preferred voter.
+/// Most elections that a healthy quorum may hold while it is checked: a resignation, and the return of a preferred voter.
 const ELECTIONS_MAX: u64 = 3;
 
 /// Time after the last fault in which a cluster should have formed, in milliseconds.
-const FORMING_TIME: u64 = 5000;
+const BOOTSTRAP_MILLIS: u64 = 5000;
 
 impl Checkers {
     /// Checks the outcome of a call that has just ended.
     pub fn called(&mut self, report: CallReport) {
         let began = Duration::from_nanos(report.began);
-        let Some((rule, times)) = self.service.judged(self.recovery) else { return };
+        let Some((rule, times)) = self.service.active_rule(self.recovery) else { return };
         if !times.contains(&began) || !times.contains(&self.now) {
             return;
         }
@@ -41,54 +41,59 @@ impl Checkers {
         if report.node.is_some_and(|node| removed.contains(&node)) {
             return self.exempt(Exemption::RemovedCaller);
         }
-        self.service.sick.extend(removed);
-        self.service.placed(self.copies.metadata(), self.now);
+        self.service.faulty.extend(removed);
+        self.service.on_placement(self.copies.metadata(), self.now);
         if let Some(exemption) = self.service.exemption(&report.needs, began) {
             return self.exempt(exemption);
         }
-        let Service { sick, stopped, .. } = &self.service;
+        let Service { faulty: sick, stopped, .. } = &self.service;
         let faulty: Vec<u64> = sick.iter().chain(stopped).copied().collect();
-        let mut what =
+        let mut description =
             format!("from {began:?} to {:?}, with only the nodes {faulty:?} out, {failure}", self.now);
         if let Needs::Topic(name) | Needs::Commit(name) | Needs::SteadyLeaders(name) = &report.needs
             && let Some((id, topic)) = self.copies.metadata().and_then(|metadata| metadata.topic_named(name))
         {
-            let describe =
-                |it: &Partition| format!("{:?} of {:?} led by {:?}", it.in_sync, it.replicas, it.leader);
+            let describe = |partition: &Partition| {
+                format!("{:?} of {:?} led by {:?}", partition.in_sync, partition.replicas, partition.leader)
+            };
             let partitions: Vec<String> = topic.partitions.iter().map(describe).collect();
-            what += &format!("; topic {id} has {}", partitions.join(", ").replace("NodeId", ""));
+            description += &format!("; topic {id} has {}", partitions.join(", ").replace("NodeId", ""));
         }
-        self.broken(rule, what);
+        self.broken(rule, description);
     }
 
     /// Checks that the leadership of a healthy quorum does not flap.
-    pub(super) fn judge_election(&mut self, node: u64) {
-        let judged = self.service.judged(self.recovery);
-        if judged.is_some_and(|(rule, times)| rule == Rule::Availability && times.contains(&self.now)) {
+    pub(super) fn check_election(&mut self, node: u64) {
+        let active_rule = self.service.active_rule(self.recovery);
+        if active_rule.is_some_and(|(rule, times)| rule == Rule::Availability && times.contains(&self.now)) {
             self.service.elections += 1;
-            let what = format!("node {node} wins election {} of a healthy quorum", self.service.elections);
-            let verdict =
-                if self.service.elections > ELECTIONS_MAX { broken(Rule::Leadership, what) } else { Ok(()) };
+            let description =
+                format!("node {node} wins election {} of a healthy quorum", self.service.elections);
+            let verdict = if self.service.elections > ELECTIONS_MAX {
+                broken(Rule::Leadership, description)
+            } else {
+                Ok(())
+            };
             self.judge(Rule::Leadership, verdict);
         }
     }
 
     /// Records that the Raft leader has halted. A faulty node may have worked until now, for example in space that its
     /// disk had reserved.
-    pub(super) fn leader_halts(&mut self, node: u64) {
-        if self.service.is_first_halt_of_sick_node(node, self.now) {
+    pub(super) fn on_leader_halt(&mut self, node: u64) {
+        if self.service.record_faulty_halt(node, self.now) {
             self.disturbed(Exemption::LateHalt, saturating_u64(self.now.as_millis()));
         }
     }
 
     /// Records that the programs are about to lose their access, or that they have it again.
-    pub fn suspends(&mut self, begins: bool) {
-        self.service.suspends(begins, self.now);
+    pub fn on_suspension(&mut self, begins: bool) {
+        self.service.on_suspension(begins, self.now);
     }
 
     /// Records that the operator has finished all procedures.
     pub fn operator_is_done(&mut self) {
-        self.service.stops(None, self.copies.metadata(), self.now);
+        self.service.on_operator_stop(None, self.copies.metadata(), self.now);
     }
 
     /// Records that the cluster is disturbed until a time in milliseconds, and has to recover from then on.
@@ -110,10 +115,10 @@ impl Checkers {
     pub fn stuck_founders(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
         let exists = self.latest_leader.node != 0 || (1..=shape.founders()).any(|node| self.is_member(node));
-        if now < shape.faults_until + FORMING_TIME || exists {
+        if now < shape.faults_until + BOOTSTRAP_MILLIS || exists {
             return Vec::new();
         }
-        let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.set_aside.contains(node)).collect();
+        let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.quarantined.contains(node)).collect();
         if !stuck.is_empty() {
             self.disturbed(Exemption::FounderMissing, now);
         }
@@ -121,10 +126,10 @@ impl Checkers {
     }
 
     /// Checks the calls of the application's clients, in any run.
-    pub(super) fn judge_liveness(&mut self, shape: &Shape, history: &History) {
-        self.count_all(Rule::Liveness, to_u64(judged(shape, history).count()));
-        self.note(Liveness::judge(shape, history));
-        for _ in judged(shape, history).filter(|operation| lacks_session(operation)) {
+    pub(super) fn check_liveness(&mut self, shape: &Shape, history: &History) {
+        self.count_all(Rule::Liveness, to_u64(required_calls(shape, history).count()));
+        self.note(Liveness::check(shape, history));
+        for _ in required_calls(shape, history).filter(|operation| lacks_session(operation)) {
             self.exempt(Exemption::SessionsFull);
         }
     }

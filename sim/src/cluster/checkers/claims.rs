@@ -9,7 +9,7 @@ use super::{Checkers, Exemption, Restored, Rule};
 
 impl Checkers {
     /// Records what the result of a call says about the cluster.
-    pub(crate) fn claimed(&mut self, claim: Claim) {
+    pub(crate) fn on_claim(&mut self, claim: Claim) {
         // There is no state before the first entry.
         let has_state = match claim.when {
             When::At(index) => index > BIRTH.index,
@@ -26,13 +26,13 @@ impl Checkers {
     /// Claims that a backup has the topics of its last index, except those that were deleted while it ran.
     pub(super) fn claim_backup(&mut self, restored: &Restored) {
         let topics = Topics::of(&restored.metadata);
-        let what = format!("a backup has {topics:?}");
-        let Some(present) = self.copies.metadata().map(Topics::of) else { return };
+        let description = format!("a backup has {topics:?}");
+        let Some(current) = self.copies.metadata().map(Topics::of) else { return };
         let holds = Arc::new(move |state: &State| {
-            let mut due = topics.ids().chain(state.topics.ids().filter(|id| present.get(*id).is_some()));
-            Some(due.all(|id| topics.get(id) == state.topics.get(id)))
+            let mut ids = topics.ids().chain(state.topics.ids().filter(|id| current.get(*id).is_some()));
+            Some(ids.all(|id| topics.get(id) == state.topics.get(id)))
         });
-        self.claimed(Claim { when: When::At(restored.last), what, holds });
+        self.on_claim(Claim { when: When::At(restored.last), description, holds });
     }
 
     /// Lets the model read an entry that the other checkers have applied.
@@ -44,14 +44,14 @@ impl Checkers {
             members: self.committed.members_at(entry.at.index),
             coordination: self.coordination.as_ref(),
         };
-        let verdict = model.committed(entry, &replayed);
+        let verdict = model.on_commit(entry, &replayed);
         self.note(verdict);
     }
 
-    /// Judges the claims about a branch of the log that has ended.
-    pub(super) fn judge_claims(&mut self) {
+    /// Checks the claims about a branch of the log that has ended.
+    pub(super) fn check_claims(&mut self) {
         let Some(model) = &mut self.model else { return };
-        for verdict in model.judge(&self.commands) {
+        for verdict in model.check(&self.commands) {
             match verdict {
                 Some(verdict) => self.judge(Rule::Model, verdict),
                 None => self.exempt(Exemption::IncompleteLog),

@@ -21,14 +21,14 @@ use super::{Rule, Verdict, broken};
 const ROUNDING: Duration = Duration::from_millis(10);
 
 /// Longest interval between two heartbeats within which no follower of any cluster gives up its leader.
-const HEARTBEATS_APART: Duration = Duration::from_millis(90);
+const HEARTBEAT_GAP_MAX: Duration = Duration::from_millis(90);
 
 /// Lifetime of a session that outlasts every run.
 pub const LONG_SESSION: Duration = Duration::from_secs(3000);
 /// Most time with a leader that may be lost while a deadline is pending: five seconds, and those of a leader without a quorum.
 const LOST_MAX: Duration = Duration::from_secs(7);
 /// Longest time between two steps of a leader that is not paused.
-const STEPS_APART: Duration = Duration::from_millis(200);
+const STEP_GAP_MAX: Duration = Duration::from_millis(200);
 
 /// The time of an entry, either in cluster time or in simulated time.
 #[derive(Clone, Copy, Default)]
@@ -39,7 +39,7 @@ struct EntryTime {
 
 /// A period in which a leader has run without appending.
 #[derive(Clone, Copy, Default)]
-struct Quiet {
+struct LeaderIdlePeriod {
     term: Term,
     last: LogIndex,
     since: Duration,
@@ -48,78 +48,80 @@ struct Quiet {
 
 /// The time in which a follower has had a leader, but no new entry.
 #[derive(Clone, Copy, Default)]
-struct Idle {
+struct FollowerIdlePeriod {
     /// Index of the last entry with a time, and when the follower wrote it.
     since: Option<EntryTime>,
     /// Arrival of the heartbeat that it has not answered yet, and of the last one that it has.
-    heard: Option<Duration>,
-    answered: Duration,
+    heartbeat_at: Option<Duration>,
+    answered_heartbeat_at: Duration,
     until: Duration,
     /// Index of its last snapshot.
-    compacted: LogIndex,
+    snapshot_index: LogIndex,
 }
 
 /// Remembers when the leaders appended their entries.
 #[derive(Default)]
 pub struct ClusterTime {
-    /// The same interval as [`HEARTBEATS_APART`], for the timeouts of this cluster.
-    heartbeats_apart: Duration,
+    /// The same interval as [`HEARTBEAT_GAP_MAX`], for the timeouts of this cluster.
+    heartbeat_gap_max: Duration,
     /// Simulated time at which the log of the leader of a term first reached an index.
-    appended: SortedMap<(Term, LogIndex), Duration>,
+    appended_at: SortedMap<(Term, LogIndex), Duration>,
     /// Cluster time after the last committed entry.
     time: Duration,
     /// The entry whose cluster time is furthest behind real time, and by how much.
-    slowest: Option<(LogIndex, Duration)>,
-    idle: SortedMap<u64, Idle>,
+    most_lagging: Option<(LogIndex, Duration)>,
+    followers: SortedMap<u64, FollowerIdlePeriod>,
     /// Time that the leader of each term must add to that of the last entry, whose index is given, too.
-    owed: SortedMap<Term, (LogIndex, Duration)>,
+    owed_time: SortedMap<Term, (LogIndex, Duration)>,
     /// Index and time of the last committed entry that has a time.
     last: EntryTime,
     /// Simulated time at which that entry was appended.
-    last_appended: Duration,
+    last_appended_at: Duration,
     /// Time at which the slowest entry was appended.
-    slowest_appended: Duration,
+    most_lagging_appended_at: Duration,
     /// Simulated time since which the clocks of the nodes have measured what the last verdict is about.
     pub(super) measured_since: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
     /// The leader's current idle period, and the longest one since the last committed entry with a time.
-    quiet: Quiet,
-    longest: Quiet,
+    leader_idle: LeaderIdlePeriod,
+    longest_leader_idle: LeaderIdlePeriod,
 }
 
 impl ClusterTime {
     /// Creates the checker for nodes with this shortest election timeout.
     pub fn new(election_min: Duration) -> ClusterTime {
-        ClusterTime { heartbeats_apart: election_min / 2, ..ClusterTime::default() }
+        ClusterTime { heartbeat_gap_max: election_min / 2, ..ClusterTime::default() }
     }
 
     /// Returns a checker for the same nodes that has seen nothing.
-    pub fn emptied(&self) -> ClusterTime {
-        ClusterTime { heartbeats_apart: self.heartbeats_apart, ..ClusterTime::default() }
+    pub fn cleared(&self) -> ClusterTime {
+        ClusterTime { heartbeat_gap_max: self.heartbeat_gap_max, ..ClusterTime::default() }
     }
 
     /// Records the last index of a leader after a step.
-    pub fn leads(&mut self, term: Term, last: LogIndex, now: Duration) {
-        self.appended.entry((term, last)).or_insert(now);
-        let Quiet { since, until, .. } = self.quiet;
-        let goes_on = (self.quiet.term, self.quiet.last) == (term, last) && now <= until + STEPS_APART;
-        self.quiet = Quiet { term, last, since: if goes_on { since } else { now }, until: now };
-        if now - self.quiet.since > self.longest.until - self.longest.since {
-            self.longest = self.quiet;
+    pub fn on_leader_step(&mut self, term: Term, last: LogIndex, now: Duration) {
+        self.appended_at.entry((term, last)).or_insert(now);
+        let LeaderIdlePeriod { since, until, .. } = self.leader_idle;
+        let continues =
+            (self.leader_idle.term, self.leader_idle.last) == (term, last) && now <= until + STEP_GAP_MAX;
+        self.leader_idle =
+            LeaderIdlePeriod { term, last, since: if continues { since } else { now }, until: now };
+        if now - self.leader_idle.since > self.longest_leader_idle.until - self.longest_leader_idle.since {
+            self.longest_leader_idle = self.leader_idle;
         }
     }
 
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
-        self.idle.remove(&node);
+    pub fn on_start(&mut self, node: u64) {
+        self.followers.remove(&node);
     }
 
     /// Records a message that `node` receives.
-    pub fn hears(&mut self, node: u64, message: &Message, now: Duration) {
-        let idle = self.idle.entry(node).or_default();
+    pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
+        let idle = self.followers.entry(node).or_default();
         if let Body::Heartbeat { .. } = message.body {
-            idle.heard.get_or_insert(now);
+            idle.heartbeat_at.get_or_insert(now);
         } else if matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty()) {
             idle.since = None;
         }
@@ -127,8 +129,8 @@ impl ClusterTime {
 
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others do not concern the time")]
-    pub fn output(&mut self, node: u64, output: &Output, now: Duration) {
-        let idle = self.idle.entry(node).or_default();
+    pub fn on_output(&mut self, node: u64, output: &Output, now: Duration) {
+        let idle = self.followers.entry(node).or_default();
         match output {
             Output::Write(batch) if !batch.entries.is_empty() => {
                 let last = batch
@@ -137,24 +139,25 @@ impl ClusterTime {
                     .filter(|last| last.command().and_then(|entry| time_in(entry)).is_some());
                 idle.since = last.map(|last| EntryTime { index: last.at.index, time: now });
             }
-            Output::SaveSnapshot(snapshot) => idle.compacted = snapshot.at.index,
+            Output::SaveSnapshot(snapshot) => idle.snapshot_index = snapshot.at.index,
             Output::Send {
                 message: node::Message::Raft(Message { body: Body::HeartbeatResponse { .. }, .. }),
                 ..
             } => {
-                let Some(heard) = idle.heard.take() else { return };
-                let before = core::mem::replace(&mut idle.answered, heard);
-                if heard <= before + self.heartbeats_apart.max(HEARTBEATS_APART) {
+                let Some(heartbeat_at) = idle.heartbeat_at.take() else { return };
+                let before = core::mem::replace(&mut idle.answered_heartbeat_at, heartbeat_at);
+                if heartbeat_at <= before + self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX) {
                     idle.until = before;
                 }
             }
-            Output::Event(Event::Standing(standing)) if standing.role == Role::Leader => {
+            Output::Event(Event::Standing(soft_state)) if soft_state.role == Role::Leader => {
                 if let Some(since) = idle.since.take()
-                    && since.index > idle.compacted
+                    && since.index > idle.snapshot_index
                 {
-                    self.owed.insert(standing.term, (since.index, idle.until.saturating_sub(since.time)));
+                    self.owed_time
+                        .insert(soft_state.term, (since.index, idle.until.saturating_sub(since.time)));
                 } else {
-                    self.owed.remove(&standing.term);
+                    self.owed_time.remove(&soft_state.term);
                 }
             }
             _ => {}
@@ -163,62 +166,62 @@ impl ClusterTime {
 
     /// Forgets the terms after this one. A sole voter leads before its vote is durable, so it may use them again.
     pub fn forget_after(&mut self, term: Term) {
-        self.appended.retain(|(of, _), _| *of <= term);
+        self.appended_at.retain(|(entry_term, _), _| *entry_term <= term);
     }
 
     /// Checks the next committed entry, before which the cluster has this feature level.
-    pub fn committed(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
+    pub fn on_commit(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
         self.time = self.time.max(time.elapsed());
         let EntryTime { index, time: before } = self.last;
         self.last = EntryTime { index: at.index, time: time.elapsed() };
-        let appended = self.appended.range((at.term, at.index)..).next();
+        let appended = self.appended_at.range((at.term, at.index)..).next();
         let appended = appended.filter(|((term, _), _)| *term == at.term).map(|(_, appended)| *appended);
-        self.measured_since = self.last_appended;
-        self.last_appended = appended.unwrap_or(self.last_appended);
-        let behind = appended.map(|appended| appended.saturating_sub(self.time));
-        let Quiet { last, since, until, .. } = core::mem::take(&mut self.longest);
+        self.measured_since = self.last_appended_at;
+        self.last_appended_at = appended.unwrap_or(self.last_appended_at);
+        let lag = appended.map(|appended| appended.saturating_sub(self.time));
+        let LeaderIdlePeriod { last, since, until, .. } = core::mem::take(&mut self.longest_leader_idle);
         if self.has_deadline
             && (index..at.index).contains(&last)
             && time.elapsed() + LOST_MAX < before + (until - since)
         {
-            let what = format!(
+            let description = format!(
                 "cluster time has lost the {:?} in which a leader was idle at index {last}",
                 until - since
             );
-            return broken(Rule::Leases, what);
+            return broken(Rule::Leases, description);
         }
         self.has_deadline |= level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION);
-        let owed = self.owed.remove(&at.term);
+        let owed = self.owed_time.remove(&at.term);
         if let Some((after, owed)) = owed
             && after == index
             && time.elapsed() + ROUNDING < before + owed
         {
-            let what = format!(
+            let description = format!(
                 "the leader of term {} drops {owed:?} of cluster time in which there was a leader",
                 at.term
             );
-            return broken(Rule::Leases, what);
+            return broken(Rule::Leases, description);
         }
-        let Some(behind) = behind else { return Ok(()) };
-        match self.slowest {
-            Some((index, most)) if behind + ROUNDING < most => {
-                let what = format!(
+        let Some(lag) = lag else { return Ok(()) };
+        match self.most_lagging {
+            Some((index, lag_max)) if lag + ROUNDING < lag_max => {
+                let description = format!(
                     "from index {index} to {}, cluster time has gained {:?} on real time",
                     at.index,
-                    most - behind
+                    lag_max - lag
                 );
-                self.measured_since = self.slowest_appended;
+                self.measured_since = self.most_lagging_appended_at;
                 // If a wrong clock excuses this gain, the later entries count from here.
-                self.slowest = Some((at.index, behind));
-                self.slowest_appended = self.last_appended;
-                return broken(Rule::Leases, what);
+                self.most_lagging = Some((at.index, lag));
+                self.most_lagging_appended_at = self.last_appended_at;
+                return broken(Rule::Leases, description);
             }
-            Some((_, most)) if behind <= most => {}
+            Some((_, lag_max)) if lag <= lag_max => {}
             Some(_) | None => {
-                self.slowest = Some((at.index, behind));
-                self.slowest_appended = self.last_appended;
+                self.most_lagging = Some((at.index, lag));
+                self.most_lagging_appended_at = self.last_appended_at;
             }
         }
         Ok(())
@@ -237,9 +240,9 @@ mod tests {
         let mut passes = |index, real, logged| {
             let at = Position { index: LogIndex::new(index), term: Term::new(2) };
             let time = rivven_cluster::session::ClusterTime::default().after(Duration::from_secs(logged));
-            checker.leads(at.term, at.index, Duration::from_secs(real));
+            checker.on_leader_step(at.term, at.index, Duration::from_secs(real));
             checker
-                .committed(at, Some(&Content::Command(Proposal::Command("x".into()).seal(time))), LEASES)
+                .on_commit(at, Some(&Content::Command(Proposal::Command("x".into()).seal(time))), LEASES)
                 .is_ok()
         };
         assert_eq!(

@@ -19,20 +19,20 @@ use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
 /// Remembers the committed log.
 #[derive(Default)]
 pub struct Committed {
-    /// Membership from each index on, beginning with that of the founders.
+    /// Membership from each index on, beginning with that of the initial members.
     members: SortedMap<LogIndex, Membership>,
     /// Committed log prefix at each index, with the latest term in which the entry can have been committed.
     log: SortedMap<LogIndex, (Prefix, Term)>,
     /// Index up to which the commits of each node were checked.
-    judged: SortedMap<u64, LogIndex>,
+    checked_until: SortedMap<u64, LogIndex>,
     /// Learners that were demoted from voters, and whether each was suspended since.
     demoted: SortedMap<NodeId, bool>,
-    /// Entries that were committed since the last call of [`Committed::take_news`].
-    news: Vec<Position>,
+    /// Entries that were committed since the last call of [`Committed::take_new_commits`].
+    new_commits: Vec<Position>,
 }
 
 impl Committed {
-    /// Creates the checker of a cluster with this number of founders, in which nothing is committed.
+    /// Creates the checker of a cluster with this number of initial members, in which nothing is committed.
     pub fn new(founders: u64) -> Committed {
         let founders = (1..=founders).filter_map(NodeId::new);
         let members = SortedMap::from([(BIRTH.index, Membership::of_voters(founders))]);
@@ -40,26 +40,26 @@ impl Committed {
     }
 
     /// Records that the cluster continues with one node, whose disk holds this state.
-    pub fn continues_alone(&mut self, durable: &Durable) {
+    pub fn on_recovery(&mut self, durable: &Durable) {
         let members = durable.snapshot.as_ref().map(|snapshot| snapshot.membership.clone());
         let members = SortedMap::from([(BIRTH.index, members.unwrap_or_default())]);
         *self = Committed { members, ..Committed::default() };
     }
 
     /// Returns the last index up to which a log, given by its prefixes, equals the committed log.
-    pub fn shared_with(&self, log: &[(LogIndex, Prefix)]) -> LogIndex {
+    pub fn common_prefix_end(&self, log: &[(LogIndex, Prefix)]) -> LogIndex {
         let mut shared = log.iter().rev().filter(|(index, prefix)| self.prefix(*index) == Some(*prefix));
         shared.next().map(|(index, _)| *index).unwrap_or_default()
     }
 
     /// Returns the entries that were committed since the last call, in order.
-    pub fn take_news(&mut self) -> Vec<Position> {
-        core::mem::take(&mut self.news)
+    pub fn take_new_commits(&mut self) -> Vec<Position> {
+        core::mem::take(&mut self.new_commits)
     }
 
     /// Records that the disk of `node` was emptied. Its commits are checked again from the start.
-    pub fn emptied(&mut self, node: u64) {
-        self.judged.remove(&node);
+    pub fn on_disk_wiped(&mut self, node: u64) {
+        self.checked_until.remove(&node);
     }
 
     /// Returns the membership after the last committed change.
@@ -94,35 +94,35 @@ impl Committed {
         logs: &LogMatching,
         promises: &DurablePromise,
     ) -> Verdict {
-        let judged = self.judged.get(&node).copied().unwrap_or_default();
+        let checked_until = self.checked_until.get(&node).copied().unwrap_or_default();
         // After a restart the commit index starts lower. Entries that were checked before need no second check.
-        let mut index = judged.next().max(logs.start(node));
+        let mut index = checked_until.next().max(logs.start(node));
         while index <= commit {
             let Some(prefix) = logs.prefix(node, index) else { break };
-            self.judged.insert(node, index);
+            self.checked_until.insert(node, index);
             match self.log.get(&index) {
                 Some((first, _)) if *first == prefix => {}
                 Some((first, _)) => {
-                    let what = format!(
+                    let description = format!(
                         "index {index} was committed in term {}, node {node} commits another log of term {}",
                         first.term, prefix.term
                     );
-                    return broken(Rule::Committed, what);
+                    return broken(Rule::Committed, description);
                 }
                 None => {
                     self.log.insert(index, (prefix, term));
-                    // The birth entry is committed by the pledges of all founders, before any of them holds it.
+                    // The birth entry is committed by the pledges of all initial members, before any of them holds it.
                     let at = Position { index, term: prefix.term };
-                    if index > BIRTH.index && !self.is_held(at, logs, promises) {
-                        let what = format!(
+                    if index > BIRTH.index && !self.is_durable_on_quorum(at, logs, promises) {
+                        let description = format!(
                             "node {node} commits index {index} of term {}, which is not durable on a majority of {:?}",
                             prefix.term,
                             self.members(),
                         );
-                        return broken(Rule::Committed, what);
+                        return broken(Rule::Committed, description);
                     }
-                    self.note_change(at, logs);
-                    self.news.push(at);
+                    self.apply_change(at, logs);
+                    self.new_commits.push(at);
                 }
             }
             index = index.next();
@@ -130,17 +130,17 @@ impl Committed {
         Ok(())
     }
 
-    fn is_held(&self, at: Position, logs: &LogMatching, promises: &DurablePromise) -> bool {
+    fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, promises: &DurablePromise) -> bool {
         // Other entries may also be committed by the previous membership, until the leader has applied the change.
-        let deciders = if logs.change(at).is_some() { 1 } else { 2 };
-        self.members.range(..at.index).rev().take(deciders).any(|(_, members)| {
+        let memberships = if logs.change(at).is_some() { 1 } else { 2 };
+        self.members.range(..at.index).rev().take(memberships).any(|(_, members)| {
             let holds = |node: &NodeId| promises.has_held(node.value(), at.index, at.term);
             members.is_quorum(&members.members().filter(holds).collect())
         })
     }
 
     /// Updates the membership if the entry is a valid membership change.
-    fn note_change(&mut self, at: Position, logs: &LogMatching) {
+    fn apply_change(&mut self, at: Position, logs: &LogMatching) {
         let Some(change) = logs.change(at) else { return };
         if let Ok(members) = self.members().after(change, at.term) {
             self.members.insert(at.index, members);
@@ -155,12 +155,16 @@ impl Committed {
     }
 
     /// Checks that `node`, which has rewritten its log from `first` on, still has all entries that it committed.
-    pub fn rewritten(&self, node: u64, first: LogIndex, logs: &LogMatching) -> Verdict {
-        let Some(judged) = self.judged.get(&node).filter(|judged| first <= **judged) else { return Ok(()) };
-        for (index, (expected, _)) in self.log.range(first..=*judged) {
+    pub fn check_rewrite(&self, node: u64, first: LogIndex, logs: &LogMatching) -> Verdict {
+        let Some(checked_until) =
+            self.checked_until.get(&node).filter(|checked_until| first <= **checked_until)
+        else {
+            return Ok(());
+        };
+        for (index, (expected, _)) in self.log.range(first..=*checked_until) {
             if logs.prefix(node, *index) != Some(*expected) {
-                let what = format!("node {node} has committed index {index}, and replaces it");
-                return broken(Rule::Committed, what);
+                let description = format!("node {node} has committed index {index}, and replaces it");
+                return broken(Rule::Committed, description);
             }
         }
         Ok(())
@@ -186,8 +190,8 @@ pub(super) mod tests {
     use rivven_cluster::node::WriteBatch;
 
     fn written(promises: &mut DurablePromise, node: u64, batch: &WriteBatch) {
-        promises.write(node, batch).unwrap();
-        promises.written(node, WriteId::default());
+        promises.on_write(node, batch).unwrap();
+        promises.on_written(node, WriteId::default());
     }
 
     /// Returns the disks of nodes that have the entry `a` at index 2.
@@ -208,7 +212,7 @@ pub(super) mod tests {
         for node in 1..=3 {
             written(&mut promises, node, &birth());
         }
-        logs.written(1, &one).unwrap();
+        logs.on_written(1, &one).unwrap();
         written(&mut promises, 1, &one);
         let mut checker = Committed::new(3);
         assert_eq!(checker.advance(1, LogIndex::new(1), Term::new(2), &logs, &promises), Ok(()));
@@ -221,8 +225,8 @@ pub(super) mod tests {
     fn different_entry_at_a_committed_index_is_a_violation() {
         let mut logs = founded(&[1, 2]);
         let promises = holding_one_entry(&[1, 2]);
-        logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
-        logs.written(2, &batch(vec![entry(2, 3, "b")])).unwrap();
+        logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
+        logs.on_written(2, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut checker = Committed::new(2);
         assert_eq!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));
         assert!(checker.advance(2, LogIndex::new(2), Term::new(2), &logs, &promises).is_err());
@@ -232,11 +236,11 @@ pub(super) mod tests {
     fn overwriting_a_committed_entry_is_a_violation() {
         let mut logs = founded(&[1]);
         let promises = holding_one_entry(&[1]);
-        logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
+        logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         let mut checker = Committed::new(1);
         assert_eq!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));
-        assert_eq!(checker.rewritten(1, LogIndex::new(2), &logs), Ok(()));
-        logs.written(1, &batch(vec![entry(2, 3, "b")])).unwrap();
-        assert!(checker.rewritten(1, LogIndex::new(2), &logs).is_err());
+        assert_eq!(checker.check_rewrite(1, LogIndex::new(2), &logs), Ok(()));
+        logs.on_written(1, &batch(vec![entry(2, 3, "b")])).unwrap();
+        assert!(checker.check_rewrite(1, LogIndex::new(2), &logs).is_err());
     }
 }

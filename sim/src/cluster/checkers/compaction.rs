@@ -15,9 +15,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Time for which an acknowledged part shows that a transfer makes progress.
-const RECENT: Duration = Duration::from_millis(50);
+const PROGRESS_WINDOW: Duration = Duration::from_millis(50);
 /// Upper bound of the memory that an entry takes besides its command, in bytes.
-const OVERHEAD: u64 = 200;
+const ENTRY_OVERHEAD: u64 = 200;
 
 /// Remembers the lengths of the committed entries, and the snapshots of each node.
 #[derive(Default)]
@@ -55,12 +55,12 @@ impl Compaction {
     }
 
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.nodes.remove(&node);
     }
 
     /// Records a committed entry.
-    pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) {
+    pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>) {
         if let Some(Content::Command(command)) = content {
             self.lengths.insert(index, to_u64(command.len()));
         }
@@ -68,7 +68,7 @@ impl Compaction {
 
     /// Records an input of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no snapshot")]
-    pub fn input(&mut self, node: u64, input: &Input, now: Duration) {
+    pub fn on_input(&mut self, node: u64, input: &Input, now: Duration) {
         let log = self.nodes.entry(node).or_default();
         match input {
             Input::SnapshotSaved => log.is_new = true,
@@ -92,7 +92,7 @@ impl Compaction {
 
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no snapshot")]
-    pub fn output(&mut self, node: u64, output: &Output) {
+    pub fn on_output(&mut self, node: u64, output: &Output) {
         let log = self.nodes.entry(node).or_default();
         match output {
             Output::SaveSnapshot(snapshot) => {
@@ -118,7 +118,7 @@ impl Compaction {
     }
 
     /// Checks the first entry that `node` has in memory at the end of a step.
-    pub fn ended(&mut self, node: u64, first: Option<LogIndex>, now: Duration) -> Verdict {
+    pub fn on_step_end(&mut self, node: u64, first: Option<LogIndex>, now: Duration) -> Verdict {
         let log = self.nodes.entry(node).or_default();
         let before = core::mem::replace(&mut log.first, first);
         let is_new = core::mem::take(&mut log.is_new);
@@ -129,26 +129,27 @@ impl Compaction {
             return Ok(());
         }
         let end = log.snapshot_index;
-        let most = retained_bytes.max(log.snapshot_bytes);
+        let bytes_max = retained_bytes.max(log.snapshot_bytes);
         let bytes = |range: RangeInclusive<LogIndex>| {
             let known = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
             known.map(|(_, length)| length).sum::<u64>()
         };
-        let kept = bytes(first..=end);
-        if kept > most {
-            let what = format!("node {node} keeps {kept} bytes of entries behind its snapshot at {end}");
-            return broken(Rule::Resources, what);
+        let kept_bytes = bytes(first..=end);
+        if kept_bytes > bytes_max {
+            let description =
+                format!("node {node} keeps {kept_bytes} bytes of entries behind its snapshot at {end}");
+            return broken(Rule::Resources, description);
         }
         let is_known = self.lengths.last_key_value().is_some_and(|(last, _)| *last >= end);
         for (follower, Transfer { snapshot_index: at, acknowledged_at }) in &log.transfers {
-            let is_active = acknowledged_at.is_some_and(|acknowledged| now <= acknowledged + RECENT);
-            let needed = bytes(at.next()..=end) + end.value().saturating_sub(at.value()) * OVERHEAD;
-            let drops_needed_entries = (before..first).contains(&at.next()) && needed <= most;
+            let is_active = acknowledged_at.is_some_and(|acknowledged| now <= acknowledged + PROGRESS_WINDOW);
+            let needed = bytes(at.next()..=end) + end.value().saturating_sub(at.value()) * ENTRY_OVERHEAD;
+            let drops_needed_entries = (before..first).contains(&at.next()) && needed <= bytes_max;
             if is_known && is_active && drops_needed_entries {
-                let what = format!(
+                let description = format!(
                     "node {node} drops the entries after {at}, whose snapshot it sends to {follower}"
                 );
-                return broken(Rule::Efficiency, what);
+                return broken(Rule::Efficiency, description);
             }
         }
         Ok(())

@@ -22,11 +22,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Number of past states that are kept. No command waits in a log for longer.
-const STATES: usize = 200;
+const HISTORY_MAX: usize = 200;
 
 /// Applies the committed log and checks the reassignments in it.
 pub struct CompleteCopies {
-    ledger: ClusterState,
+    state: ClusterState,
     applied: LogIndex,
     /// Entries that are on some disk and not applied here yet.
     written: SortedMap<Position, Content>,
@@ -48,13 +48,13 @@ struct PartitionHistory {
     /// Number of the command that created this version of the record.
     since: u64,
     /// Lowest `min_in_sync` of its topic since then.
-    wanted: usize,
+    min_in_sync: usize,
 }
 
 impl Default for CompleteCopies {
     fn default() -> CompleteCopies {
         CompleteCopies {
-            ledger: ClusterState::default(),
+            state: ClusterState::default(),
             applied: BIRTH.index,
             written: SortedMap::new(),
             commands: 0,
@@ -68,31 +68,31 @@ impl Default for CompleteCopies {
 
 impl CompleteCopies {
     /// Records entries that are on some disk.
-    pub fn written(&mut self, entries: &[Entry]) {
+    pub fn on_written(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| entry.at.index > self.applied) {
             self.written.entry(entry.at).or_insert_with(|| entry.content.clone());
         }
     }
 
     /// Records a snapshot that is on some disk. Continues there if an entry is missing.
-    pub fn saved(&mut self, snapshot: &Snapshot) {
+    pub fn on_snapshot_saved(&mut self, snapshot: &Snapshot) {
         if !self.is_behind || snapshot.at.index <= self.applied {
             return;
         }
-        if let Ok((ledger, _)) = ClusterState::restore(&snapshot.state) {
-            self.ledger = ledger;
+        if let Ok((state, _)) = ClusterState::restore(&snapshot.state) {
+            self.state = state;
             self.applied = snapshot.at.index;
             self.is_behind = false;
             self.written.retain(|at, _| at.index > snapshot.at.index);
             self.partitions.clear();
             self.active.clear();
-            let topics: Vec<TopicId> = self.ledger.metadata().topics().map(|(topic, _)| topic).collect();
-            self.note(topics.into_iter().map(Delta::Topic));
+            let topics: Vec<TopicId> = self.state.metadata().topics().map(|(topic, _)| topic).collect();
+            self.record_deltas(topics.into_iter().map(Delta::Topic));
         }
     }
 
     /// Records that the cluster continues with one node, whose log begins with a new snapshot.
-    pub fn continues_alone(&mut self) {
+    pub fn on_recovery(&mut self) {
         *self = CompleteCopies { is_behind: true, ..CompleteCopies::default() };
     }
 
@@ -103,12 +103,12 @@ impl CompleteCopies {
 
     /// Returns the metadata command that was applied last, with the state after it.
     pub fn take_ordered(&mut self) -> Option<(Ordered, &ClusterState)> {
-        Some((self.ordered.take()?, &self.ledger))
+        Some((self.ordered.take()?, &self.state))
     }
 
     /// Returns the state at an index, if that is the last one that was applied here.
     pub(super) fn state_at(&self, index: LogIndex) -> Option<&ClusterState> {
-        (!self.is_behind && self.applied == index).then_some(&self.ledger)
+        (!self.is_behind && self.applied == index).then_some(&self.state)
     }
 
     /// Returns the metadata command that was applied last, until it is taken.
@@ -118,21 +118,21 @@ impl CompleteCopies {
 
     /// Returns the metadata after all committed entries, unless the checker has missed one.
     pub fn metadata(&self) -> Option<&Metadata> {
-        (!self.is_behind).then(|| self.ledger.metadata())
+        (!self.is_behind).then(|| self.state.metadata())
     }
 
     /// Returns the feature level of the cluster after the last entry that was applied here.
     pub fn feature_level(&self) -> u16 {
-        self.ledger.metadata().feature_level()
+        self.state.metadata().feature_level()
     }
 
     /// Returns the active version of the state machine.
     pub fn version(&self) -> u16 {
-        self.ledger.rules().map_or(1, |rules| rules.version)
+        self.state.rules().map_or(1, |rules| rules.version)
     }
 
     /// Applies and checks the committed entry at `at`. The entries before it must have been passed already.
-    pub fn committed(&mut self, at: Position) -> Verdict {
+    pub fn on_commit(&mut self, at: Position) -> Verdict {
         if self.is_behind || at.index <= self.applied {
             return Ok(());
         }
@@ -146,14 +146,15 @@ impl CompleteCopies {
         self.applied = at.index;
         while self.written.pop_first_if(|first, _| first.index <= at.index).is_some() {}
         match content {
-            Content::Change(change) => self.ledger.apply_change(&change),
+            Content::Change(change) => self.state.apply_change(&change),
             Content::Command(command) if command.is_empty() => {}
             Content::Command(command) => {
-                let applied = self.ledger.apply(at, &command, |_| bytes::Bytes::new());
+                let applied = self.state.apply(at, &command, |_| bytes::Bytes::new());
                 if let Applied::Metadata(ordered) = applied {
                     let is_done = ordered.answer == Ok(Outcome::Changed);
-                    let verdict = if is_done { self.judge(at, &ordered.command) } else { Ok(()) };
-                    self.note(ordered.deltas.iter().cloned());
+                    let verdict =
+                        if is_done { self.check_reassignment(at, &ordered.command) } else { Ok(()) };
+                    self.record_deltas(ordered.deltas.iter().cloned());
                     self.ordered = Some(*ordered);
                     return verdict;
                 }
@@ -163,48 +164,48 @@ impl CompleteCopies {
     }
 
     /// Records the changes of the last metadata command.
-    fn note(&mut self, deltas: impl IntoIterator<Item = Delta>) {
+    fn record_deltas(&mut self, deltas: impl IntoIterator<Item = Delta>) {
         self.commands += 1;
         for delta in deltas {
             if let Delta::Partition(id) | Delta::MayHaveLost(id) = delta {
-                self.note_partition(id);
+                self.record_partition(id);
             }
             let (Delta::Topic(topic) | Delta::TopicGone(topic)) = delta else { continue };
-            let now = self.ledger.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
+            let count = self.state.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
             let before = self.partitions.range(PartitionId { topic, number: 0 }..);
             let before = before.take_while(|(id, _)| id.topic == topic).count();
-            let numbers = (0..).take(now.max(before));
+            let numbers = (0..).take(count.max(before));
             for number in numbers {
-                self.note_partition(PartitionId { topic, number });
+                self.record_partition(PartitionId { topic, number });
             }
         }
-        let nodes = self.ledger.metadata().nodes();
+        let nodes = self.state.metadata().nodes();
         let active = nodes.filter(|(_, record)| record.state == NodeState::Active).map(|(node, _)| node);
         self.active.push_back(active.collect());
-        let excess = self.active.len().saturating_sub(STATES);
+        let excess = self.active.len().saturating_sub(HISTORY_MAX);
         self.active.drain(..excess);
     }
 
-    fn note_partition(&mut self, id: PartitionId) {
-        let metadata = self.ledger.metadata();
+    fn record_partition(&mut self, id: PartitionId) {
+        let metadata = self.state.metadata();
         let Some(record) = metadata.partition(id) else {
             self.partitions.remove(&id);
             return;
         };
-        let wanted = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
+        let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
         match self.partitions.get_mut(&id).filter(|known| known.record == *record) {
-            Some(known) => known.wanted = known.wanted.min(wanted),
+            Some(known) => known.min_in_sync = known.min_in_sync.min(min_in_sync),
             None => {
-                let known = PartitionHistory { record: record.clone(), since: self.commands, wanted };
+                let known = PartitionHistory { record: record.clone(), since: self.commands, min_in_sync };
                 self.partitions.insert(id, known);
             }
         }
     }
 
     /// Checks a command that was applied, before its changes are recorded.
-    fn judge(&self, at: Position, command: &Command) -> Verdict {
-        let Some((id, epoch)) = moved(command) else { return Ok(()) };
-        let Some(after) = self.ledger.metadata().partition(id) else { return Ok(()) };
+    fn check_reassignment(&self, at: Position, command: &Command) -> Verdict {
+        let Some((id, epoch)) = reassigned_partition(command) else { return Ok(()) };
+        let Some(after) = self.state.metadata().partition(id) else { return Ok(()) };
         let Some(before) = self.partitions.get(&id).filter(|known| known.record.epoch == epoch) else {
             return Ok(());
         };
@@ -213,9 +214,9 @@ impl CompleteCopies {
             return Ok(());
         }
         let record = &before.record;
-        let what =
+        let description =
             format!("{command:?} at {} leaves too few complete copies of {record:?}: {after:?}", at.index);
-        broken(Rule::CompleteCopies, what)
+        broken(Rule::CompleteCopies, description)
     }
 }
 
@@ -224,13 +225,13 @@ impl PartitionHistory {
     fn keeps_enough(&self, active: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
         let Partition { in_sync, eligible, .. } = &self.record;
         let complete = || in_sync.iter().chain(eligible).filter(|node| active.contains(node));
-        let left = complete().filter(|node| replicas.contains(node)).count();
-        left >= self.wanted.min(self.record.replicas.len()).min(complete().count())
+        let remaining = complete().filter(|node| replicas.contains(node)).count();
+        remaining >= self.min_in_sync.min(self.record.replicas.len()).min(complete().count())
     }
 }
 
 /// Returns the partition whose replicas a command changes, and the epoch of the record that it refers to.
-fn moved(command: &Command) -> Option<(PartitionId, PartitionEpoch)> {
+fn reassigned_partition(command: &Command) -> Option<(PartitionId, PartitionEpoch)> {
     if let Command::CancelReassignment { partition, epoch }
     | Command::StartReassignment { partition, epoch, .. } = command
     {
@@ -257,17 +258,17 @@ mod tests {
         fn run(&mut self, command: Command) -> Verdict {
             self.at.index = self.at.index.next();
             let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-            self.copies.written(&[Entry::of_command(self.at, entry)]);
-            self.copies.committed(self.at)
+            self.copies.on_written(&[Entry::of_command(self.at, entry)]);
+            self.copies.on_commit(self.at)
         }
 
         fn partition(&self) -> (PartitionId, Partition) {
-            let (id, record) = self.copies.ledger.metadata().all_partitions().next().unwrap();
+            let (id, record) = self.copies.state.metadata().all_partitions().next().unwrap();
             (id, record.clone())
         }
 
         fn epoch_of(&self, node: u64) -> NodeEpoch {
-            self.copies.ledger.metadata().node(id(node)).unwrap().epoch
+            self.copies.state.metadata().node(id(node)).unwrap().epoch
         }
 
         fn moving() -> Log {
@@ -314,7 +315,7 @@ mod tests {
     #[test]
     fn replica_on_an_unavailable_node_is_not_needed() {
         let mut log = Log::moving();
-        log.run(fence(log.copies.ledger.metadata(), 4)).unwrap();
+        log.run(fence(log.copies.state.metadata(), 4)).unwrap();
         assert_eq!(log.cancel(), Ok(()));
     }
 }

@@ -13,7 +13,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// First ID that a driver does not assign. Such inputs get no reply.
-const RESERVED: u64 = 1 << 63;
+const FIRST_RESERVED_ID: u64 = 1 << 63;
 
 /// The requests that each process has yet to answer, each with the time until which it has asked to wait.
 #[derive(Default)]
@@ -23,24 +23,24 @@ pub struct Conservation {
 
 impl Conservation {
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.open.remove(&node);
     }
 
     /// Records a request to `node`.
-    pub fn asked(&mut self, node: u64, id: RequestId, request: &Request, now: Duration) {
+    pub fn on_request(&mut self, node: u64, id: RequestId, request: &Request, now: Duration) {
         let wait = if let Request::Ask { ask: PartitionRequest::Consume(consume), .. } = request {
             consume.wait
         } else {
             Duration::ZERO
         };
-        if id.value() < RESERVED {
+        if id.value() < FIRST_RESERVED_ID {
             self.open.entry(node).or_default().insert(id, now.saturating_add(wait));
         }
     }
 
     /// Checks a reply of `node`.
-    pub fn replies(&mut self, node: u64, id: RequestId) -> Verdict {
+    pub fn on_reply(&mut self, node: u64, id: RequestId) -> Verdict {
         match self.open.get_mut(&node).and_then(|open| open.remove(&id)) {
             Some(_) => Ok(()),
             None => {
@@ -52,7 +52,7 @@ impl Conservation {
     /// Describes an overdue request to one of these nodes.
     pub fn unanswered(&self, nodes: &BTreeSet<u64>, now: Duration) -> Option<String> {
         nodes.iter().find_map(|node| {
-            let (id, at) = self.open.get(node)?.iter().find(|(_, due)| **due <= now)?;
+            let (id, at) = self.open.get(node)?.iter().find(|(_, deadline)| **deadline <= now)?;
             Some(format!("node {node} has not replied to request {id} since {at:?}"))
         })
     }
@@ -67,10 +67,10 @@ mod tests {
         let mut checker = Conservation::default();
         let id = RequestId::new(7);
         let nodes = [1].into();
-        checker.asked(1, id, &Request::Status, Duration::ZERO);
+        checker.on_request(1, id, &Request::Status, Duration::ZERO);
         assert!(checker.unanswered(&nodes, Duration::ZERO).is_some());
-        assert_eq!(checker.replies(1, id), Ok(()));
+        assert_eq!(checker.on_reply(1, id), Ok(()));
         assert_eq!(checker.unanswered(&nodes, Duration::ZERO), None);
-        assert!(checker.replies(1, id).is_err());
+        assert!(checker.on_reply(1, id).is_err());
     }
 }

@@ -12,13 +12,13 @@ use rivven_cluster::raft::{Indexes, Position};
 use rivven_cluster::session::Ordered;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::placement::is_crowded;
+use super::placement::could_span_more_racks;
 use super::{Rule, Verdict, broken};
 
 /// Number of recent commands that are compared.
-const RECENT: usize = 32;
+const RECENT_COMMANDS_MAX: usize = 32;
 /// Maximum number of copies of a command that wait in the log together.
-const COPIES_MAX: usize = 4;
+const DUPLICATES_MAX: usize = 4;
 
 /// Follows the committed metadata commands.
 #[derive(Default)]
@@ -44,26 +44,27 @@ pub struct Controller {
 
 impl Controller {
     /// Records the indexes of a leader after a step.
-    pub fn leads(&mut self, term: Term, indexes: Indexes) {
+    pub fn on_leader_step(&mut self, term: Term, indexes: Indexes) {
         self.appended.entry((term, indexes.last)).or_insert(indexes.applied);
     }
 
     /// Checks a committed command. `state` is the state after it.
-    pub fn ordered(&mut self, ordered: &Ordered, state: &ClusterState) -> Verdict {
-        self.judge_repetition(ordered)?;
-        self.judge_registration(ordered, state.metadata())?;
-        self.judge_late_proposals(ordered, state.metadata())?;
-        judge_level(ordered, state)?;
-        self.judge_plan(ordered, state.metadata())
+    pub fn on_command(&mut self, ordered: &Ordered, state: &ClusterState) -> Verdict {
+        self.check_repetition(ordered)?;
+        self.check_registration(ordered, state.metadata())?;
+        self.check_late_proposals(ordered, state.metadata())?;
+        check_level(ordered, state)?;
+        self.check_plan(ordered, state.metadata())
     }
 
     /// Checks that a node that returns with another disk is not eligible to lead (KIP-966).
-    fn judge_registration(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+    fn check_registration(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         let (Command::RegisterNode(new), Ok(_)) = (&ordered.command, &ordered.answer) else { return Ok(()) };
         let node = new.node;
         let before = self.disks.insert(new.node, new.token);
-        let is_eligible =
-            |id: &PartitionId| metadata.partition(*id).is_some_and(|it| it.eligible.contains(&node));
+        let is_eligible = |id: &PartitionId| {
+            metadata.partition(*id).is_some_and(|partition| partition.eligible.contains(&node))
+        };
         if let Some(id) = metadata.partitions_of(node).find(is_eligible)
             && before.is_some_and(|disk| disk != new.token)
         {
@@ -74,8 +75,8 @@ impl Controller {
 
     /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
     /// restarted (KIP-903). The proposal is applied to a copy of the metadata, since a run rarely delays one for so long.
-    fn judge_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
-        let known = match (&ordered.command, &ordered.answer) {
+    fn check_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+        let stale_epoch = match (&ordered.command, &ordered.answer) {
             (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
             (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
                 match self.epochs.insert(*node, *epoch) {
@@ -85,7 +86,7 @@ impl Controller {
             }
             (_, _) => None,
         };
-        let Some((node, epoch)) = known else { return Ok(()) };
+        let Some((node, epoch)) = stale_epoch else { return Ok(()) };
         let proposal = metadata.partitions_of(node).find_map(|partition| {
             let record = metadata.partition(partition).filter(|record| !record.in_sync.contains(&node))?;
             let leader = record.leader?;
@@ -114,10 +115,10 @@ impl Controller {
         }
     }
 
-    fn judge_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
-        let is_own = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
+    fn check_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
+        let is_from_controller = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
-        if !is_own {
+        if !is_from_controller {
             return Ok(());
         }
         let mut later = self.appended.range((at.term, at.index)..);
@@ -125,28 +126,30 @@ impl Controller {
             return Ok(());
         };
         self.recent.push_back((*at, command.clone()));
-        self.recent.drain(..self.recent.len().saturating_sub(RECENT));
+        self.recent.drain(..self.recent.len().saturating_sub(RECENT_COMMANDS_MAX));
         let waits = |(other, same): &&(Position, Command)| {
             other.term == at.term && other.index > *applied && same == command
         };
         match self.recent.iter().filter(waits).count() {
-            ..=COPIES_MAX => Ok(()),
-            copies => broken(Rule::Efficiency, format!("{copies} copies of {command:?} wait in the log")),
+            ..=DUPLICATES_MAX => Ok(()),
+            duplicates => {
+                broken(Rule::Efficiency, format!("{duplicates} copies of {command:?} wait in the log"))
+            }
         }
     }
 
     /// Handles a command that may have ended copies of a partition. No copy starts for a while between the same nodes.
-    fn note_failed_copies(&mut self, id: PartitionId, metadata: &Metadata) {
+    fn on_copies_ended(&mut self, id: PartitionId, metadata: &Metadata) {
         for (source, target) in self.copies.remove(&id).unwrap_or_default() {
             if metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target)) {
                 self.untouched.retain(|other, change| {
-                    leader_of(*other, metadata) != source || added(change).all(|node| node != target)
+                    leader_of(*other, metadata) != source || added_replicas(change).all(|node| node != target)
                 });
             }
         }
     }
 
-    fn judge_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+    fn check_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {
                 self.untouched.remove(id);
@@ -162,16 +165,16 @@ impl Controller {
             (
                 Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. },
                 true,
-            ) => self.note_failed_copies(*partition, metadata),
+            ) => self.on_copies_ended(*partition, metadata),
             (Command::FinishPlan { plan }, true) => {
-                let mut left = core::mem::take(&mut self.untouched).into_values();
+                let mut remaining = core::mem::take(&mut self.untouched).into_values();
                 let is_due = |change: &Change| {
                     !self.rejected.contains(&change.partition)
-                        && !added(change).any(|node| self.unsuitable.contains(&node.value()))
-                        && !added(change).any(|node| self.suspended.contains(&node))
+                        && !added_replicas(change).any(|node| self.unsuitable.contains(&node.value()))
+                        && !added_replicas(change).any(|node| self.suspended.contains(&node))
                         && can_start(change, metadata)
                 };
-                if let Some(change) = left.find(is_due) {
+                if let Some(change) = remaining.find(is_due) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
                 }
             }
@@ -184,7 +187,7 @@ impl Controller {
                 self.copies.insert(*id, targets.map(|target| (source, target)).collect());
             }
         }
-        self.untouched.retain(|_, change| !added(change).any(|node| self.suspended.contains(&node)));
+        self.untouched.retain(|_, change| !added_replicas(change).any(|node| self.suspended.contains(&node)));
         if ordered.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
             self.untouched.retain(|_, change| can_start(change, metadata));
         }
@@ -193,7 +196,7 @@ impl Controller {
 }
 
 /// Checks that the feature level is not raised while a listed node has yet to say which one it supports.
-fn judge_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
+fn check_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
     if !ordered.deltas.contains(&Delta::FeatureLevel) {
         return Ok(());
     }
@@ -205,7 +208,7 @@ fn judge_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
     }
 }
 
-fn added(change: &Change) -> impl Iterator<Item = NodeId> {
+fn added_replicas(change: &Change) -> impl Iterator<Item = NodeId> {
     change.to.iter().copied().filter(|node| !change.from.contains(node))
 }
 
@@ -215,10 +218,12 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
         metadata.node(*node).is_some_and(|record| record.state == NodeState::Active && !record.is_draining)
     };
     metadata.partition(change.partition).is_some_and(|record| {
-        let is_whole = record.in_sync.len() == record.replicas.len() && record.reassignment.is_none();
+        let is_fully_replicated =
+            record.in_sync.len() == record.replicas.len() && record.reassignment.is_none();
         let is_pending = record.replicas == change.from && change.from != change.to;
-        let keeps_rack_spread = || is_crowded(metadata, &change.from) || !is_crowded(metadata, &change.to);
-        is_whole && is_pending && change.to.iter().all(is_available) && keeps_rack_spread()
+        let keeps_rack_spread =
+            || could_span_more_racks(metadata, &change.from) || !could_span_more_racks(metadata, &change.to);
+        is_fully_replicated && is_pending && change.to.iter().all(is_available) && keeps_rack_spread()
     })
 }
 

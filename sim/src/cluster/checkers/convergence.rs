@@ -14,26 +14,26 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 
 impl Checkers {
-    /// Describes a record that the consumer group has yet to process. `others` are the nodes that are not lost.
-    pub fn backlog(&self, others: &BTreeSet<u64>) -> Option<String> {
-        let is_judged = self.feature_level() >= TRANSACTIONS && !self.ignored.contains(&Rule::Groups);
-        if !is_judged {
+    /// Describes a record that the consumer group has yet to process. `running` are the nodes that are not lost.
+    pub fn backlog(&self, running: &BTreeSet<u64>) -> Option<String> {
+        let is_checked = self.feature_level() >= TRANSACTIONS && !self.ignored.contains(&Rule::Groups);
+        if !is_checked {
             return None;
         }
         let metadata = newest_metadata(&self.copies, &self.metadata)?;
-        self.groups.backlog(metadata, others, &self.records)
+        self.groups.backlog(metadata, running, &self.records)
     }
 
     /// Returns whether the running nodes that an operator wants to remove have all complete copies of a partition.
-    fn would_removal_lose_records(&self, others: &BTreeSet<u64>) -> bool {
+    fn would_removal_lose_records(&self, running: &BTreeSet<u64>) -> bool {
         let Some(metadata) = newest_metadata(&self.copies, &self.metadata) else { return false };
-        let runs = |node: NodeId| others.contains(&node.value());
+        let runs = |node: NodeId| running.contains(&node.value());
         let stays = |node: NodeId| runs(node) && !self.to_remove.contains(&node);
         let mut leavers = self.to_remove.iter().copied().filter(|node| runs(*node));
         leavers.any(|node| metadata.partitions_lost_with(node, stays).next().is_some())
     }
 
-    /// Checks that the cluster has recovered after the faults. `others` are the nodes that are not lost.
+    /// Checks that the cluster has recovered after the faults. `running` are the nodes that are not lost.
     /// - The cluster has formed.
     /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
     /// - They have applied everything that any node has applied, and none takes its disk for full.
@@ -45,12 +45,12 @@ impl Checkers {
     /// # Errors
     ///
     /// Returns a description of what is missing.
-    pub fn have_converged(&mut self, shape: &Shape, others: &BTreeSet<u64>) -> Result<(), String> {
+    pub fn have_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) -> Result<(), String> {
         if !self.has_formed() {
             return Err("no cluster has formed".to_owned());
         }
         let members = self.committed.members();
-        let has_its_place = |node: u64| {
+        let has_its_role = |node: u64| {
             let votes = |id| {
                 members.voters().contains(&id)
                     || !shape.votes(node)
@@ -63,41 +63,41 @@ impl Checkers {
         }
         let pending = self.to_remove.iter().find(|node| members.contains(**node));
         if let Some(node) = pending
-            && !self.would_removal_lose_records(others)
+            && !self.would_removal_lose_records(running)
         {
             return Err(format!("node {node} is still a member, which an operator wants to remove"));
         }
-        if let Some(node) = others.iter().find(|node| !has_its_place(**node)) {
+        if let Some(node) = running.iter().find(|node| !has_its_role(**node)) {
             return Err(format!("node {node} has not got its place among the members"));
         }
         if let Some((node, index)) =
-            others.iter().find_map(|node| Some((node, self.commands.first_gap(*node)?)))
+            running.iter().find_map(|node| Some((node, self.commands.first_gap(*node)?)))
         {
             return Err(format!("node {node} has not executed what others have, from {index} on"));
         }
-        if let Some(node) = others.iter().find(|node| self.is_full.get(node) == Some(&true)) {
+        if let Some(node) = running.iter().find(|node| self.is_full.get(node) == Some(&true)) {
             return Err(format!("node {node} still accepts only deletions"));
         }
-        if let Some(session) = self.coordination.as_ref().and_then(Coordination::lasting_session) {
+        if let Some(session) = self.coordination.as_ref().and_then(Coordination::unexpired_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));
         }
         if shape.gossip_period > 0
-            && let Some((by, of)) = self.gossip.blind(others)
+            && let Some((observer, member)) = self.gossip.missing_live_view(running)
         {
-            return Err(format!("node {by} does not hold node {of} live"));
+            return Err(format!("node {observer} does not hold node {member} live"));
         }
         if shape.beat_interval == 0 {
             return Ok(());
         }
-        if let Some(id) = self.survivor.unled() {
+        if let Some(id) = self.survivor.leaderless_partition() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        self.unsettled_partitions(shape, others).map_or(Ok(()), Err)
+        self.unsettled_partitions(shape, running).map_or(Ok(()), Err)
     }
 
     /// Describes metadata, a placement or records that have not settled yet.
-    fn unsettled_partitions(&mut self, shape: &Shape, others: &BTreeSet<u64>) -> Option<String> {
-        if let Some(problem) = self.metadata.unsettled(others, self.removed()) {
+    fn unsettled_partitions(&mut self, shape: &Shape, running: &BTreeSet<u64>) -> Option<String> {
+        if let Some(problem) = self.metadata.unsettled(running, self.removed()) {
             return Some(problem);
         }
         if shape.relieve_after > 0
@@ -109,7 +109,7 @@ impl Checkers {
         if self.ignored.contains(&Rule::Records) {
             return None;
         }
-        self.records.unsettled(newest_metadata(&self.copies, &self.metadata)?, others)
+        self.records.unsettled(newest_metadata(&self.copies, &self.metadata)?, running)
     }
 
     /// Returns a number that changes while a reassignment copies records.
@@ -145,13 +145,12 @@ impl Checkers {
     }
 
     /// Counts what a run that has converged with these nodes was excused from.
-    pub fn has_converged(&mut self, shape: &Shape, present: &BTreeSet<u64>) {
+    pub fn has_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) {
         self.count(Rule::Liveness);
-        let absent: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !present.contains(node)).collect();
-        if absent
-            .iter()
-            .any(|node| *node > shape.founders() && shape.peers(*node).iter().all(|it| absent.contains(it)))
-        {
+        let absent: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !running.contains(node)).collect();
+        if absent.iter().any(|node| {
+            *node > shape.founders() && shape.peers(*node).iter().all(|peer| absent.contains(peer))
+        }) {
             self.exempt(Exemption::StrandedNewcomer);
         }
     }
@@ -177,10 +176,10 @@ impl Checkers {
         let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
         let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
         let has_nothing = |node: &u64| {
-            !is_member(*node) || self.forgetful.contains(node) || self.commands.has_executed_nothing(*node)
+            !is_member(*node) || self.wiped.contains(node) || self.commands.has_executed_nothing(*node)
         };
-        let newcomers = (shape.founders() + 1..=shape.nodes).filter(has_nothing);
-        let stranded: Vec<u64> = newcomers.filter(has_no_peer).collect();
+        let joiners = (shape.founders() + 1..=shape.nodes).filter(has_nothing);
+        let stranded: Vec<u64> = joiners.filter(has_no_peer).collect();
         lost.extend(stranded);
         lost
     }

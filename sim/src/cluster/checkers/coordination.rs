@@ -3,7 +3,7 @@
 //! These checks compare the log with what the state machines did and what the clients observed. They run at the end,
 //! when every node has applied the whole log.
 //!
-//! A recovery or a restore splits the log into two branches. Each observation is judged on the branch that has its index.
+//! A recovery or a restore splits the log into two branches. Each observation is checked on the branch that has its index.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,11 +76,11 @@ pub struct Coordination {
     /// Simulated time in nanoseconds.
     now: u64,
     /// Index up to which the log was read, and the feature level there.
-    read: LogIndex,
+    read_index: LogIndex,
     level: u16,
     /// Highest index that some state machine has applied.
     applied: LogIndex,
-    /// Whether an entry is missing, so that nothing can be judged. That happens if a joining node gets a snapshot of
+    /// Whether an entry is missing, so that nothing can be checked. That happens if a joining node gets a snapshot of
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
     /// Number of observations for each rule.
@@ -94,7 +94,7 @@ pub struct Coordination {
     /// The entries that were read, each with its index and the feature level before it.
     log: Vec<(LogIndex, Bytes, u16)>,
     /// The branch that ended with a loss, and the last index of its longest log.
-    lost: Option<(Box<Coordination>, LogIndex)>,
+    lost_branch: Option<(Box<Coordination>, LogIndex)>,
     /// Index at which this branch began. What the state machines report up to there belongs to no branch.
     base: LogIndex,
 }
@@ -115,49 +115,49 @@ impl Observation {
 impl Coordination {
     /// Begins before the first entry of the log.
     pub(super) fn new() -> Coordination {
-        Coordination { read: BIRTH.index, ..Coordination::default() }
+        Coordination { read_index: BIRTH.index, ..Coordination::default() }
     }
 
-    /// Begins the branch of a survivor whose disk `held` this log, and whose log continues at `base`.
-    pub fn continues_alone(&mut self, held: &Durable, last: LogIndex, base: LogIndex) {
+    /// Begins the branch of a survivor whose disk `durable` this log, and whose log continues at `base`.
+    pub fn on_recovery(&mut self, durable: &Durable, last: LogIndex, base: LogIndex) {
         let lost = core::mem::replace(self, Coordination::new());
-        let saved = held.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
+        let saved = durable.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
         for (index, entry, level) in lost.log.iter().filter(|(index, ..)| *index <= saved) {
             self.level = *level;
             self.read_entry(*index, entry);
         }
         let restored =
-            held.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
-        self.is_incomplete |= lost.is_incomplete || lost.read < saved || restored.is_none();
+            durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
+        self.is_incomplete |= lost.is_incomplete || lost.read_index < saved || restored.is_none();
         let mut state = restored.map(|(state, _)| state).unwrap_or_default();
-        for entry in &held.entries {
+        for entry in &durable.entries {
             let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
             self.level = state.metadata().feature_level();
             self.read_entry(entry.at.index, command);
             state.apply(entry.at, command, |_| Bytes::new());
         }
-        for session in self.leases.continues_alone() {
-            self.transactions.session_ended(base, session);
+        for session in self.leases.on_recovery() {
+            self.transactions.on_session_end(base, session);
         }
         self.transactions.forget_answers();
-        self.read = base;
+        self.read_index = base;
         self.base = base;
         self.now = lost.now;
-        self.lost = Some((Box::new(lost), last));
+        self.lost_branch = Some((Box::new(lost), last));
     }
 
     /// Sets the simulated time, in nanoseconds since the run began.
-    pub fn note_time(&mut self, now: u64) {
+    pub fn set_time(&mut self, now: u64) {
         self.now = now;
     }
 
     /// Reads the committed entry at `index`. `level` is the feature level before it.
-    pub fn committed(&mut self, index: LogIndex, content: Option<&Content>, level: u16) {
-        if index <= self.read {
+    pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>, level: u16) {
+        if index <= self.read_index {
             return;
         }
-        self.is_incomplete |= content.is_none() || index != self.read.next();
-        self.read = index;
+        self.is_incomplete |= content.is_none() || index != self.read_index.next();
+        self.read_index = index;
         self.level = level;
         // A new leader begins its term with an empty entry.
         if !self.is_incomplete
@@ -170,8 +170,8 @@ impl Coordination {
 
     fn read_entry(&mut self, index: LogIndex, entry: &Bytes) {
         self.log.push((index, entry.clone(), self.level));
-        for session in self.leases.pass(index, entry, self.level, self.now) {
-            self.transactions.session_ended(index, session);
+        for session in self.leases.advance_time(index, entry, self.level, self.now) {
+            self.transactions.on_session_end(index, session);
         }
         self.is_incomplete |= self.leases.evicts(entry, self.level);
         let Some((ticket, command)) = command_in(entry) else {
@@ -183,7 +183,7 @@ impl Coordination {
             }
             match self.leases.renew(index, &ticket, command, self.level) {
                 Renewed::Executes => {}
-                Renewed::Ends => return self.transactions.session_ended(index, ticket.session),
+                Renewed::Ends => return self.transactions.on_session_end(index, ticket.session),
                 Renewed::Nothing => return,
             }
         }
@@ -195,7 +195,7 @@ impl Coordination {
             if let Some(session) = applied.session {
                 self.sessions.insert(index, session);
             }
-            self.locks.executed(index, &transaction);
+            self.locks.on_transaction(index, &transaction);
             self.transactions.execute(applied, transaction);
         } else if let Ok(command) = codec::decode(command) {
             self.transactions.execute_plain(applied, command);
@@ -203,7 +203,7 @@ impl Coordination {
     }
 
     /// Records a command that a state machine has executed.
-    pub fn executed(&mut self, executed: &Executed) {
+    pub fn on_execute(&mut self, executed: &Executed) {
         self.applied = self.applied.max(executed.index);
         if executed.index > self.base && is_transaction(&executed.command) {
             self.transactions.record_answer(executed.index, &executed.answer);
@@ -211,7 +211,7 @@ impl Coordination {
     }
 
     /// Records that a state machine has learned of the end of a session.
-    pub fn session_ended(&mut self, end: SessionEnd) {
+    pub fn on_session_end(&mut self, end: SessionEnd) {
         self.applied = self.applied.max(end.index);
         if end.index > self.base {
             self.leases.record_end(end);
@@ -219,9 +219,9 @@ impl Coordination {
     }
 
     /// Records what a client has learned.
-    pub fn observed(&mut self, observation: Observation) {
-        if let Some((lost, _)) = self.lost.as_mut().filter(|(_, last)| observation.index() <= *last) {
-            return lost.observed(observation);
+    pub fn on_observation(&mut self, observation: Observation) {
+        if let Some((lost, _)) = self.lost_branch.as_mut().filter(|(_, last)| observation.index() <= *last) {
+            return lost.on_observation(observation);
         }
         let rule = match observation {
             Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
@@ -231,22 +231,24 @@ impl Coordination {
         };
         *self.observations.entry(rule).or_default() += 1;
         match observation {
-            Observation::Transacted(done) => self.transactions.transacted(done),
-            Observation::Watched(watched) => self.watches.watched(watched),
+            Observation::Transacted(done) => self.transactions.record_client_answer(done),
+            Observation::Watched(watched) => self.watches.record_response(watched),
             Observation::Executed { .. } => {}
-            Observation::Held(tenure) => self.locks.held(tenure),
-            Observation::Compacted { range, after, until } => self.watches.compacted(range, after, until),
-            Observation::Relies { session, until } => self.leases.relies(session, until),
+            Observation::Held(tenure) => self.locks.record_tenure(tenure),
+            Observation::Compacted { range, after, until } => {
+                self.watches.record_rejection(range, after, until)
+            }
+            Observation::Relies { session, until } => self.leases.record_reliance(session, until),
         }
     }
 
     /// Returns a session that still has to end, although no client uses it any more. The leader ends it without being
     /// asked. The sessions of other clients may last for hours.
-    pub fn lasting_session(&self) -> Option<LogIndex> {
+    pub fn unexpired_session(&self) -> Option<LogIndex> {
         if self.is_incomplete || self.level < LEASES {
             return None;
         }
-        self.leases.short_one(Duration::from_secs(LIFETIME_MAX))
+        self.leases.short_lived_session(Duration::from_secs(LIFETIME_MAX))
     }
 
     /// Checks that no entry is missing.
@@ -268,25 +270,26 @@ impl Coordination {
         self.transactions.changes()
     }
 
-    /// Returns the number of observations that each rule judges, or `None` if an entry is missing.
-    pub fn judged(&self) -> Option<BTreeMap<Rule, u64>> {
-        let mut counts = self.lost.as_ref().and_then(|(lost, _)| lost.judged()).unwrap_or_default();
+    /// Returns the number of observations that each rule checks, or `None` if an entry is missing.
+    pub fn checked_counts(&self) -> Option<BTreeMap<Rule, u64>> {
+        let mut counts =
+            self.lost_branch.as_ref().and_then(|(lost, _)| lost.checked_counts()).unwrap_or_default();
         for (rule, count) in &self.observations {
             *counts.entry(*rule).or_default() += count;
         }
         (!self.is_incomplete).then_some(counts)
     }
 
-    /// Judges all rules. Returns nothing if an entry is missing.
+    /// Checks all rules. Returns nothing if an entry is missing.
     ///
     /// `is_excused` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
-    pub fn judge(
+    pub fn check(
         &self,
         shape: &Shape,
         is_excused: &mut dyn FnMut(Duration, Duration) -> bool,
     ) -> Vec<Verdict> {
         let mut verdicts =
-            self.lost.as_ref().map(|(lost, _)| lost.judge(shape, is_excused)).unwrap_or_default();
+            self.lost_branch.as_ref().map(|(lost, _)| lost.check(shape, is_excused)).unwrap_or_default();
         if self.is_incomplete {
             return verdicts;
         }
@@ -299,15 +302,15 @@ impl Coordination {
         let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
             && !shape.knobs.contains_key(&Knob::ChangeGroups);
         verdicts.extend([
-            self.leases.judge(self.read, self.applied),
-            self.leases.judge_promises(is_excused),
-            if knows_keys { self.watches.judge_rejections(changes, self.read) } else { Ok(()) },
-            groups::judge_owners(changes),
-            groups::judge_commits(changes, &self.sessions),
-            self.leases.judge_delays(healthy_since, delay_max),
-            self.transactions.judge(self.read, self.applied),
-            self.watches.judge(changes, self.read),
-            self.locks.judge(changes, self.read, &mut |at| is_excused(lifetime_max, at)),
+            self.leases.check(self.read_index, self.applied),
+            self.leases.check_promises(is_excused),
+            if knows_keys { self.watches.check_rejections(changes, self.read_index) } else { Ok(()) },
+            groups::check_owners(changes),
+            groups::check_commits(changes, &self.sessions),
+            self.leases.check_delays(healthy_since, delay_max),
+            self.transactions.check(self.read_index, self.applied),
+            self.watches.check(changes, self.read_index),
+            self.locks.check(changes, self.read_index, &mut |at| is_excused(lifetime_max, at)),
         ]);
         verdicts
     }
@@ -315,12 +318,12 @@ impl Coordination {
     /// Returns the rare branches that the log and the observations show, and how often.
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let ends: BTreeSet<LogIndex> = self.leases.ends();
-        let passed_on = self.locks.passed_on(self.transactions.changes(), &ends);
+        let handovers = self.locks.count_handovers(self.transactions.changes(), &ends);
         [
             (Mark::LeaseRenewed, self.leases.renewals()),
             (Mark::LeaseEnded, to_u64(ends.len())),
-            (Mark::LockPassedOn, to_u64(passed_on)),
-            (Mark::ConditionUnmet, to_u64(self.transactions.unmet())),
+            (Mark::LockPassedOn, to_u64(handovers)),
+            (Mark::ConditionUnmet, to_u64(self.transactions.unmet_count())),
             (Mark::ChangeWatched, to_u64(self.watches.changes())),
         ]
     }
@@ -371,28 +374,28 @@ mod tests {
             let entry = proposal.seal(ClusterTime::default().after(Duration::from_secs(seconds)));
             let level = state.metadata().feature_level();
             state.apply_to(Position { index, term: Term::new(2) }, &entry, &mut machine);
-            checker.committed(index, Some(&Content::Command(entry)), level);
+            checker.on_commit(index, Some(&Content::Command(entry)), level);
         }
         let executed = machine.take_executed();
         let indexes: Vec<u64> = executed.iter().map(|executed| executed.index.value()).collect();
         assert_eq!(indexes, [5, 8], "one command came twice, one too late");
         for executed in executed.iter() {
-            checker.executed(executed);
+            checker.on_execute(executed);
         }
         let shape = Shape::light(1);
         assert!(
-            checker.judge(&shape, &mut |_, _| false).iter().any(Result::is_err),
+            checker.check(&shape, &mut |_, _| false).iter().any(Result::is_err),
             "no state machine has learned of the end of the session"
         );
         let ended = machine.take_ended();
         assert_eq!(ended, [SessionEnd { session: LogIndex::new(4), index: LogIndex::new(8) }]);
         for end in ended {
-            checker.session_ended(end);
+            checker.on_session_end(end);
         }
-        assert_eq!(checker.judge(&shape, &mut |_, _| false), vec![Ok(()); 9]);
-        assert_eq!(checker.lasting_session(), None);
+        assert_eq!(checker.check(&shape, &mut |_, _| false), vec![Ok(()); 9]);
+        assert_eq!(checker.unexpired_session(), None);
         assert_eq!(checker.marks()[..2], [(Mark::LeaseRenewed, 1), (Mark::LeaseEnded, 1)]);
-        checker.committed(LogIndex::new(11), Some(&Content::Command(Bytes::new())), LEASES);
-        assert_eq!(checker.judge(&shape, &mut |_, _| false), [], "an entry is missing");
+        checker.on_commit(LogIndex::new(11), Some(&Content::Command(Bytes::new())), LEASES);
+        assert_eq!(checker.check(&shape, &mut |_, _| false), [], "an entry is missing");
     }
 }

@@ -44,29 +44,29 @@ pub struct Databases {
 
 impl Databases {
     /// Records calls that a node has made.
-    pub(crate) fn changed(&mut self, node: u64, changes: &[(Context, Change)]) {
+    pub(crate) fn record_calls(&mut self, node: u64, changes: &[(Context, Change)]) {
         if !changes.is_empty() {
             self.with_state.insert(node);
         }
-        for of_entry in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
-            let (context, _) = &of_entry[0];
+        for entry_calls in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
+            let (context, _) = &entry_calls[0];
             if context.index < self.adopted_until {
                 continue;
             }
             let known = self.calls.entry(context.index).or_default();
-            if known.len() < of_entry.len() {
-                *known = of_entry.to_vec();
+            if known.len() < entry_calls.len() {
+                *known = entry_calls.to_vec();
             }
         }
     }
 
     /// Records that a node may lack its state for a good reason.
-    pub fn may_lack_state(&mut self, node: u64) {
+    pub fn allow_missing_state(&mut self, node: u64) {
         self.with_state.remove(&node);
     }
 
     /// Checks a node that finds that it lacks its state.
-    pub fn lacks_state(&self, node: u64, gap: StateGap) -> Verdict {
+    pub fn check_missing_state(&self, node: u64, gap: StateGap) -> Verdict {
         if !self.with_state.contains(&node) {
             return Ok(());
         }
@@ -83,9 +83,9 @@ impl Databases {
 
     /// Keeps only the calls that a survivor's rows have. The log continues at `until`.
     pub fn adopt(&mut self, app: &impl Application, rows: &Contents, until: LogIndex) {
-        let made = self.replay(app, rows).map_or(0, |(_, made)| made);
+        let last_entry_calls = self.replay(app, rows).map_or(0, |(_, last_entry_calls)| last_entry_calls);
         self.calls.split_off(&rows.index.next());
-        self.calls.entry(rows.index).or_default().truncate(made);
+        self.calls.entry(rows.index).or_default().truncate(last_entry_calls);
         self.adopted_until = until;
     }
 
@@ -93,7 +93,7 @@ impl Databases {
     fn replay(&self, app: &impl Application, found: &Contents) -> Option<(Contents, usize)> {
         let mut oracle = app.machine_on(app.releases(), Device::default()).ok()?;
         let mut version = 1;
-        let mut made = 0;
+        let mut last_entry_calls = 0;
         for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
             let is_raised = version < context.version;
@@ -103,12 +103,12 @@ impl Databases {
                 if context.index < found.index || Contents::of(&oracle)?.calls < found.calls {
                     change.make(context, &mut oracle);
                     if context.index == found.index {
-                        made += 1;
+                        last_entry_calls += 1;
                     }
                 }
             }
         }
-        Some((Contents::of(&oracle)?, made))
+        Some((Contents::of(&oracle)?, last_entry_calls))
     }
 
     /// Checks what a node has found in its database when it started.

@@ -19,7 +19,7 @@ pub struct Disruption {
     /// Number of heartbeats after which a leader must have noticed that nobody answers; `None` if it is not known.
     heartbeats_max: Option<u64>,
     /// Terms for which each node was granted a pre-vote.
-    encouraged: BTreeSet<(u64, Term)>,
+    granted_pre_votes: BTreeSet<(u64, Term)>,
     /// By leader and follower.
     unanswered: SortedMap<(u64, u64), Unanswered>,
     rounds: SortedMap<(u64, u64), CatchUpRound>,
@@ -60,7 +60,7 @@ impl Disruption {
     }
 
     /// Records a message that `node` receives.
-    pub fn hears(&mut self, node: u64, from: u64, message: &Message) {
+    pub fn on_receive(&mut self, node: u64, from: u64, message: &Message) {
         self.unanswered.remove(&(node, from));
         if let Body::AppendAccepted { index, .. } = message.body
             && self.rounds.get(&(node, from)).is_some_and(|round| index >= round.target)
@@ -69,13 +69,13 @@ impl Disruption {
         }
         if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
             // raft-rs also counts a late pre-vote for the next election.
-            self.encouraged
+            self.granted_pre_votes
                 .extend([(node, message.term), (node, Term::new(message.term.value().saturating_add(1)))]);
         }
     }
 
     /// Records entries that `node` writes or sends. The first node that has a membership change has proposed it.
-    pub fn note_entries(&mut self, node: u64, entries: &[Entry]) {
+    pub fn track_proposals(&mut self, node: u64, entries: &[Entry]) {
         for Entry { at, content, .. } in entries {
             if let Content::Change(change) = content
                 && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
@@ -87,7 +87,7 @@ impl Disruption {
     }
 
     /// Checks a message that `node` sends.
-    pub fn sends(&mut self, node: u64, message: &Message) -> Verdict {
+    pub fn on_send(&mut self, node: u64, message: &Message) -> Verdict {
         let term = message.term;
         if matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty()) {
             let unanswered = self.unanswered.entry((node, message.to.value())).or_default();
@@ -104,10 +104,10 @@ impl Disruption {
                     *round = CatchUpRound { term, target: last.at.index, heartbeats: 0 };
                 }
             }
-            self.note_entries(node, entries);
+            self.track_proposals(node, entries);
         }
         if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
-            && !self.encouraged.contains(&(node, term))
+            && !self.granted_pre_votes.contains(&(node, term))
         {
             return broken(
                 Rule::Disruption,
@@ -118,28 +118,31 @@ impl Disruption {
     }
 
     /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
-    pub fn leads(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
+    pub fn check_leader(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
         let proposed = self.proposed.take_if(|proposed| {
             proposed.leader == node && proposed.term == term && proposed.change != Change::Leave
         });
-        let Some(most) = self.heartbeats_max else { return Ok(()) };
+        let Some(heartbeats_max) = self.heartbeats_max else { return Ok(()) };
         let lags = |learner: &NodeId| {
             self.rounds
                 .get(&(node, learner.value()))
-                .is_some_and(|round| round.term == term && round.heartbeats > most)
+                .is_some_and(|round| round.term == term && round.heartbeats > heartbeats_max)
         };
         if let Some(learner) = proposed.iter().flat_map(|proposed| proposed.change.promoted()).find(lags) {
             return broken(
                 Rule::Disruption,
-                format!("node {node} promotes node {learner}, which has lagged for {most} heartbeats"),
+                format!(
+                    "node {node} promotes node {learner}, which has lagged for {heartbeats_max} heartbeats"
+                ),
             );
         }
-        let is_silent = |unanswered: &Unanswered| unanswered.term == term && unanswered.heartbeats > most;
+        let is_silent =
+            |unanswered: &Unanswered| unanswered.term == term && unanswered.heartbeats > heartbeats_max;
         if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, unanswered)| is_silent(unanswered)) {
             return Ok(());
         }
-        let answers = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
-        let active = members.members().filter(answers).collect();
+        let responds = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
+        let active = members.members().filter(responds).collect();
         if members.is_quorum(&active) {
             return match proposed.and_then(|proposed| members.after(&proposed.change, term).ok()) {
                 Some(next) if !next.is_quorum(&active) => broken(
@@ -151,7 +154,7 @@ impl Disruption {
         }
         broken(
             Rule::Disruption,
-            format!("node {node} leads term {term} after {most} heartbeats without a quorum"),
+            format!("node {node} leads term {term} after {heartbeats_max} heartbeats without a quorum"),
         )
     }
 }

@@ -17,7 +17,7 @@ use super::{Rule, Verdict, broken};
 pub struct DurablePromise {
     disks: SortedMap<u64, Disk>,
     /// Content of each disk before each time it was emptied.
-    former: SortedMap<u64, Vec<Durable>>,
+    wiped_disks: SortedMap<u64, Vec<Durable>>,
 }
 
 #[derive(Default)]
@@ -29,57 +29,58 @@ struct Disk {
     saved: Option<Position>,
     /// Whether the node is the only survivor of a recovery or a restore. Its first snapshot is saved together with
     /// the batch that refers to it.
-    begins_anew: bool,
+    is_recovering: bool,
 }
 
 impl DurablePromise {
     /// Records that the cluster continues with `node` alone, whose disk holds this state.
-    pub fn continues_alone(&mut self, node: u64, durable: &Durable) {
-        let disk = Disk { durable: durable.clone(), begins_anew: true, ..Disk::default() };
-        *self = DurablePromise { disks: SortedMap::from([(node, disk)]), former: SortedMap::new() };
+    pub fn on_recovery(&mut self, node: u64, durable: &Durable) {
+        let disk = Disk { durable: durable.clone(), is_recovering: true, ..Disk::default() };
+        *self = DurablePromise { disks: SortedMap::from([(node, disk)]), wiped_disks: SortedMap::new() };
     }
 
     /// Checks a batch that `node` writes.
-    pub fn write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
+    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         disk.in_flight = Some(batch.clone());
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
-            if snapshot.at != BIRTH && disk.saved != Some(snapshot.at) && !disk.begins_anew {
-                let what = format!("node {node} names the snapshot at {:?}, which is not saved", snapshot.at);
-                return broken(Rule::DurablePromise, what);
+            if snapshot.at != BIRTH && disk.saved != Some(snapshot.at) && !disk.is_recovering {
+                let description =
+                    format!("node {node} names the snapshot at {:?}, which is not saved", snapshot.at);
+                return broken(Rule::DurablePromise, description);
             }
         }
         if let Some([before, after]) =
             batch.entries.array_windows().find(|[before, after]| before.at.index.next() != after.at.index)
         {
-            let what = format!("node {node} writes {:?} after {:?} in one batch", after.at, before.at);
-            return broken(Rule::LogMatching, what);
+            let description = format!("node {node} writes {:?} after {:?} in one batch", after.at, before.at);
+            return broken(Rule::LogMatching, description);
         }
-        takes_nothing_back(node, &disk.durable, batch)
+        check_no_regression(node, &disk.durable, batch)
     }
 
     /// Records that `node` starts to save a snapshot.
-    pub fn save(&mut self, node: u64, at: Position) {
+    pub fn on_snapshot_save(&mut self, node: u64, at: Position) {
         self.disks.entry(node).or_default().saving = Some(at);
     }
 
     /// Records that the snapshot of `node` is durable.
-    pub fn saved(&mut self, node: u64) {
+    pub fn on_snapshot_saved(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
         disk.saved = disk.saving.take().or(disk.saved);
     }
 
     /// Records that a batch of `node` is durable. Returns the batch.
-    pub fn written(&mut self, node: u64, id: WriteId) -> Option<WriteBatch> {
+    pub fn on_written(&mut self, node: u64, id: WriteId) -> Option<WriteBatch> {
         let disk = self.disks.entry(node).or_default();
         let batch = disk.in_flight.take_if(|batch| batch.id == id)?;
-        disk.begins_anew &= batch.snapshot.is_none();
+        disk.is_recovering &= batch.snapshot.is_none();
         disk.durable.apply(&batch);
         Some(batch)
     }
 
     /// Checks the state `found` that `node` started with.
-    pub fn started(&mut self, node: u64, found: &Durable) -> Verdict {
+    pub fn on_start(&mut self, node: u64, found: &Durable) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         let mut with_in_flight = disk.durable.clone();
         if let Some(batch) = disk.in_flight.take() {
@@ -87,16 +88,16 @@ impl DurablePromise {
         }
         disk.saving = None;
         disk.saved = None;
-        let fits = *found == disk.durable || *found == with_in_flight;
+        let is_expected = *found == disk.durable || *found == with_in_flight;
         let expected = core::mem::replace(&mut disk.durable, found.clone());
-        if fits {
+        if is_expected {
             return Ok(());
         }
-        let what = format!(
+        let description = format!(
             "node {node} started on a disk that is neither what was durable nor that with the last batch: {}",
             difference(found, &expected, &with_in_flight),
         );
-        broken(Rule::DurablePromise, what)
+        broken(Rule::DurablePromise, description)
     }
 
     /// Checks whether the disk of `node` belongs to a member of a cluster.
@@ -105,13 +106,13 @@ impl DurablePromise {
     }
 
     /// Records that the disk of `node` was emptied.
-    pub fn emptied(&mut self, node: u64) {
+    pub fn on_disk_wiped(&mut self, node: u64) {
         let Disk { mut durable, in_flight, .. } =
             self.disks.insert(node, Disk::default()).unwrap_or_default();
         if let Some(batch) = in_flight {
             durable.apply(&batch);
         }
-        self.former.entry(node).or_default().push(durable);
+        self.wiped_disks.entry(node).or_default().push(durable);
     }
 
     /// Checks whether `node` has an entry of this index and term, or had it before its disk was emptied.
@@ -122,11 +123,11 @@ impl DurablePromise {
             start.is_some_and(|start| index < start) || term_at(durable, index) == Some(term)
         };
         self.disks.get(&node).is_some_and(|disk| held(&disk.durable))
-            || self.former.get(&node).is_some_and(|former| former.iter().any(held))
+            || self.wiped_disks.get(&node).is_some_and(|wiped| wiped.iter().any(held))
     }
 
     /// Checks that the term is durable which `node` shows as its fencing token.
-    pub fn leads(&self, node: u64, token: Term) -> Verdict {
+    pub fn check_token(&self, node: u64, token: Term) -> Verdict {
         if self.disks.get(&node).is_some_and(|disk| has_term(&disk.durable, token)) {
             return Ok(());
         }
@@ -137,7 +138,7 @@ impl DurablePromise {
     }
 
     /// Checks that `node` knows durably that the removal at this index is committed, before it notifies the removed node.
-    pub fn dismisses(&self, node: u64, removed: NodeId, removal: LogIndex) -> Verdict {
+    pub fn check_dismissal(&self, node: u64, removed: NodeId, removal: LogIndex) -> Verdict {
         let known = self.disks.get(&node).map(|Disk { durable, saved, .. }| {
             let snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved);
             durable.hard_state.commit.max(snapshot.unwrap_or_default().index)
@@ -145,13 +146,13 @@ impl DurablePromise {
         if known >= Some(removal) {
             return Ok(());
         }
-        let what =
+        let description =
             format!("node {node} dismisses node {removed}, but may forget that index {removal} is committed");
-        broken(Rule::DurablePromise, what)
+        broken(Rule::DurablePromise, description)
     }
 
     /// Checks that the promise of a message from `node` to `to` is durable.
-    pub fn send(&self, node: u64, to: u64, message: &Message) -> Verdict {
+    pub fn on_send(&self, node: u64, to: u64, message: &Message) -> Verdict {
         let empty = Disk::default();
         let durable = &self.disks.get(&node).unwrap_or(&empty).durable;
         let holds = match &message.body {
@@ -176,11 +177,11 @@ impl DurablePromise {
             return Ok(());
         }
         let last = durable.entries.last().map(|entry| entry.at);
-        let what = format!(
+        let description = format!(
             "node {node} sends {message:?}, but durable are {:?} and a log that ends at {last:?}",
             durable.hard_state
         );
-        broken(Rule::DurablePromise, what)
+        broken(Rule::DurablePromise, description)
     }
 }
 
@@ -196,11 +197,11 @@ fn difference(found: &Durable, before: &Durable, after: &Durable) -> String {
     let all = [found, before, after];
     let boots = all.map(|durable| durable.boot);
     compare("boot", boots[1..].contains(&boots[0]), boots.map(|boot| boot.to_string()));
-    let standings = all.map(|durable| &durable.standing);
+    let formation_states = all.map(|durable| &durable.standing);
     compare(
         "formation",
-        standings[1..].contains(&standings[0]),
-        standings.map(|standing| format!("{standing:?}")),
+        formation_states[1..].contains(&formation_states[0]),
+        formation_states.map(|formation_state| format!("{formation_state:?}")),
     );
     let snapshots = all.map(|durable| &durable.snapshot);
     let describe = |snapshot: &Option<Snapshot>| {
@@ -229,19 +230,19 @@ fn difference(found: &Durable, before: &Durable, after: &Durable) -> String {
 }
 
 /// Checks that a batch does not take back a term, a vote (Raft §5.2: one per term, across restarts) or a boot number.
-fn takes_nothing_back(node: u64, durable: &Durable, batch: &WriteBatch) -> Verdict {
+fn check_no_regression(node: u64, durable: &Durable, batch: &WriteBatch) -> Verdict {
     let before = durable.hard_state;
     if let Some(after) = batch.hard_state {
         let changes_vote = after.term == before.term && before.vote.is_some() && after.vote != before.vote;
         if after.term < before.term || changes_vote {
-            let what = format!("node {node} wrote {before:?}, and now writes {after:?}");
-            return broken(Rule::DurablePromise, what);
+            let description = format!("node {node} wrote {before:?}, and now writes {after:?}");
+            return broken(Rule::DurablePromise, description);
         }
     }
     match batch.boot {
         Some(boot) if boot <= durable.boot => {
-            let what = format!("node {node} uses boot number {boot} again, after {}", durable.boot);
-            broken(Rule::DurablePromise, what)
+            let description = format!("node {node} uses boot number {boot} again, after {}", durable.boot);
+            broken(Rule::DurablePromise, description)
         }
         Some(_) | None => Ok(()),
     }
@@ -252,8 +253,8 @@ fn term_at(durable: &Durable, index: LogIndex) -> Option<Term> {
     if index == start.index {
         return Some(start.term);
     }
-    let place = index.value().checked_sub(start.index.value() + 1)?;
-    durable.entries.get(usize::try_from(place).ok()?).map(|entry| entry.at.term)
+    let position = index.value().checked_sub(start.index.value() + 1)?;
+    durable.entries.get(usize::try_from(position).ok()?).map(|entry| entry.at.term)
 }
 
 fn has_term(durable: &Durable, term: Term) -> bool {
@@ -298,32 +299,32 @@ mod tests {
     fn a_vote_before_it_is_durable_is_a_violation() {
         let vote = message(Body::VoteResponse(Vote { granted: true, commit: Position::default() }));
         let mut checker = DurablePromise::default();
-        checker.write(1, &vote_batch()).unwrap();
-        assert!(checker.send(1, 2, &vote).is_err());
-        checker.written(1, WriteId::new(1));
-        assert_eq!(checker.send(1, 2, &vote), Ok(()));
-        assert!(checker.send(1, 3, &vote).is_err(), "the vote was another's");
+        checker.on_write(1, &vote_batch()).unwrap();
+        assert!(checker.on_send(1, 2, &vote).is_err());
+        checker.on_written(1, WriteId::new(1));
+        assert_eq!(checker.on_send(1, 2, &vote), Ok(()));
+        assert!(checker.on_send(1, 3, &vote).is_err(), "the vote was another's");
     }
 
     #[test]
     fn an_acknowledgement_before_it_is_durable_is_a_violation() {
         let accepted = message(Body::AppendAccepted { index: LogIndex::new(1), commit: LogIndex::default() });
         let mut checker = DurablePromise::default();
-        checker.write(1, &vote_batch()).unwrap();
-        assert!(checker.send(1, 2, &accepted).is_err());
-        checker.written(1, WriteId::new(1));
-        assert_eq!(checker.send(1, 2, &accepted), Ok(()));
+        checker.on_write(1, &vote_batch()).unwrap();
+        assert!(checker.on_send(1, 2, &accepted).is_err());
+        checker.on_written(1, WriteId::new(1));
+        assert_eq!(checker.on_send(1, 2, &accepted), Ok(()));
     }
 
     #[test]
     fn partial_batch_after_a_restart_is_a_violation() {
         let mut checker = DurablePromise::default();
-        checker.write(1, &vote_batch()).unwrap();
+        checker.on_write(1, &vote_batch()).unwrap();
         let half = Durable { entries: vote_batch().entries, ..Durable::default() };
-        assert!(checker.started(1, &half).is_err());
+        assert!(checker.on_start(1, &half).is_err());
         let mut checker = DurablePromise::default();
-        checker.write(1, &vote_batch()).unwrap();
-        assert_eq!(checker.started(1, &Durable::default()), Ok(()));
+        checker.on_write(1, &vote_batch()).unwrap();
+        assert_eq!(checker.on_start(1, &Durable::default()), Ok(()));
     }
 
     #[test]
@@ -338,12 +339,12 @@ mod tests {
         let boot =
             WriteBatch { id: WriteId::new(1), boot: Some(BootId::default().next()), ..WriteBatch::default() };
         for batch in [with(2, 2), boot.clone()] {
-            checker.write(1, &batch).unwrap();
-            checker.written(1, WriteId::new(1));
+            checker.on_write(1, &batch).unwrap();
+            checker.on_written(1, WriteId::new(1));
         }
-        assert!(checker.write(1, &with(2, 3)).is_err());
-        assert!(checker.write(1, &with(1, 2)).is_err());
-        assert!(checker.write(1, &boot).is_err());
-        assert_eq!(checker.write(1, &with(3, 3)), Ok(()));
+        assert!(checker.on_write(1, &with(2, 3)).is_err());
+        assert!(checker.on_write(1, &with(1, 2)).is_err());
+        assert!(checker.on_write(1, &boot).is_err());
+        assert_eq!(checker.on_write(1, &with(3, 3)), Ok(()));
     }
 }

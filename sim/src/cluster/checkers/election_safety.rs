@@ -13,7 +13,7 @@ pub struct ElectionSafety {
 
 impl ElectionSafety {
     /// Checks that `node` is the only leader of `term`.
-    pub fn leads(&mut self, node: u64, term: Term) -> Verdict {
+    pub fn check_leader(&mut self, node: u64, term: Term) -> Verdict {
         let first = *self.leaders.entry(term).or_insert(node);
         if first == node {
             return Ok(());
@@ -29,9 +29,9 @@ mod tests {
     #[test]
     fn a_second_leader_in_a_term_is_a_violation() {
         let mut checker = ElectionSafety::default();
-        assert_eq!(checker.leads(1, Term::new(2)), Ok(()));
-        assert_eq!(checker.leads(1, Term::new(2)), Ok(()));
-        assert_eq!(checker.leads(2, Term::new(3)), Ok(()));
-        assert!(checker.leads(2, Term::new(2)).is_err());
+        assert_eq!(checker.check_leader(1, Term::new(2)), Ok(()));
+        assert_eq!(checker.check_leader(1, Term::new(2)), Ok(()));
+        assert_eq!(checker.check_leader(2, Term::new(3)), Ok(()));
+        assert!(checker.check_leader(2, Term::new(2)).is_err());
     }
 }

@@ -54,7 +54,7 @@ const fn compatibility(sentence: &'static str) -> Ground {
 
 macro_rules! exemptions {
     ($($name:ident $words:literal $ground:expr,)*) => {
-        /// A case that the simulator does not judge, or does not let arise.
+        /// A case that the simulator does not check, or does not let arise.
         #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
         #[non_exhaustive]
         pub enum Exemption { $(#[doc = $words] $name,)* }
@@ -195,7 +195,7 @@ impl Exemption {
                 Exemption::SparedDisk,
                 has(|kind| matches!(kind, FailedSync | FullDisk | ReadErrors | Misdirection)),
             ),
-            (Exemption::LightLoad, shape.is_narrow()),
+            (Exemption::LightLoad, shape.has_tiny_limits()),
             (Exemption::RecordAges, has_records && is_turmoil),
             (Exemption::UncheckedRead, shape.uses_transactions() || shape.program == Program::MapUpgrade),
             (Exemption::UnboundedStorage, true),

@@ -26,9 +26,9 @@ pub struct Features {
     nodes: SortedMap<u64, SupportedLevels>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
-    /// Cluster time before which no command may run at a lower level than all founders support.
-    holds_until: Duration,
-    /// Latest version of the state machine that all founders support.
+    /// Cluster time before which no command may run at a lower level than all initial members support.
+    first_level_until: Duration,
+    /// Latest version of the state machine that all initial members support.
     version: u16,
 }
 
@@ -72,25 +72,26 @@ impl Features {
         let upgraded_at = if app.releases() > 1 { shape.faults_until / 3 } else { u64::MAX };
         let disturbed_at =
             faults.iter().map(|window| window.begins).filter(|at| *at > 0).fold(upgraded_at, u64::min);
-        let is_judged = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
-        let holds_until = Duration::from_millis(if is_judged { shape.election_min } else { 0 });
+        let is_checked = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
+        let first_level_until = Duration::from_millis(if is_checked { shape.election_min } else { 0 });
         let version = *app.machine_of(1).rules().versions().end();
-        Features { holds_until, version, ..Features::default() }
+        Features { first_level_until, version, ..Features::default() }
     }
 
-    /// Returns whether the level of the first commands is judged.
-    pub(super) fn judges_first_level(&self) -> bool {
-        !self.holds_until.is_zero()
+    /// Returns whether the level of the first commands is checked.
+    pub(super) fn checks_first_level(&self) -> bool {
+        !self.first_level_until.is_zero()
     }
 
     /// Checks that a new cluster executes its first commands at its own level and version, which are those before the entry.
-    pub fn committed(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
+    pub fn on_commit(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
         let is_low = level < FEATURE_LEVEL || version < self.version;
         if !is_low || now >= UNDISTURBED {
             return Ok(());
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
-        if command_in(entry).is_some() && time_in(entry).is_some_and(|time| time.elapsed() < self.holds_until)
+        if command_in(entry).is_some()
+            && time_in(entry).is_some_and(|time| time.elapsed() < self.first_level_until)
         {
             return broken(
                 Rule::Features,
@@ -101,9 +102,9 @@ impl Features {
     }
 
     /// Records the feature level that a new process of `node` supports.
-    pub fn started(&mut self, node: u64, understood: u16) {
+    pub fn on_start(&mut self, node: u64, supported: u16) {
         let highest = self.nodes.get(&node).map_or(0, |levels| levels.highest);
-        self.nodes.insert(node, SupportedLevels { current: understood, highest: highest.max(understood) });
+        self.nodes.insert(node, SupportedLevels { current: supported, highest: highest.max(supported) });
     }
 
     /// Checks whether the process of `node` supports the latest feature level.
@@ -117,36 +118,36 @@ impl Features {
     }
 
     /// Checks that `node`, which has not halted, supports the feature level of its state.
-    pub fn runs_at(&self, node: u64, level: u16) -> Verdict {
+    pub fn check_level(&self, node: u64, level: u16) -> Verdict {
         match self.nodes.get(&node).filter(|levels| levels.current < level) {
             None => Ok(()),
-            Some(SupportedLevels { current: understood, .. }) => broken(
+            Some(SupportedLevels { current: supported, .. }) => broken(
                 Rule::Features,
-                format!("node {node} supports level {understood}, and runs at level {level}"),
+                format!("node {node} supports level {supported}, and runs at level {level}"),
             ),
         }
     }
 
     /// Records that `node` has become a member.
-    pub fn joined(&mut self, node: u64) {
+    pub fn on_join(&mut self, node: u64) {
         self.members.insert(node);
     }
 
     /// Checks that `node` supports a message that it receives.
-    pub fn hears(&self, node: u64, message: &Message) -> Verdict {
+    pub fn on_receive(&self, node: u64, message: &Message) -> Verdict {
         let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
-        let understood = levels.current;
+        let supported = levels.current;
         let needed = level_of(message);
-        if needed <= understood || levels.is_rolled_back() {
+        if needed <= supported || levels.is_rolled_back() {
             return Ok(());
         }
-        let what =
-            format!("node {node} understands level {understood} and is sent what came with level {needed}");
-        broken(Rule::Features, what)
+        let description =
+            format!("node {node} understands level {supported} and is sent what came with level {needed}");
+        broken(Rule::Features, description)
     }
 
     /// Checks a report of `node` that the cluster uses a feature level that it does not support.
-    pub fn outdated(&self, node: u64) -> Verdict {
+    pub fn check_outdated(&self, node: u64) -> Verdict {
         match self.nodes.get(&node) {
             Some(levels) if levels.is_rolled_back() => Ok(()),
             _ if !self.members.contains(&node) => Ok(()),
@@ -166,15 +167,15 @@ mod tests {
         let news = Message::Forwards { term: Term::new(1), wanted: Vec::new() };
         let later = 2;
         let mut checker = Features::default();
-        checker.started(1, FEATURE_LEVEL_FIRST);
-        assert_eq!(checker.outdated(1), Ok(()), "it is new");
-        checker.joined(1);
-        assert!(checker.hears(1, &news).is_err());
-        assert!(checker.outdated(1).is_err());
-        checker.started(1, later);
-        assert_eq!(checker.hears(1, &news), Ok(()));
-        assert!(checker.outdated(1).is_err(), "it understands everything");
-        checker.started(1, FEATURE_LEVEL_FIRST);
-        assert_eq!((checker.hears(1, &news), checker.outdated(1)), (Ok(()), Ok(())));
+        checker.on_start(1, FEATURE_LEVEL_FIRST);
+        assert_eq!(checker.check_outdated(1), Ok(()), "it is new");
+        checker.on_join(1);
+        assert!(checker.on_receive(1, &news).is_err());
+        assert!(checker.check_outdated(1).is_err());
+        checker.on_start(1, later);
+        assert_eq!(checker.on_receive(1, &news), Ok(()));
+        assert!(checker.check_outdated(1).is_err(), "it understands everything");
+        checker.on_start(1, FEATURE_LEVEL_FIRST);
+        assert_eq!((checker.on_receive(1, &news), checker.check_outdated(1)), (Ok(()), Ok(())));
     }
 }

@@ -11,37 +11,37 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct FencingTokens {
     /// Node and process that used each token.
-    shown: SortedMap<Term, (u64, u64)>,
+    holders: SortedMap<Term, (u64, u64)>,
     /// Number of processes that each node has started.
     processes: SortedMap<u64, u64>,
     /// Highest token that was used before the cluster continued with one node.
-    former: Term,
+    highest_before_recovery: Term,
 }
 
 impl FencingTokens {
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         *self.processes.entry(node).or_default() += 1;
     }
 
     /// Checks the token that the leader `node` uses.
-    pub fn shows(&mut self, node: u64, token: Term) -> Verdict {
+    pub fn check_token(&mut self, node: u64, token: Term) -> Verdict {
         let process = (node, self.processes.get(&node).copied().unwrap_or_default());
-        let first = *self.shown.entry(token).or_insert(process);
-        if token > self.former && first == process {
+        let first = *self.holders.entry(token).or_insert(process);
+        if token > self.highest_before_recovery && first == process {
             return Ok(());
         }
-        let former = self.former;
+        let former = self.highest_before_recovery;
         let (first_node, _) = first;
-        let what = format!(
+        let description = format!(
             "node {node} shows the token {token}, which node {first_node} has shown, or which is not above {former}"
         );
-        broken(Rule::FencingTokens, what)
+        broken(Rule::FencingTokens, description)
     }
 
     /// Checks the term in which `node` continues alone. `latest` is the last term with a leader.
-    pub fn resumes_in(&self, node: u64, term: Term, latest: Term) -> Verdict {
-        if term > latest.max(self.former) {
+    pub fn check_recovery_term(&self, node: u64, term: Term, latest: Term) -> Verdict {
+        if term > latest.max(self.highest_before_recovery) {
             return Ok(());
         }
         broken(
@@ -51,9 +51,9 @@ impl FencingTokens {
     }
 
     /// Records that the cluster continues with one node.
-    pub fn continues_alone(&mut self) {
-        let highest = self.shown.last_key_value().map(|(token, _)| *token);
-        self.former = highest.unwrap_or_default().max(self.former);
+    pub fn on_recovery(&mut self) {
+        let highest = self.holders.last_key_value().map(|(token, _)| *token);
+        self.highest_before_recovery = highest.unwrap_or_default().max(self.highest_before_recovery);
     }
 }
 
@@ -66,13 +66,13 @@ mod tests {
         let mut checker = FencingTokens::default();
         let token = Term::new;
         for _ in 0..2 {
-            assert_eq!(checker.shows(1, token(5)), Ok(()));
+            assert_eq!(checker.check_token(1, token(5)), Ok(()));
         }
-        assert!(checker.shows(2, token(5)).is_err());
-        checker.started(1);
-        assert!(checker.shows(1, token(5)).is_err(), "its process before has shown it");
-        checker.continues_alone();
-        assert!(checker.shows(1, token(4)).is_err());
-        assert_eq!(checker.shows(1, token(6)), Ok(()));
+        assert!(checker.check_token(2, token(5)).is_err());
+        checker.on_start(1);
+        assert!(checker.check_token(1, token(5)).is_err(), "its process before has shown it");
+        checker.on_recovery();
+        assert!(checker.check_token(1, token(4)).is_err());
+        assert_eq!(checker.check_token(1, token(6)), Ok(()));
     }
 }

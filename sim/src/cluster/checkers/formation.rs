@@ -1,4 +1,4 @@
-//! (Ours, formation) A cluster bootstraps only after all founding nodes have durably agreed on the set of them.
+//! (Ours, formation) A cluster bootstraps only after all initial members have durably agreed on the set of them.
 //!
 //! A node records its agreement as a pledge, which counts once its disk has acknowledged the write or is found to
 //! contain it. A node never withdraws a pledge, so the pledge counts even if the disk is lost later.
@@ -19,16 +19,16 @@ pub struct Formation {
 
 impl Formation {
     /// Records the formation state on the disk of `node`.
-    pub fn stands(&mut self, node: u64, standing: &FormationState) {
-        let FormationState::Pledged(founders) = standing else { return };
+    pub fn record_state(&mut self, node: u64, state: &FormationState) {
+        let FormationState::Pledged(founders) = state else { return };
         let pledges = self.pledges.entry(node).or_default();
         if !pledges.contains(founders) {
             pledges.push(founders.clone());
         }
     }
 
-    /// Checks a batch that `node` writes: a formed cluster needs the pledges of all its founders.
-    pub fn write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
+    /// Checks a batch that `node` writes: a formed cluster needs the pledges of all its initial members.
+    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let Some(FormationState::Formed(founders)) = &batch.standing else { return Ok(()) };
         self.has_formed = true;
         match founders.voters().iter().find(|founder| !self.has_pledged(**founder, founders)) {
@@ -63,11 +63,11 @@ mod tests {
         let formed =
             WriteBatch { standing: Some(FormationState::Formed(founders(&[1, 2]))), ..WriteBatch::default() };
         let mut checker = Formation::default();
-        checker.stands(1, &FormationState::Pledged(founders(&[1, 2])));
-        checker.stands(2, &FormationState::Pledged(founders(&[1, 2, 3])));
-        assert!(checker.write(1, &formed).is_err(), "the other has pledged itself to more");
-        checker.stands(2, &FormationState::Pledged(founders(&[1, 2])));
-        checker.stands(2, &FormationState::Damaged);
-        assert_eq!(checker.write(1, &formed), Ok(()), "a pledge counts, whatever becomes of the disk");
+        checker.record_state(1, &FormationState::Pledged(founders(&[1, 2])));
+        checker.record_state(2, &FormationState::Pledged(founders(&[1, 2, 3])));
+        assert!(checker.on_write(1, &formed).is_err(), "the other has pledged itself to more");
+        checker.record_state(2, &FormationState::Pledged(founders(&[1, 2])));
+        checker.record_state(2, &FormationState::Damaged);
+        assert_eq!(checker.on_write(1, &formed), Ok(()), "a pledge counts, whatever becomes of the disk");
     }
 }

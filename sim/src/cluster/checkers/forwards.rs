@@ -17,7 +17,7 @@ pub struct Forwards {
 
 impl Forwards {
     /// Checks an output of `node`.
-    pub fn output(&mut self, node: u64, output: &Output) -> Verdict {
+    pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
         if let Output::Event(Event::Standing(_)) = output {
             self.answered.remove(&node);
         }

@@ -14,41 +14,41 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct Gossip {
     /// Epoch and state, by observer and member.
-    held: SortedMap<(u64, NodeId), (u64, State)>,
+    views: SortedMap<(u64, NodeId), (u64, State)>,
     /// Nodes whose boot number is durable.
     booted: BTreeSet<u64>,
     /// Nodes that have gossiped since their last check.
-    busy: BTreeSet<u64>,
+    dirty: BTreeSet<u64>,
     /// Nodes whose wall clocks were wrong. They may restart with a lower epoch if no peer accepts theirs.
-    misled: BTreeSet<u64>,
+    wrong_wall_clocks: BTreeSet<u64>,
 }
 
 impl Gossip {
     /// Records that a process of `node` started. It knows no other member.
-    pub fn started(&mut self, node: u64) {
-        self.held.retain(|(by, _), _| *by != node);
+    pub fn on_start(&mut self, node: u64) {
+        self.views.retain(|(observer, _), _| *observer != node);
         self.booted.remove(&node);
-        self.busy.remove(&node);
+        self.dirty.remove(&node);
     }
 
     /// Records that the wall clock of `node` becomes wrong or right again.
-    pub fn misled(&mut self, node: u64) {
-        self.misled.insert(node);
+    pub fn on_wall_clock_change(&mut self, node: u64) {
+        self.wrong_wall_clocks.insert(node);
     }
 
     /// Records that a batch of `node` is durable. The first one contains its boot number.
-    pub fn written(&mut self, node: u64) {
+    pub fn on_written(&mut self, node: u64) {
         self.booted.insert(node);
     }
 
     /// Records that `node` has sent gossip or reported an event of it.
-    pub fn stirs(&mut self, node: u64) {
-        self.busy.insert(node);
+    pub fn mark_dirty(&mut self, node: u64) {
+        self.dirty.insert(node);
     }
 
     /// Checks that `node` gossips only after its boot number is durable.
-    pub fn says(&mut self, node: u64) -> Verdict {
-        self.stirs(node);
+    pub fn on_send(&mut self, node: u64) -> Verdict {
+        self.mark_dirty(node);
         if self.booted.contains(&node) {
             return Ok(());
         }
@@ -56,37 +56,38 @@ impl Gossip {
     }
 
     /// Checks the members that `node` knows.
-    pub fn settled(&mut self, node: u64, swim: &Swim) -> Verdict {
-        if !self.busy.remove(&node) {
+    pub fn on_drained(&mut self, node: u64, swim: &Swim) -> Verdict {
+        if !self.dirty.remove(&node) {
             return Ok(());
         }
         for member in swim.members() {
             let id = member.record.id;
             let epoch = member.record.epoch.value();
-            let now = (epoch, member.state);
-            let Some(before) = self.held.insert((node, id), now) else { continue };
+            let current = (epoch, member.state);
+            let Some(before) = self.views.insert((node, id), current) else { continue };
             let (previous_epoch, previous_state) = before;
             let returns = !previous_state.is_live() && member.state.is_live();
-            if id.value() == node && self.misled.contains(&node) {
+            if id.value() == node && self.wrong_wall_clocks.contains(&node) {
                 continue;
             }
-            if now < before || (returns && epoch == previous_epoch) {
-                let what = format!("node {node} held node {id} as {before:?}, then as {now:?}");
-                return broken(Rule::Gossip, what);
+            if current < before || (returns && epoch == previous_epoch) {
+                let description = format!("node {node} held node {id} as {before:?}, then as {current:?}");
+                return broken(Rule::Gossip, description);
             }
         }
         Ok(())
     }
 
     /// Returns a pair of these nodes of which the first does not consider the second live.
-    pub fn blind(&self, nodes: &BTreeSet<u64>) -> Option<(u64, u64)> {
-        let holds = |by: u64, of: u64| {
-            let held = NodeId::new(of).and_then(|of| self.held.get(&(by, of)));
-            held.is_some_and(|(_, state)| state.is_live())
+    pub fn missing_live_view(&self, nodes: &BTreeSet<u64>) -> Option<(u64, u64)> {
+        let is_live = |observer: u64, member: u64| {
+            let view = NodeId::new(member).and_then(|member| self.views.get(&(observer, member)));
+            view.is_some_and(|(_, state)| state.is_live())
         };
-        let mut pairs =
-            nodes.iter().flat_map(|by| nodes.iter().filter(move |of| *of != by).map(|of| (*by, *of)));
-        pairs.find(|(by, of)| !holds(*by, *of))
+        let mut pairs = nodes.iter().flat_map(|observer| {
+            nodes.iter().filter(move |member| *member != observer).map(|member| (*observer, *member))
+        });
+        pairs.find(|(observer, member)| !is_live(*observer, *member))
     }
 }
 
@@ -108,22 +109,22 @@ mod tests {
     #[test]
     fn gossip_before_the_first_write_or_with_a_regressed_epoch_is_a_violation() {
         let mut gossip = Gossip::default();
-        assert!(gossip.says(1).is_err());
-        gossip.written(1);
-        assert_eq!(gossip.says(1), Ok(()));
-        assert_eq!(gossip.settled(1, &member(7)), Ok(()));
-        gossip.stirs(1);
-        assert!(gossip.settled(1, &member(6)).is_err(), "its epoch went back");
-        gossip.started(1);
-        assert!(gossip.says(1).is_err(), "a new process has a new boot number");
+        assert!(gossip.on_send(1).is_err());
+        gossip.on_written(1);
+        assert_eq!(gossip.on_send(1), Ok(()));
+        assert_eq!(gossip.on_drained(1, &member(7)), Ok(()));
+        gossip.mark_dirty(1);
+        assert!(gossip.on_drained(1, &member(6)).is_err(), "its epoch went back");
+        gossip.on_start(1);
+        assert!(gossip.on_send(1).is_err(), "a new process has a new boot number");
     }
 
     #[test]
     fn member_that_does_not_see_a_live_peer_is_reported() {
         let mut gossip = Gossip::default();
-        gossip.held.insert((1, NodeId::new(2).unwrap()), (1, State::Alive));
-        gossip.held.insert((2, NodeId::new(1).unwrap()), (1, State::Dead));
-        assert_eq!(gossip.blind(&BTreeSet::from([1])), None);
-        assert_eq!(gossip.blind(&BTreeSet::from([1, 2])), Some((2, 1)));
+        gossip.views.insert((1, NodeId::new(2).unwrap()), (1, State::Alive));
+        gossip.views.insert((2, NodeId::new(1).unwrap()), (1, State::Dead));
+        assert_eq!(gossip.missing_live_view(&BTreeSet::from([1])), None);
+        assert_eq!(gossip.missing_live_view(&BTreeSet::from([1, 2])), Some((2, 1)));
     }
 }

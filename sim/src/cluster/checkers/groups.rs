@@ -66,9 +66,9 @@ pub struct Groups {
     /// Whether the group skips the records from before its creation; `None` if there is no group.
     begins_at_end: Option<bool>,
     /// Partitions of each topic that had records when the group first processed one of that topic.
-    begun: SortedMap<TopicId, BTreeSet<u32>>,
+    initial_partitions: SortedMap<TopicId, BTreeSet<u32>>,
     /// Whether the cluster may have lost committed positions.
-    has_lost: bool,
+    may_have_lost_commits: bool,
     /// The processed records, each with whether its position was committed.
     processed: SortedMap<PartitionId, SortedMap<Offset, bool>>,
     values: BTreeSet<Bytes>,
@@ -78,12 +78,12 @@ pub struct Groups {
 
 impl Groups {
     /// Records that the cluster continues with one node.
-    pub fn continues_alone(&mut self) {
-        self.has_lost = true;
+    pub fn on_recovery(&mut self) {
+        self.may_have_lost_commits = true;
     }
 
     /// Checks a report of a member.
-    pub fn delivered(&mut self, delivery: Delivery, records: &Records) -> Verdict {
+    pub fn on_delivery(&mut self, delivery: Delivery, records: &Records) -> Verdict {
         let (partition, offsets, how) = match delivery {
             Delivery::Processed { partition, offsets, how } => (partition, offsets, how),
             Delivery::Finished { member, position, at } => {
@@ -99,8 +99,10 @@ impl Groups {
                 return Ok(());
             }
         };
-        self.begun.entry(partition.topic).or_insert_with(|| records.written_partitions(partition.topic));
-        let may_repeat = self.has_lost || records.may_have_lost(partition);
+        self.initial_partitions
+            .entry(partition.topic)
+            .or_insert_with(|| records.written_partitions(partition.topic));
+        let may_repeat = self.may_have_lost_commits || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
             if how != Processed::Once {
@@ -118,12 +120,12 @@ impl Groups {
     }
 
     /// Checks that a member commits what it has finished in a partition before that partition is revoked.
-    pub fn judge_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
+    pub fn check_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
         let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
         let members = keys.members();
         let positions = keys.positions();
         let mut stored = SortedMap::new();
-        let mut since = SortedMap::new();
+        let mut assigned = SortedMap::new();
         let member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
             if positions.contains(key) {
@@ -132,21 +134,23 @@ impl Groups {
             if !members.contains(key) {
                 continue;
             }
-            let Some(now) = member(after) else { continue };
+            let Some(current) = member(after) else { continue };
             let earlier = member(before).unwrap_or_default().partitions;
-            since.extend(now.partitions.difference(&earlier).map(|number| (*number, *at)));
-            for number in earlier.difference(&now.partitions) {
-                let Some(finished) = self.finished.get(&(now.name.clone(), *number)) else { continue };
-                let Some(assigned_at) = since.get(number) else { continue };
-                let Some((_, due)) = finished.range(assigned_at..at).next_back() else { continue };
+            assigned.extend(current.partitions.difference(&earlier).map(|number| (*number, *at)));
+            for number in earlier.difference(&current.partitions) {
+                let Some(finished) = self.finished.get(&(current.name.clone(), *number)) else { continue };
+                let Some(assigned_at) = assigned.get(number) else { continue };
+                let Some((_, expected)) = finished.range(assigned_at..at).next_back() else { continue };
                 let Some(Some(found)) = stored.get(&keys.position(*number)) else { continue };
-                if found.partition() == due.partition()
-                    && found.offset() < due.offset()
-                    && !records.may_have_lost(due.partition())
+                if found.partition() == expected.partition()
+                    && found.offset() < expected.offset()
+                    && !records.may_have_lost(expected.partition())
                 {
-                    let what =
-                        format!("at index {at}, {} gives up {due:?}, and has committed {found:?}", now.name);
-                    return broken(Rule::Groups, what);
+                    let description = format!(
+                        "at index {at}, {} gives up {expected:?}, and has committed {found:?}",
+                        current.name
+                    );
+                    return broken(Rule::Groups, description);
                 }
             }
         }
@@ -157,41 +161,43 @@ impl Groups {
     pub fn backlog(&self, metadata: &Metadata, members: &BTreeSet<u64>, records: &Records) -> Option<String> {
         let begins_at_end = self.begins_at_end?;
         let (topic, record) = metadata.topic_named(FIRST_TOPIC)?;
-        let none = SortedMap::new();
+        let empty = SortedMap::new();
         (0..).take(record.partitions.len()).find_map(|number| {
             let id = PartitionId { topic, number };
-            if let Some(left) = records.left_after_loss(metadata, members, id)
+            if let Some(remaining) = records.records_after_loss(metadata, members, id)
                 && !begins_at_end
             {
-                let (missing, _) = left.into_iter().find(|(_, value)| !self.values.contains(value))?;
+                let (missing, _) = remaining.into_iter().find(|(_, value)| !self.values.contains(value))?;
                 return Some(format!(
                     "the group has not processed the record at {missing} of {id}, which has lost others"
                 ));
             }
-            let due = records.readable(metadata, members, id)?;
-            let processed = self.processed.get(&id).unwrap_or(&none);
-            let is_newer =
-                self.begun.get(&topic).is_some_and(|begun| !begun.contains(&number) && !self.has_lost);
+            let expected = records.readable(metadata, members, id)?;
+            let processed = self.processed.get(&id).unwrap_or(&empty);
+            let is_newer = self
+                .initial_partitions
+                .get(&topic)
+                .is_some_and(|initial| !initial.contains(&number) && !self.may_have_lost_commits);
             let start = if begins_at_end && !is_newer {
-                if self.has_lost {
+                if self.may_have_lost_commits {
                     return None;
                 }
-                due.start.max(*processed.keys().next()?)
+                expected.start.max(*processed.keys().next()?)
             } else {
-                due.start
+                expected.start
             };
-            let missing = (start.value()..due.end.value())
+            let missing = (start.value()..expected.end.value())
                 .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
             Some(format!(
                 "the group has not processed the record at {missing} of {id}, which ends at {}",
-                due.end
+                expected.end
             ))
         })
     }
 }
 
 /// Checks that no partition is in the keys of two members, after any change of the log.
-pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
+pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
     let members = keys.members();
     let mut owned = SortedMap::<&Bytes, BTreeSet<u32>>::new();
@@ -209,7 +215,7 @@ pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
 }
 
 /// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
-pub fn judge_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
+pub fn check_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
     let members = keys.members();
     let positions = keys.positions();
@@ -240,7 +246,7 @@ mod tests {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let mut passes = |start, end, how| {
             let offsets = Offset::new(start)..Offset::new(end);
-            groups.delivered(Delivery::Processed { partition, offsets, how }, &Records::default()).is_ok()
+            groups.on_delivery(Delivery::Processed { partition, offsets, how }, &Records::default()).is_ok()
         };
         assert!(
             passes(0, 5, Processed::Perhaps)

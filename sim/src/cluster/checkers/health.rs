@@ -12,17 +12,17 @@ use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 use rivven_cluster::raft::Membership;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::readiness::VALID;
+use super::readiness::CATCH_UP_VALIDITY;
 use super::{Rule, Verdict, broken};
 
 /// Remembers when each node was last seen at work, and the last answer.
 #[derive(Default)]
 pub struct Health {
-    stepped: SortedMap<u64, Duration>,
+    last_step_at: SortedMap<u64, Duration>,
     /// Time at which each node last led, or received a message of Raft.
-    in_touch: SortedMap<u64, Duration>,
+    last_contact_at: SortedMap<u64, Duration>,
     /// Times of the last committed change of the metadata, and of the members.
-    pub(super) placed: Duration,
+    pub(super) placement_changed_at: Duration,
     pub(super) members_changed: Duration,
     /// Replication factor of each topic. It changes without a metadata command.
     factors: Vec<u16>,
@@ -32,63 +32,63 @@ pub struct Health {
 
 impl Health {
     /// Records that the process of a node has taken a step.
-    pub fn stepped(&mut self, node: u64, now: Duration) {
-        self.stepped.insert(node, now);
+    pub fn on_step(&mut self, node: u64, now: Duration) {
+        self.last_step_at.insert(node, now);
     }
 
     /// Records that a node takes part in consensus.
-    pub fn is_in_touch(&mut self, node: u64, now: Duration) {
-        self.in_touch.insert(node, now);
+    pub fn record_contact(&mut self, node: u64, now: Duration) {
+        self.last_contact_at.insert(node, now);
     }
 
     /// Records the replication factors after a committed entry.
-    pub(super) fn note_factors(&mut self, metadata: &Metadata, now: Duration) {
+    pub(super) fn record_factors(&mut self, metadata: &Metadata, now: Duration) {
         let factors = || metadata.topics().map(|(_, topic)| topic.spec.replicas);
         if !factors().eq(self.factors.iter().copied()) {
             self.factors = factors().collect();
-            self.placed = now;
+            self.placement_changed_at = now;
         }
     }
 
     /// Returns the members that may rightly count as ready in a call that began at this time.
-    pub(super) fn working(&self, members: &Membership, began: Duration) -> BTreeSet<NodeId> {
+    pub(super) fn active_members(&self, members: &Membership, began: Duration) -> BTreeSet<NodeId> {
         let works = |node: &NodeId| {
-            self.stepped.get(&node.value()).is_some_and(|at| *at >= began)
-                && self.in_touch.get(&node.value()).is_some_and(|at| *at + VALID >= began)
+            self.last_step_at.get(&node.value()).is_some_and(|at| *at >= began)
+                && self.last_contact_at.get(&node.value()).is_some_and(|at| *at + CATCH_UP_VALIDITY >= began)
         };
         members.members().filter(works).collect()
     }
 }
 
 /// Checks an answer. `metadata` is given if it was the same throughout the call.
-pub(super) fn judge(
+pub(super) fn check(
     health: &ClusterHealth,
-    working: &BTreeSet<NodeId>,
+    active: &BTreeSet<NodeId>,
     members: &Membership,
     metadata: Option<&Metadata>,
 ) -> Verdict {
     let missing =
-        members.members().find(|node| !working.contains(node)).map(|node| format!("node {node} is out"));
-    if let Some(why) = missing.or_else(|| lacking(metadata?))
+        members.members().find(|node| !active.contains(node)).map(|node| format!("node {node} is out"));
+    if let Some(reason) = missing.or_else(|| under_replicated_partition(metadata?))
         && health.is_healthy()
     {
-        return broken(Rule::Health, format!("the cluster is healthy, although {why}"));
+        return broken(Rule::Health, format!("the cluster is healthy, although {reason}"));
     }
     for MemberHealth { node, .. } in health.members.iter().filter(|member| member.stop_obstacle.is_none()) {
-        if let Some(why) = stop_obstacle(*node, working, members, metadata) {
-            return broken(Rule::Health, format!("node {node} can be stopped, although {why}"));
+        if let Some(reason) = stop_obstacle(*node, active, members, metadata) {
+            return broken(Rule::Health, format!("node {node} can be stopped, although {reason}"));
         }
     }
     Ok(())
 }
 
 /// Describes a partition that lacks a leader or a complete copy.
-pub(super) fn lacking(metadata: &Metadata) -> Option<String> {
+pub(super) fn under_replicated_partition(metadata: &Metadata) -> Option<String> {
     let (id, record) = metadata.all_partitions().find(|(id, record)| {
-        let wanted = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
+        let factor = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
         record.leader.is_none()
-            || record.in_sync.len() < wanted.max(record.replicas.len())
-            || super::placement::is_crowded(metadata, &record.replicas)
+            || record.in_sync.len() < factor.max(record.replicas.len())
+            || super::placement::could_span_more_racks(metadata, &record.replicas)
     })?;
     Some(format!("{id} lacks a copy: {record:?}"))
 }
@@ -96,11 +96,11 @@ pub(super) fn lacking(metadata: &Metadata) -> Option<String> {
 /// Describes why the cluster cannot spare a node.
 fn stop_obstacle(
     node: NodeId,
-    working: &BTreeSet<NodeId>,
+    active: &BTreeSet<NodeId>,
     members: &Membership,
     metadata: Option<&Metadata>,
 ) -> Option<String> {
-    let others: BTreeSet<NodeId> = working.iter().copied().filter(|other| *other != node).collect();
+    let others: BTreeSet<NodeId> = active.iter().copied().filter(|other| *other != node).collect();
     if !members.is_quorum(&others) {
         return Some(format!("{others:?} are no quorum of {members:?}"));
     }
@@ -108,8 +108,8 @@ fn stop_obstacle(
     metadata.partitions_of(node).find_map(|id| {
         let record = metadata.partition(id)?;
         let topic = metadata.topic(id.topic)?;
-        let left = record.in_sync.iter().filter(|other| others.contains(other)).count();
-        (left < record.min_in_sync(topic.spec.min_in_sync))
+        let remaining = record.in_sync.iter().filter(|other| others.contains(other)).count();
+        (remaining < record.min_in_sync(topic.spec.min_in_sync))
             .then(|| format!("too few other replicas are in sync for {id}: {record:?}"))
     })
 }
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn node_that_the_quorum_needs_cannot_be_stopped() {
         let all = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
-        let can_stop = |working: &[NodeId]| {
-            stop_obstacle(all[0], &working.iter().copied().collect(), &Membership::of_voters(all), None)
+        let can_stop = |active: &[NodeId]| {
+            stop_obstacle(all[0], &active.iter().copied().collect(), &Membership::of_voters(all), None)
                 .is_none()
         };
         assert_eq!([can_stop(&all), can_stop(&all[..2])], [true, false]);

@@ -13,36 +13,37 @@ use super::{LogMatching, Rule, Verdict, broken};
 /// Remembers the role and term of each node.
 #[derive(Default)]
 pub struct LeaderAppendOnly {
-    standings: SortedMap<u64, SoftState>,
+    soft_states: SortedMap<u64, SoftState>,
 }
 
 impl LeaderAppendOnly {
     /// Records the role and term of `node`.
-    pub fn stands(&mut self, node: u64, standing: SoftState) {
-        self.standings.insert(node, standing);
+    pub fn record_soft_state(&mut self, node: u64, soft_state: SoftState) {
+        self.soft_states.insert(node, soft_state);
     }
 
     /// Records that a new process of `node` started.
-    pub fn started(&mut self, node: u64) {
-        self.standings.remove(&node);
+    pub fn on_start(&mut self, node: u64) {
+        self.soft_states.remove(&node);
     }
 
     /// Checks the entries that `node` writes against its log in `logs`.
-    pub fn write(&self, node: u64, batch: &WriteBatch, logs: &LogMatching) -> Verdict {
-        let Some(term) = self.led_by(node) else { return Ok(()) };
+    pub fn on_write(&self, node: u64, batch: &WriteBatch, logs: &LogMatching) -> Verdict {
+        let Some(term) = self.leader_term(node) else { return Ok(()) };
         let Some(first) = batch.entries.first() else { return Ok(()) };
         let replaced = logs.prefix(node, first.at.index);
         let is_own = replaced.is_some_and(|prefix| prefix.term == term) && first.at.term == term;
         if !is_own {
             return Ok(());
         }
-        let what = format!("node {node} leads term {term} and replaces its own entry at {:?}", first.at);
-        broken(Rule::LeaderAppendOnly, what)
+        let description =
+            format!("node {node} leads term {term} and replaces its own entry at {:?}", first.at);
+        broken(Rule::LeaderAppendOnly, description)
     }
 
-    fn led_by(&self, node: u64) -> Option<Term> {
-        let standing = self.standings.get(&node)?;
-        (standing.role == Role::Leader).then_some(standing.term)
+    fn leader_term(&self, node: u64) -> Option<Term> {
+        let soft_state = self.soft_states.get(&node)?;
+        (soft_state.role == Role::Leader).then_some(soft_state.term)
     }
 }
 
@@ -55,12 +56,12 @@ mod tests {
     #[test]
     fn a_leader_that_replaces_its_own_entry_is_a_violation() {
         let mut logs = founded(&[1]);
-        logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
+        logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         let mut checker = LeaderAppendOnly::default();
         let leads = SoftState { role: Role::Leader, term: Term::new(2), leader: NodeId::new(1) };
-        checker.stands(1, leads);
-        assert_eq!(checker.write(1, &batch(vec![entry(3, 2, "b")]), &logs), Ok(()));
-        assert_eq!(checker.write(1, &batch(vec![entry(2, 3, "c")]), &logs), Ok(()), "deposed since");
-        assert!(checker.write(1, &batch(vec![entry(2, 2, "c")]), &logs).is_err());
+        checker.record_soft_state(1, leads);
+        assert_eq!(checker.on_write(1, &batch(vec![entry(3, 2, "b")]), &logs), Ok(()));
+        assert_eq!(checker.on_write(1, &batch(vec![entry(2, 3, "c")]), &logs), Ok(()), "deposed since");
+        assert!(checker.on_write(1, &batch(vec![entry(2, 2, "c")]), &logs).is_err());
     }
 }

@@ -7,7 +7,7 @@ use super::{Committed, LogMatching, Rule, Verdict, broken};
 /// Checks the log on the disk of a new leader of `term`. The log was durable before the node asked for votes.
 ///
 /// A node that was paused may still win an old election. It may lack entries that were committed in later terms.
-pub(super) fn judge(node: u64, term: Term, logs: &LogMatching, committed: &Committed) -> Verdict {
+pub(super) fn check(node: u64, term: Term, logs: &LogMatching, committed: &Committed) -> Verdict {
     let Some(index) = committed.last_before(term) else { return Ok(()) };
     // By log matching, an equal prefix means that all entries before it are equal.
     if index < logs.start(node) {
@@ -16,12 +16,13 @@ pub(super) fn judge(node: u64, term: Term, logs: &LogMatching, committed: &Commi
     }
     match logs.prefix(node, index) {
         Some(own) if committed.prefix(index) != Some(own) => {
-            let what = format!("node {node} leads, but has another log than was committed up to {index}");
-            broken(Rule::LeaderCompleteness, what)
+            let description =
+                format!("node {node} leads, but has another log than was committed up to {index}");
+            broken(Rule::LeaderCompleteness, description)
         }
         None => {
-            let what = format!("node {node} leads without the entry at {index}, which is committed");
-            broken(Rule::LeaderCompleteness, what)
+            let description = format!("node {node} leads without the entry at {index}, which is committed");
+            broken(Rule::LeaderCompleteness, description)
         }
         Some(_) => Ok(()),
     }
@@ -38,14 +39,14 @@ mod tests {
     fn a_leader_without_a_committed_entry_is_a_violation() {
         let mut logs = founded(&[1, 2, 3]);
         let promises = holding_one_entry(&[1, 2]);
-        logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
-        logs.written(3, &batch(vec![entry(2, 3, "b")])).unwrap();
+        logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
+        logs.on_written(3, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut committed = Committed::new(3);
         let two = LogIndex::new(2);
         committed.advance(1, two, Term::new(2), &logs, &promises).unwrap();
-        assert_eq!(judge(1, Term::new(3), &logs, &committed), Ok(()));
-        assert!(judge(2, Term::new(3), &logs, &committed).is_err());
-        assert!(judge(3, Term::new(3), &logs, &committed).is_err());
-        assert_eq!(judge(3, Term::new(2), &logs, &committed), Ok(()), "an old term");
+        assert_eq!(check(1, Term::new(3), &logs, &committed), Ok(()));
+        assert!(check(2, Term::new(3), &logs, &committed).is_err());
+        assert!(check(3, Term::new(3), &logs, &committed).is_err());
+        assert_eq!(check(3, Term::new(2), &logs, &committed), Ok(()), "an old term");
     }
 }

@@ -22,20 +22,20 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::SessionEnd;
 
 /// Number of the kind of entry that opens a session.
-const OPENS: u32 = 2;
+const OPEN_SESSION_KIND: u32 = 2;
 /// First byte of an entry that begins with its caller.
-const NAMES_CALLER: u8 = 7;
+const CALLER_TAG: u8 = 7;
 
 /// The sessions, as the committed log describes them.
 #[derive(Default)]
 pub struct Leases {
     /// Latest cluster time in the log.
     time: Duration,
-    open: SortedMap<LogIndex, Open>,
+    open: SortedMap<LogIndex, OpenSession>,
     /// Ends of sessions that the state machines have to learn of.
-    ended: SortedMap<SessionEnd, Ended>,
+    ended: SortedMap<SessionEnd, EndedSession>,
     /// Ends of sessions that a state machine has learned of.
-    learned: BTreeSet<SessionEnd>,
+    notified: BTreeSet<SessionEnd>,
     /// Number of commands that only renewed a session.
     renewals: u64,
     /// Simulated time until which the client of each session has relied on it, in nanoseconds.
@@ -53,7 +53,7 @@ pub enum Renewed {
     Ends,
 }
 
-struct Open {
+struct OpenSession {
     owner: Option<Principal>,
     /// The restricted client that has sent the first command, while there was no owner.
     claimant: Option<Principal>,
@@ -66,7 +66,7 @@ struct Open {
     executed: BTreeSet<u64>,
 }
 
-struct Ended {
+struct EndedSession {
     lifetime: Duration,
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
@@ -82,23 +82,24 @@ impl Leases {
 
     /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now` is the
     /// simulated time in nanoseconds.
-    pub fn pass(&mut self, index: LogIndex, entry: &[u8], level: u16, now: u64) -> Vec<LogIndex> {
+    pub fn advance_time(&mut self, index: LogIndex, entry: &[u8], level: u16, now: u64) -> Vec<LogIndex> {
         let time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
         self.time = self.time.max(time);
-        let due = self.open.iter().filter(|(_, open)| open.ends <= self.time);
-        let mut due: Vec<(Duration, LogIndex)> = due.map(|(session, open)| (open.ends, *session)).collect();
-        due.sort_unstable();
+        let expired = self.open.iter().filter(|(_, open)| open.ends <= self.time);
+        let mut expired: Vec<(Duration, LogIndex)> =
+            expired.map(|(session, open)| (open.ends, *session)).collect();
+        expired.sort_unstable();
         if level >= LEASES {
-            due.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
+            expired.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
-        for (ends, session) in &due {
+        for (ends, session) in &expired {
             let lifetime = self.open.remove(session).expect("it was open").lifetime;
             if level >= LEASES {
-                let ended = Ended { lifetime, delay: self.time - *ends, committed: now };
+                let ended = EndedSession { lifetime, delay: self.time - *ends, committed: now };
                 self.ended.insert(SessionEnd { session: *session, index }, ended);
             }
         }
-        due.into_iter().map(|(_, session)| session).collect()
+        expired.into_iter().map(|(_, session)| session).collect()
     }
 
     /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
@@ -119,21 +120,21 @@ impl Leases {
             }
         }
         let Some(lifetime) = lifetime_in(entry) else { return };
-        let (caller, _) = split(entry);
+        let (caller, _) = split_caller(entry);
         let (owner, is_restricted) = caller.unzip();
         let capacity = Knob::Sessions.or(LEASES_MAX);
         let counted = self.open.values().filter(|open| !open.is_ended);
-        let mut taken = counted.clone().count();
+        let mut used = counted.clone().count();
         if is_restricted == Some(true) && level >= ACCESS_CHANGES {
             // The sessions of a restricted client count twice, and a sixteenth of the table is reserved for others.
-            taken += counted.filter(|open| open.owner == owner).count() + capacity / 16;
+            used += counted.filter(|open| open.owner == owner).count() + capacity / 16;
         }
-        if taken < capacity {
+        if used < capacity {
             let ends = self.time + lifetime;
             let executed = BTreeSet::new();
             self.open.insert(
                 index,
-                Open { owner, claimant: None, is_ended: false, lifetime, ends, oldest: 0, executed },
+                OpenSession { owner, claimant: None, is_ended: false, lifetime, ends, oldest: 0, executed },
             );
         }
     }
@@ -145,7 +146,7 @@ impl Leases {
         else {
             return false;
         };
-        let (caller, _) = split(entry);
+        let (caller, _) = split_caller(entry);
         let Some((caller, is_restricted)) = caller else { return true };
         match open.owner {
             Some(owner) => {
@@ -189,7 +190,8 @@ impl Leases {
         if level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
-            self.ended.insert(end, Ended { lifetime: Duration::ZERO, delay: Duration::ZERO, committed: 0 });
+            self.ended
+                .insert(end, EndedSession { lifetime: Duration::ZERO, delay: Duration::ZERO, committed: 0 });
             return Renewed::Ends;
         }
         self.renewals += 1;
@@ -197,7 +199,7 @@ impl Leases {
     }
 
     /// Ends all sessions, as a recovery does, and returns them.
-    pub fn continues_alone(&mut self) -> Vec<LogIndex> {
+    pub fn on_recovery(&mut self) -> Vec<LogIndex> {
         let open = core::mem::take(&mut self.open);
         *self = Leases { time: self.time, ..Leases::default() };
         open.into_keys().collect()
@@ -205,16 +207,16 @@ impl Leases {
 
     /// Records that a state machine has learned of the end of a session.
     pub fn record_end(&mut self, end: SessionEnd) {
-        self.learned.insert(end);
+        self.notified.insert(end);
     }
 
     /// Records that a client may rely on a session until a simulated time, in nanoseconds.
-    pub fn relies(&mut self, session: LogIndex, until: u64) {
+    pub fn record_reliance(&mut self, session: LogIndex, until: u64) {
         self.relied_on.insert(session, until);
     }
 
     /// Checks that no session has expired before the time that its client was promised.
-    pub fn judge_promises(&self, is_excused: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
+    pub fn check_promises(&self, is_excused: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
         let expired = self.ended.iter().filter(|(_, ended)| ended.committed > 0);
         let mut early = expired.filter_map(|(end, ended)| {
             let early = self.relied_on.get(&end.session)?.checked_sub(ended.committed)?;
@@ -235,7 +237,7 @@ impl Leases {
     }
 
     /// Returns an open session whose lifetime is not longer than `lifetime_max`.
-    pub fn short_one(&self, lifetime_max: Duration) -> Option<LogIndex> {
+    pub fn short_lived_session(&self, lifetime_max: Duration) -> Option<LogIndex> {
         let mut short = self.open.iter().filter(|(_, open)| open.lifetime <= lifetime_max);
         short.next().map(|(session, _)| *session)
     }
@@ -250,46 +252,47 @@ impl Leases {
         self.renewals
     }
 
-    /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `read`, and
+    /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `read_index`, and
     /// some state machine has applied it up to `applied`.
-    pub fn judge(&self, read: LogIndex, applied: LogIndex) -> Verdict {
-        if let Some(end) = self.learned.iter().find(|end| end.index <= read && !self.ended.contains_key(*end))
+    pub fn check(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
+        if let Some(end) =
+            self.notified.iter().find(|end| end.index <= read_index && !self.ended.contains_key(*end))
         {
             let SessionEnd { session, index } = end;
-            let due = self.ended.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
-            let what = format!(
-                "session {session} ended at index {index}, by the times in the log it ends at {due:?}"
+            let expected = self.ended.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
+            let description = format!(
+                "session {session} ended at index {index}, by the times in the log it ends at {expected:?}"
             );
-            return broken(Rule::Leases, what);
+            return broken(Rule::Leases, description);
         }
-        let known = read.min(applied);
-        match self.ended.keys().find(|end| end.index <= known && !self.learned.contains(*end)) {
+        let known = read_index.min(applied);
+        match self.ended.keys().find(|end| end.index <= known && !self.notified.contains(*end)) {
             None => Ok(()),
             Some(SessionEnd { session, index }) => {
-                let what =
+                let description =
                     format!("no state machine has learned that session {session} ended at index {index}");
-                broken(Rule::Leases, what)
+                broken(Rule::Leases, description)
             }
         }
     }
 
     /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `since` is
     /// the simulated time of that, in nanoseconds.
-    pub fn judge_delays(&self, since: u64, delay_max: Duration) -> Verdict {
-        let late = |ended: &Ended| ended.committed >= since && ended.delay > delay_max;
+    pub fn check_delays(&self, since: u64, delay_max: Duration) -> Verdict {
+        let late = |ended: &EndedSession| ended.committed >= since && ended.delay > delay_max;
         match self.ended.iter().find(|(_, ended)| late(ended)) {
             None => Ok(()),
-            Some((SessionEnd { session, .. }, Ended { delay, .. })) => {
-                let what = format!("session {session} of a healthy cluster ended {delay:?} too late");
-                broken(Rule::Leases, what)
+            Some((SessionEnd { session, .. }, EndedSession { delay, .. })) => {
+                let description = format!("session {session} of a healthy cluster ended {delay:?} too late");
+                broken(Rule::Leases, description)
             }
         }
     }
 }
 
 /// Splits an entry into its caller, with whether that is restricted, and the rest.
-fn split(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
-    match entry.strip_prefix(&[NAMES_CALLER]).and_then(|rest| codec::decode_prefix(rest).ok()) {
+fn split_caller(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
+    match entry.strip_prefix(&[CALLER_TAG]).and_then(|rest| codec::decode_prefix(rest).ok()) {
         Some((caller, length)) => (Some(caller), &entry[1 + length..]),
         None => (None, entry),
     }
@@ -297,9 +300,9 @@ fn split(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
 
 /// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
 pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
-    let (_, body) = split(entry);
+    let (_, body) = split_caller(entry);
     let (kind, _, lifetime): (u32, u64, u64) = codec::decode(body).ok()?;
-    (kind == OPENS).then_some(Duration::from_millis(lifetime))
+    (kind == OPEN_SESSION_KIND).then_some(Duration::from_millis(lifetime))
 }
 
 #[cfg(test)]
@@ -323,39 +326,39 @@ mod tests {
     fn log(ends: Duration) -> Leases {
         let mut leases = Leases::default();
         let open = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
-        leases.pass(SESSION, &open, LEASES, 0);
+        leases.advance_time(SESSION, &open, LEASES, 0);
         leases.open(SESSION, &open, LEASES);
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
-        assert_eq!(leases.pass(LogIndex::new(3), &renewal, LEASES, 0), []);
+        assert_eq!(leases.advance_time(LogIndex::new(3), &renewal, LEASES, 0), []);
         assert_eq!(leases.renew(LogIndex::new(3), &ticket, b"", LEASES), Renewed::Nothing);
         let command = |time| Proposal::Command(Bytes::from("a")).seal(at(time));
-        assert_eq!(leases.pass(LogIndex::new(4), &command(seconds(3)), LEASES, 0), []);
-        assert_eq!(leases.pass(LogIndex::new(5), &command(ends), LEASES, 7), [SESSION]);
+        assert_eq!(leases.advance_time(LogIndex::new(4), &command(seconds(3)), LEASES, 0), []);
+        assert_eq!(leases.advance_time(LogIndex::new(5), &command(ends), LEASES, 7), [SESSION]);
         leases
     }
 
-    fn judge(ends: &[u64]) -> Verdict {
+    fn check(ends: &[u64]) -> Verdict {
         let mut leases = log(seconds(4));
         for index in ends.iter() {
             leases.record_end(SessionEnd { session: SESSION, index: LogIndex::new(*index) });
         }
-        leases.judge(LogIndex::new(5), LogIndex::new(5))
+        leases.check(LogIndex::new(5), LogIndex::new(5))
     }
 
     #[test]
     fn early_or_unnoticed_session_expiry_is_a_violation() {
-        assert_eq!(judge(&[5]), Ok(()));
-        assert!(judge(&[4]).is_err(), "it was renewed");
-        assert!(judge(&[5, 4]).is_err(), "one node was too early");
-        assert!(judge(&[]).is_err(), "its keys are never deleted");
+        assert_eq!(check(&[5]), Ok(()));
+        assert!(check(&[4]).is_err(), "it was renewed");
+        assert!(check(&[5, 4]).is_err(), "one node was too early");
+        assert!(check(&[]).is_err(), "its keys are never deleted");
     }
 
     #[test]
     fn late_session_expiry_in_a_healthy_cluster_is_a_violation() {
-        assert_eq!(log(seconds(5)).judge_delays(0, seconds(1)), Ok(()));
-        assert_eq!(log(seconds(6)).judge_delays(8, seconds(1)), Ok(()), "the cluster was not healthy yet");
-        assert!(log(seconds(6)).judge_delays(7, seconds(1)).is_err());
+        assert_eq!(log(seconds(5)).check_delays(0, seconds(1)), Ok(()));
+        assert_eq!(log(seconds(6)).check_delays(8, seconds(1)), Ok(()), "the cluster was not healthy yet");
+        assert!(log(seconds(6)).check_delays(7, seconds(1)).is_err());
     }
 
     #[test]

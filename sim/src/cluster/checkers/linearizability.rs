@@ -35,7 +35,8 @@ pub(super) fn linearizable_around<A: Application>(
         });
     let after =
         history.operations().iter().filter(|operation| operation.called >= loss || survives(operation));
-    Ok(linearizable_calls(before)?.and(linearizable_calls(after.filter_map(|it| as_call(app, it)))?))
+    Ok(linearizable_calls(before)?
+        .and(linearizable_calls(after.filter_map(|operation| as_call(app, operation)))?))
 }
 
 /// Returns the call of an operation, with its times. There is none for a failed operation.

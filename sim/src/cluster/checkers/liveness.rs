@@ -16,9 +16,9 @@ pub struct Liveness;
 
 impl Liveness {
     /// Checks the history of a run whose faults ended at the times of its shape.
-    pub fn judge(shape: &Shape, history: &History) -> Verdict {
+    pub fn check(shape: &Shape, history: &History) -> Verdict {
         let Some(Operation { ticket, called, outcome, .. }) =
-            judged(shape, history).find(|it| has_failed(it))
+            required_calls(shape, history).find(|operation| has_failed(operation))
         else {
             return Ok(());
         };
@@ -35,25 +35,29 @@ impl Liveness {
             let oldest = from.saturating_sub(shape.calm_patience()) * MILLISECOND;
             history.operations().iter().rev().take_while(move |operation| operation.called >= oldest)
         };
-        let failed = recent().filter(|it| has_failed(it)).filter_map(|operation| operation.returned).max();
+        let failed = recent()
+            .filter(|operation| has_failed(operation))
+            .filter_map(|operation| operation.returned)
+            .max();
         let since = failed.unwrap_or_default().max(from * MILLISECOND);
         let is_served = |client| {
-            let mut own = recent().filter(|it| it.ticket.client == client && it.called >= since);
-            own.any(|operation| matches!(operation.outcome, Outcome::Done { .. }))
+            let mut client_calls =
+                recent().filter(|operation| operation.ticket.client == client && operation.called >= since);
+            client_calls.any(|operation| matches!(operation.outcome, Outcome::Done { .. }))
         };
         (1..=shape.clients).all(is_served).then_some(since / MILLISECOND)
     }
 }
 
 /// Iterates over the calls that must succeed. The healing of the last nodes may disturb those that are in flight.
-pub(super) fn judged<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
+pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
     let recovered = |healed: u64| (healed + shape.service_bound()) * MILLISECOND;
     let quorum = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
-    // In liveness mode, `availability` judges the calls of that phase.
+    // In liveness mode, `availability` checks the calls of that phase.
     let quorum = if shape.trial == Some(Trial::Lasting) { 0..0 } else { quorum };
-    let all = recovered(shape.quorum_until);
+    let all_healed_at = recovered(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called, returned, .. }| {
-        *called >= all || (quorum.contains(called) && returned.is_some_and(|at| at < quorum.end))
+        *called >= all_healed_at || (quorum.contains(called) && returned.is_some_and(|at| at < quorum.end))
     })
 }
 
@@ -72,7 +76,7 @@ mod tests {
     use bytes::Bytes;
     use rivven_cluster::id::LogIndex;
 
-    fn judge(called_ms: u64, outcome: Outcome) -> Verdict {
+    fn check(called_ms: u64, outcome: Outcome) -> Verdict {
         let mut shape = Shape::light(1);
         shape.faults_until = 10_000;
         shape.quorum_until = 30_000;
@@ -82,16 +86,16 @@ mod tests {
         let ticket = Ticket { client: 1, operation: 1 };
         history.call(ticket, Call::Command(Bytes::new()), called_ms * 1_000_000);
         history.end(ticket, called_ms * 1_000_000 + 1, outcome);
-        Liveness::judge(&shape, &history)
+        Liveness::check(&shape, &history)
     }
 
     #[test]
     fn lack_of_progress_is_a_violation_only_after_faults_heal() {
         let done = || Outcome::Done { index: LogIndex::new(2), answer: Bytes::new() };
-        assert_eq!(judge(9000, Outcome::Unknown), Ok(()));
-        assert!(judge(20_000, Outcome::Unknown).is_err());
-        assert_eq!(judge(20_000, done()), Ok(()));
-        assert!(judge(40_000, Outcome::Failed { reason: "no leader".to_owned() }).is_err());
-        assert_eq!(judge(40_000, done()), Ok(()));
+        assert_eq!(check(9000, Outcome::Unknown), Ok(()));
+        assert!(check(20_000, Outcome::Unknown).is_err());
+        assert_eq!(check(20_000, done()), Ok(()));
+        assert!(check(40_000, Outcome::Failed { reason: "no leader".to_owned() }).is_err());
+        assert_eq!(check(40_000, done()), Ok(()));
     }
 }

@@ -49,13 +49,13 @@ pub struct Prefix {
 
 impl LogMatching {
     /// Records the log that `node` started with.
-    pub fn started(&mut self, node: u64, durable: &Durable) -> Verdict {
+    pub fn on_start(&mut self, node: u64, durable: &Durable) -> Verdict {
         self.logs.insert(node, HashedLog::default());
         self.put(node, durable.snapshot.as_ref(), &durable.entries)
     }
 
     /// Checks a batch that is durable on `node`.
-    pub fn written(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
+    pub fn on_written(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         self.put(node, batch.snapshot.as_ref(), &batch.entries)
     }
 
@@ -76,8 +76,8 @@ impl LogMatching {
             let FirstWrite { node: first, hash: expected } =
                 *self.prefixes.entry(entry.at).or_insert(FirstWrite { node, hash });
             if hash != expected {
-                let what = format!("the logs of nodes {first} and {node} differ up to {:?}", entry.at);
-                return broken(Rule::LogMatching, what);
+                let description = format!("the logs of nodes {first} and {node} differ up to {:?}", entry.at);
+                return broken(Rule::LogMatching, description);
             }
         }
         Ok(())
@@ -108,7 +108,7 @@ impl LogMatching {
     /// Returns the log prefix of `node` up to an index.
     pub fn prefix(&self, node: u64, index: LogIndex) -> Option<Prefix> {
         let log = self.logs.get(&node)?;
-        log.prefixes.get(log.place(index)?).copied()
+        log.prefixes.get(log.position(index)?).copied()
     }
 }
 
@@ -122,18 +122,18 @@ impl HashedLog {
 
     /// Adds an entry and removes the entries from its index on. Returns `None` if the entry leaves a gap.
     fn put(&mut self, entry: &Entry) -> Option<u64> {
-        let place = self.place(entry.at.index)?;
-        let before = self.prefixes.get(place.checked_sub(1)?)?;
+        let position = self.position(entry.at.index)?;
+        let before = self.prefixes.get(position.checked_sub(1)?)?;
         let hash = xxh3_64_with_seed(
             &codec::encode(&entry.content),
             before.hash ^ entry.at.term.value().rotate_left(32),
         );
-        self.prefixes.truncate(place);
+        self.prefixes.truncate(position);
         self.prefixes.push(Prefix { term: entry.at.term, hash });
         Some(hash)
     }
 
-    fn place(&self, index: LogIndex) -> Option<usize> {
+    fn position(&self, index: LogIndex) -> Option<usize> {
         usize::try_from(index.value().checked_sub(self.start)?).ok()
     }
 }
@@ -161,7 +161,7 @@ pub(super) mod tests {
     pub fn founded(nodes: &[u64]) -> LogMatching {
         let mut checker = LogMatching::default();
         for node in nodes {
-            checker.written(*node, &birth()).unwrap();
+            checker.on_written(*node, &birth()).unwrap();
         }
         checker
     }
@@ -169,23 +169,23 @@ pub(super) mod tests {
     #[test]
     fn different_commands_at_the_same_position_are_a_violation() {
         let mut checker = founded(&[1, 2]);
-        checker.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
-        assert!(checker.written(2, &batch(vec![entry(2, 2, "b")])).is_err());
+        checker.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
+        assert!(checker.on_written(2, &batch(vec![entry(2, 2, "b")])).is_err());
     }
 
     #[test]
     fn different_prefix_before_the_same_entry_is_a_violation() {
         let mut checker = founded(&[1, 2]);
-        checker.written(1, &batch(vec![entry(2, 2, "a"), entry(3, 4, "c")])).unwrap();
-        assert!(checker.written(2, &batch(vec![entry(2, 3, "b"), entry(3, 4, "c")])).is_err());
+        checker.on_written(1, &batch(vec![entry(2, 2, "a"), entry(3, 4, "c")])).unwrap();
+        assert!(checker.on_written(2, &batch(vec![entry(2, 3, "b"), entry(3, 4, "c")])).is_err());
     }
 
     #[test]
     fn replaced_log_suffix_is_not_a_violation() {
         let mut checker = founded(&[1, 2]);
-        checker.written(1, &batch(vec![entry(2, 2, "a"), entry(3, 2, "b")])).unwrap();
-        checker.written(2, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();
-        checker.written(1, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();
-        assert!(checker.written(1, &batch(vec![entry(9, 3, "e")])).is_err(), "a gap");
+        checker.on_written(1, &batch(vec![entry(2, 2, "a"), entry(3, 2, "b")])).unwrap();
+        checker.on_written(2, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();
+        checker.on_written(1, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();
+        assert!(checker.on_written(1, &batch(vec![entry(9, 3, "e")])).is_err(), "a gap");
     }
 }

@@ -18,7 +18,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::recorded::{INJECTED, Recorded};
 
 /// Shortest time between two attempts to restore a snapshot.
-const RESTORE_PAUSE: Duration = Duration::from_secs(2);
+const RESTORE_BACKOFF: Duration = Duration::from_secs(2);
 /// Number of commands that a leader may append while it knows that a timer is due. Each counts only if it is
 /// [`OVERTAKEN_EVERY`] later than the previous one, and that one is applied.
 ///
@@ -81,12 +81,12 @@ impl Machines {
     }
 
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.nodes.remove(&node);
     }
 
     /// Records an output of `node`.
-    pub fn output(&mut self, node: u64, output: &Output) {
+    pub fn on_output(&mut self, node: u64, output: &Output) {
         let process = self.nodes.entry(node).or_default();
         if let Output::Send {
             message: Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
@@ -98,7 +98,7 @@ impl Machines {
                 entries.iter().filter(is_new).find(|entry| is_command(entry)).map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in &batch.entries {
-                process.note_written(entry);
+                process.record_written(entry);
             }
         } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
             process.has_failed_to_restore |= reason.contains(INJECTED);
@@ -106,11 +106,11 @@ impl Machines {
     }
 
     /// Checks the step that `node` has completed at this time of its own clock.
-    pub fn ended<M: StateMachine>(
+    pub fn on_step_end<M: StateMachine>(
         &mut self,
         node: u64,
         machine: &Node<Recorded<M>>,
-        local: Instant,
+        local_time: Instant,
     ) -> Verdict {
         let process = self.nodes.entry(node).or_default();
         process.last = match machine.indexes() {
@@ -119,22 +119,22 @@ impl Machines {
         };
         if process.has_failed_to_restore {
             process.has_failed_to_restore = false;
-            let previous_failure = process.failed_at.replace(local);
-            if previous_failure.is_some_and(|before| local < before + RESTORE_PAUSE) {
+            let previous_failure = process.failed_at.replace(local_time);
+            if previous_failure.is_some_and(|before| local_time < before + RESTORE_BACKOFF) {
                 return broken(
                     Rule::Efficiency,
                     format!("node {node} fails to restore one snapshot right after another"),
                 );
             }
         }
-        process.judge_timers(node, machine)?;
-        process.judge_overdue(node, machine)?;
+        process.check_timers(node, machine)?;
+        process.check_overdue(node, machine)?;
         let Some(index) = process.appended.take() else { return Ok(()) };
         if machine.pending_task().is_none() {
             return Ok(());
         }
         let lag = machine.health().apply_lag;
-        if self.lag_max.is_some_and(|most| lag >= most) {
+        if self.lag_max.is_some_and(|lag_max| lag >= lag_max) {
             return broken(
                 Rule::Resources,
                 format!("node {node} appends a command at {index} while it is {lag:?} behind"),
@@ -149,11 +149,11 @@ fn is_command(entry: &Entry) -> bool {
 }
 
 impl Process {
-    fn note_written(&mut self, entry: &Entry) {
+    fn record_written(&mut self, entry: &Entry) {
         let Some(content) = entry.command() else { return };
         if is_timer(content) {
             self.overdue = None;
-            self.note_timer(entry.at, time_in(content));
+            self.record_timer(entry.at, time_in(content));
         } else if is_command(entry) {
             self.written =
                 time_in(content).map(|time| WrittenCommand { index: entry.at.index, time: time.elapsed() });
@@ -161,11 +161,11 @@ impl Process {
     }
 
     /// Checks that a leader does not keep appending commands instead of a timer that it knows to be due.
-    fn judge_overdue<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) -> Verdict {
+    fn check_overdue<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) -> Verdict {
         let written = self.written.take();
-        let fires_timers = machine.standing().is_some_and(|standing| standing.role == Role::Leader)
+        let fires_timers = machine.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
             && machine.metadata().feature_level() >= TIMERS;
-        let deadline = if fires_timers { machine.state_machine().told_deadline() } else { None };
+        let deadline = if fires_timers { machine.state_machine().reported_deadline() } else { None };
         self.overdue.take_if(|overdue| Some(overdue.deadline) != deadline);
         let Some(deadline) = deadline else { return Ok(()) };
         let Some(written) = written else { return Ok(()) };
@@ -180,13 +180,13 @@ impl Process {
             overdue.last = written;
         }
         if overdue.commands > OVERTAKEN_MAX {
-            let what = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
-            return broken(Rule::Liveness, what);
+            let description = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
+            return broken(Rule::Liveness, description);
         }
         Ok(())
     }
 
-    fn note_timer(&mut self, last: Position, time: Option<ClusterTime>) {
+    fn record_timer(&mut self, last: Position, time: Option<ClusterTime>) {
         match self.burst.as_mut().filter(|burst| (burst.last.term, burst.time) == (last.term, time)) {
             Some(burst) => *burst = Burst { last, time, entries: burst.entries + 1 },
             None => self.previous_burst = self.burst.replace(Burst { last, time, entries: 1 }),
@@ -194,24 +194,24 @@ impl Process {
     }
 
     /// Checks the timers that a leader has written in this step.
-    fn judge_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
+    fn check_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
         let Some(previous) = self.previous_burst.take() else { return Ok(()) };
-        let Some(standing) = machine.standing() else { return Ok(()) };
+        let Some(soft_state) = machine.standing() else { return Ok(()) };
         let Some(indexes) = machine.indexes() else { return Ok(()) };
-        if standing.role != Role::Leader || previous.last.term != standing.term {
+        if soft_state.role != Role::Leader || previous.last.term != soft_state.term {
             return Ok(());
         }
         if let Some(burst) = self.burst.filter(|burst| burst.entries > 2 * previous.entries) {
-            let what =
+            let description =
                 format!("node {node} appends {} timers after a burst of {}", burst.entries, previous.entries);
-            return broken(Rule::Resources, what);
+            return broken(Rule::Resources, description);
         }
         if previous.last.index > indexes.applied {
-            let what = format!(
+            let description = format!(
                 "node {node} appends a timer before it has applied the one at {}",
                 previous.last.index
             );
-            return broken(Rule::Resources, what);
+            return broken(Rule::Resources, description);
         }
         Ok(())
     }

@@ -22,57 +22,58 @@ pub struct MetadataRules {
     /// Last epochs of each partition that each node had.
     epochs: SortedMap<(u64, PartitionId), (PartitionEpoch, LeaderEpoch)>,
     /// Nodes whose metadata has changed since their last check, with the index of the last command.
-    stirred: SortedMap<u64, LogIndex>,
+    dirty: SortedMap<u64, LogIndex>,
     /// Newest metadata of any node, and the index of its last command.
     newest: Option<(LogIndex, Metadata)>,
     /// Hash of the metadata of each running node.
-    held: SortedMap<u64, u64>,
+    hashes: SortedMap<u64, u64>,
     /// Whether the cluster continues with one node whose metadata was not checked yet.
-    begins_anew: bool,
+    is_recovering: bool,
 }
 
 impl MetadataRules {
     /// Records that a process of `node` started. Its state may be older than before.
-    pub fn started(&mut self, node: u64) {
-        self.epochs.retain(|(of, _), _| *of != node);
-        self.stirred.remove(&node);
-        self.held.remove(&node);
+    pub fn on_start(&mut self, node: u64) {
+        self.epochs.retain(|(owner, _), _| *owner != node);
+        self.dirty.remove(&node);
+        self.hashes.remove(&node);
     }
 
     /// Records that the cluster continues with one node, which has the committed log up to `shared`.
-    pub fn continues_alone(&mut self, shared: LogIndex) {
+    pub fn on_recovery(&mut self, shared: LogIndex) {
         self.states.split_off(&shared.next());
         self.epochs.clear();
-        self.stirred.clear();
-        self.held.clear();
+        self.dirty.clear();
+        self.hashes.clear();
         self.newest = None;
-        self.begins_anew = true;
+        self.is_recovering = true;
     }
 
     /// Records that `node` has applied the command at this index, or has installed a snapshot of it.
-    pub fn changed(&mut self, node: u64, at: LogIndex) {
-        self.stirred.insert(node, at);
+    pub fn on_change(&mut self, node: u64, at: LogIndex) {
+        self.dirty.insert(node, at);
     }
 
     /// Checks the metadata of `node`. Also returns whether it has changed since the last check.
-    pub fn settled(&mut self, node: u64, metadata: &Metadata) -> (Verdict, bool) {
-        let Some(at) = self.stirred.remove(&node) else { return (Ok(()), false) };
+    pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> (Verdict, bool) {
+        let Some(at) = self.dirty.remove(&node) else { return (Ok(()), false) };
         let hash = xxh3_64(&codec::encode(metadata));
-        self.held.insert(node, hash);
-        if core::mem::take(&mut self.begins_anew) {
+        self.hashes.insert(node, hash);
+        if core::mem::take(&mut self.is_recovering) {
             // Partitions that the node does not know are gone. A topic that grows again assigns the same partition
             // numbers again.
             self.leaders.retain(|(id, _), _| metadata.partition(*id).is_some());
         }
-        let verdict = self.judge(node, at, hash, metadata);
+        let verdict = self.check(node, at, hash, metadata);
         if self.newest.as_ref().is_none_or(|(newest, _)| *newest < at) {
             self.newest = Some((at, metadata.clone()));
         }
         (verdict, true)
     }
 
-    fn judge(&mut self, node: u64, at: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
-        let violation = |what: String| broken(Rule::Metadata, format!("node {node} at {at}: {what}"));
+    fn check(&mut self, node: u64, at: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
+        let violation =
+            |description: String| broken(Rule::Metadata, format!("node {node} at {at}: {description}"));
         let (expected, first) = *self.states.entry(at).or_insert((hash, node));
         if expected != hash {
             return violation(format!("its metadata is not that of node {first} at the same index"));
@@ -80,8 +81,8 @@ impl MetadataRules {
         for (topic, record) in metadata.topics() {
             for (number, partition) in (0..).zip(&record.partitions) {
                 let id = PartitionId { topic, number };
-                if let Err(what) = judge_partition(partition, record.spec.min_in_sync, metadata) {
-                    return violation(format!("partition {id}: {what}: {partition:?}"));
+                if let Err(description) = check_partition(partition, record.spec.min_in_sync, metadata) {
+                    return violation(format!("partition {id}: {description}: {partition:?}"));
                 }
                 let key = (id, partition.leader_epoch);
                 let leader = *self.leaders.entry(key).or_insert(partition.leader);
@@ -111,21 +112,29 @@ impl MetadataRules {
     }
 
     /// Checks whether a plan is active, or needed, while a node or the leader of a move is lost.
-    pub(crate) fn awaits_plan(&self, gone: &BTreeSet<u64>) -> bool {
-        let Some(metadata) = self.newest().filter(|it| it.last_plan().is_some()) else { return false };
+    pub(crate) fn awaits_plan(&self, removed: &BTreeSet<u64>) -> bool {
+        let Some(metadata) = self.newest().filter(|metadata| metadata.last_plan().is_some()) else {
+            return false;
+        };
         let lacks_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
         let mut partitions = metadata.topics().flat_map(|(_, topic)| &topic.partitions);
-        let lacks_leader = partitions.any(|it| it.reassignment.is_some() && it.leader.is_none());
-        (lacks_node || lacks_leader) && (metadata.plan().is_some() || kept(metadata, gone).is_some())
+        let lacks_leader =
+            partitions.any(|partition| partition.reassignment.is_some() && partition.leader.is_none());
+        (lacks_node || lacks_leader)
+            && (metadata.plan().is_some() || undrained_partition(metadata, removed).is_some())
     }
 
     /// Returns a description of what is missing at the end of the run. `members` are the running nodes.
-    pub fn unsettled(&self, members: &BTreeSet<u64>, gone: impl IntoIterator<Item = u64>) -> Option<String> {
+    pub fn unsettled(
+        &self,
+        members: &BTreeSet<u64>,
+        removed: impl IntoIterator<Item = u64>,
+    ) -> Option<String> {
         let Some((newest, metadata)) = &self.newest else {
             return Some("no node has begun a session".to_owned());
         };
         let hash = xxh3_64(&codec::encode(metadata));
-        if let Some(node) = members.iter().find(|node| self.held.get(node) != Some(&hash)) {
+        if let Some(node) = members.iter().find(|node| self.hashes.get(node) != Some(&hash)) {
             return Some(format!("node {node} has not the metadata of {newest}"));
         }
         let state =
@@ -133,13 +142,13 @@ impl MetadataRules {
         if let Some(node) = members.iter().find(|node| state(**node) != Some(NodeState::Active)) {
             return Some(format!("node {node} is {:?}, and there", state(*node)));
         }
-        let gone: BTreeSet<u64> = gone.into_iter().collect();
-        if let Some(node) = gone.iter().find(|node| state(**node) == Some(NodeState::Active)) {
+        let removed: BTreeSet<u64> = removed.into_iter().collect();
+        if let Some(node) = removed.iter().find(|node| state(**node) == Some(NodeState::Active)) {
             return Some(format!("node {node} is active, and was removed"));
         }
         if let Some(plan) = metadata.plan() {
             let change = plan.changes.iter().find(|change| {
-                metadata.partition(change.partition).is_some_and(|found| found.replicas != change.to)
+                metadata.partition(change.partition).is_some_and(|record| record.replicas != change.to)
             });
             let now = change.and_then(|change| metadata.partition(change.partition));
             let is_complete = plan.is_complete;
@@ -149,14 +158,14 @@ impl MetadataRules {
                 plan.id
             ));
         }
-        if let Some(what) = kept(metadata, &gone) {
-            return Some(what);
+        if let Some(description) = undrained_partition(metadata, &removed) {
+            return Some(description);
         }
-        let is_there = |node: &NodeId| state(node.value()) == Some(NodeState::Active);
+        let is_active = |node: &NodeId| state(node.value()) == Some(NodeState::Active);
         for (topic, record) in metadata.topics() {
             for (number, partition) in (0..).zip(&record.partitions) {
                 let id = PartitionId { topic, number };
-                let lacks = |node: &&NodeId| is_there(node) && !partition.in_sync.contains(node);
+                let lacks = |node: &&NodeId| is_active(node) && !partition.in_sync.contains(node);
                 if partition.leader.is_some()
                     && let Some(node) = partition.replicas.iter().find(lacks)
                 {
@@ -164,7 +173,7 @@ impl MetadataRules {
                 }
                 let moves = partition.reassignment.as_deref();
                 let can_end = partition.leader.is_some();
-                if can_end && moves.is_some_and(|moves| moves.target.iter().all(is_there)) {
+                if can_end && moves.is_some_and(|moves| moves.target.iter().all(is_active)) {
                     return Some(format!("partition {id} has not come where it should be"));
                 }
             }
@@ -175,18 +184,19 @@ impl MetadataRules {
 
 /// Returns a description of a partition that should have moved: it is still on a draining or removed node, although
 /// other nodes could take it.
-fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
-    let takes =
+fn undrained_partition(metadata: &Metadata, removed: &BTreeSet<u64>) -> Option<String> {
+    let accepts_replicas =
         |(_, record): &(NodeId, &NodeRecord)| record.state == NodeState::Active && !record.is_draining;
-    let takers = metadata.nodes().filter(takes).count();
-    let leaves = |(node, record): &(NodeId, &NodeRecord)| record.is_draining || gone.contains(&node.value());
+    let targets = metadata.nodes().filter(accepts_replicas).count();
+    let leaves =
+        |(node, record): &(NodeId, &NodeRecord)| record.is_draining || removed.contains(&node.value());
     for (node, _) in metadata.nodes().filter(leaves) {
         let could_move = |id: &PartitionId| {
             let needed = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
             // Only a leader can supply a copy.
-            metadata
-                .partition(*id)
-                .is_some_and(|found| found.leader.is_some() && found.replicas.len().max(needed) <= takers)
+            metadata.partition(*id).is_some_and(|partition| {
+                partition.leader.is_some() && partition.replicas.len().max(needed) <= targets
+            })
         };
         if let Some(id) = metadata.partitions_of(node).find(could_move) {
             return Some(format!("node {node} drains, or was removed, and still holds partition {id}"));
@@ -196,7 +206,7 @@ fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
 }
 
 /// Checks the replicas, the replicas in sync, the eligible replicas and the leader of a partition (KIP-966).
-fn judge_partition(partition: &Partition, min_in_sync: u16, metadata: &Metadata) -> Result<(), &'static str> {
+fn check_partition(partition: &Partition, min_in_sync: u16, metadata: &Metadata) -> Result<(), &'static str> {
     let Partition { replicas, in_sync, eligible, leader, .. } = partition;
     let is_active =
         |node: &NodeId| metadata.node(*node).is_some_and(|record| record.state == NodeState::Active);
@@ -277,20 +287,20 @@ pub(super) mod tests {
     fn two_states_at_one_index_and_two_leaders_in_one_epoch_are_violations() {
         let (at, state) = metadata();
         let mut rules = MetadataRules::default();
-        assert_eq!(rules.settled(1, &state), (Ok(()), false), "nothing is new");
+        assert_eq!(rules.on_drained(1, &state), (Ok(()), false), "nothing is new");
         for node in [1, 2] {
-            rules.changed(node, at);
-            assert_eq!(rules.settled(node, &state), (Ok(()), true));
+            rules.on_change(node, at);
+            assert_eq!(rules.on_drained(node, &state), (Ok(()), true));
         }
-        rules.changed(3, at);
-        assert!(rules.settled(3, &Metadata::default()).0.is_err());
+        rules.on_change(3, at);
+        assert!(rules.on_drained(3, &Metadata::default()).0.is_err());
 
         let mut other = state.clone();
         assert_eq!(other.apply(at.next(), &fence(&state, 1)).0, Ok(Outcome::Changed));
         let mut rules = MetadataRules::default();
         rules.leaders.insert((place(&other), LeaderEpoch::new(2)), Some(id(3)));
-        rules.changed(1, at.next());
-        assert!(rules.settled(1, &other).0.is_err(), "node 3 led in epoch 2, and now node 2 does");
+        rules.on_change(1, at.next());
+        assert!(rules.on_drained(1, &other).0.is_err(), "node 3 led in epoch 2, and now node 2 does");
     }
 
     pub fn place(metadata: &Metadata) -> PartitionId {
@@ -301,7 +311,7 @@ pub(super) mod tests {
     fn every_partition_invariant_is_checked() {
         let (_, metadata) = metadata();
         let sound = metadata.partition(place(&metadata)).unwrap().clone();
-        assert_eq!(judge_partition(&sound, 2, &metadata), Ok(()));
+        assert_eq!(check_partition(&sound, 2, &metadata), Ok(()));
         let broken: [&dyn Fn(&mut Partition); 6] = [
             &|partition| partition.replicas = vec![id(1), id(1)],
             &|partition| partition.replicas.truncate(2),
@@ -316,13 +326,13 @@ pub(super) mod tests {
         for change in broken {
             let mut partition = sound.clone();
             change(&mut partition);
-            assert!(judge_partition(&partition, 2, &metadata).is_err(), "{partition:?}");
+            assert!(check_partition(&partition, 2, &metadata).is_err(), "{partition:?}");
         }
         let mut partition = sound;
         partition.in_sync.truncate(2);
         partition.eligible = vec![id(3)];
-        assert!(judge_partition(&partition, 2, &metadata).is_err(), "enough are in sync");
-        assert_eq!(judge_partition(&partition, 3, &metadata), Ok(()));
+        assert!(check_partition(&partition, 2, &metadata).is_err(), "enough are in sync");
+        assert_eq!(check_partition(&partition, 3, &metadata), Ok(()));
     }
 
     #[test]
@@ -331,13 +341,13 @@ pub(super) mod tests {
         let mut rules = MetadataRules::default();
         assert!(rules.unsettled(&BTreeSet::from([1]), []).is_some(), "nothing was ever seen");
         for node in 1..=3 {
-            rules.changed(node, at);
-            assert_eq!(rules.settled(node, &state), (Ok(()), true));
+            rules.on_change(node, at);
+            assert_eq!(rules.on_drained(node, &state), (Ok(()), true));
         }
         assert_eq!(rules.unsettled(&BTreeSet::from([1, 2, 3]), []), None);
         assert!(rules.unsettled(&BTreeSet::from([1, 2, 4]), []).is_some(), "node 4 never came");
         assert!(rules.unsettled(&BTreeSet::from([1, 2]), [3]).is_some(), "node 3 was removed");
-        rules.started(2);
+        rules.on_start(2);
         assert!(rules.unsettled(&BTreeSet::from([1, 2, 3]), []).is_some(), "node 2 has only begun");
     }
 }

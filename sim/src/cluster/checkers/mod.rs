@@ -226,22 +226,22 @@ pub struct Checkers {
     /// Description of damage that could be repaired, and is still there.
     unrepaired: Option<String>,
     /// Nodes whose disks were emptied at least once.
-    forgetful: BTreeSet<u64>,
+    wiped: BTreeSet<u64>,
     /// The value of `last` when that last happened.
-    last_at_wipe: LogIndex,
+    last_index_at_wipe: LogIndex,
     /// Nodes whose stores were quarantined and that have made nothing durable since.
-    begins_again: BTreeSet<u64>,
+    awaiting_first_write: BTreeSet<u64>,
     /// Nodes that run on an empty store because their damaged one was quarantined.
-    set_aside: BTreeSet<u64>,
+    quarantined: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
     forgers: BTreeSet<u64>,
     /// Difference that a node has reported in this step. It counts after the commands of the step, which explain it better.
-    difference: Option<String>,
+    pending_divergence: Option<String>,
     has_forgiven: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
     violation: Option<Violation>,
     /// Shortest time for which a follower that has heard from its leader votes for no other node.
-    promise: Duration,
+    vote_promise: Duration,
 }
 
 /// A term and its leader. The node is 0 before the first election.
@@ -280,7 +280,7 @@ impl Checkers {
     }
 
     /// Records the verdict of a checker, or the exemption that excuses a violation.
-    fn note_unless(&mut self, is_excused: bool, exemption: Exemption, verdict: Verdict) {
+    fn record_unless_excused(&mut self, is_excused: bool, exemption: Exemption, verdict: Verdict) {
         if verdict.is_err() && is_excused {
             self.exempt(exemption);
         } else {
@@ -307,23 +307,23 @@ impl Checkers {
 
     fn count_all(&mut self, rule: Rule, cases: u64) {
         if !self.ignored.contains(&rule) {
-            self.tally.judge(rule, cases);
+            self.tally.count_checks(rule, cases);
         }
     }
 
-    /// Records that a case is not judged.
+    /// Records that a case is not checked.
     pub fn exempt(&mut self, exemption: Exemption) {
         self.tally.exempt(exemption);
     }
 
-    /// Returns what the rules have judged, and what they have not.
+    /// Returns what the rules have checked, and what they have not.
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
 
     /// Records that a rule was broken.
-    pub fn broken(&mut self, rule: Rule, what: String) {
-        self.note(broken(rule, what));
+    pub fn broken(&mut self, rule: Rule, description: String) {
+        self.note(broken(rule, description));
     }
 
     /// Stops checking most rules after a fault that Raft does not tolerate. Only [`Rule::Invariant`] and
@@ -332,8 +332,8 @@ impl Checkers {
         self.exempt(exemption);
         self.has_forgiven = true;
         self.coordination = None;
-        let asked = [Rule::Invariant, Rule::Stored];
-        self.ignored.extend(Rule::ALL.iter().copied().filter(|rule| !asked.contains(rule)));
+        let still_checked = [Rule::Invariant, Rule::Stored];
+        self.ignored.extend(Rule::ALL.iter().copied().filter(|rule| !still_checked.contains(rule)));
     }
 
     /// Excludes a node from most checks.
@@ -352,6 +352,6 @@ impl Checkers {
 ///
 /// Nodes of earlier releases show no metadata, and one that replays its log shows an outdated one. So that of the nodes counts
 /// only while the checker's own copy lacks an entry, as after a recovery.
-fn newest_metadata<'a>(copies: &'a CompleteCopies, shown: &'a MetadataRules) -> Option<&'a Metadata> {
-    copies.metadata().or_else(|| shown.newest())
+fn newest_metadata<'a>(copies: &'a CompleteCopies, of_nodes: &'a MetadataRules) -> Option<&'a Metadata> {
+    copies.metadata().or_else(|| of_nodes.newest())
 }

@@ -14,12 +14,12 @@ pub struct Monotone {
 
 impl Monotone {
     /// Records that a new process of `node` started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.reached.remove(&node);
     }
 
     /// Checks the term and the indexes of `node`.
-    pub fn settled(&mut self, node: u64, term: Term, indexes: Indexes) -> Verdict {
+    pub fn on_drained(&mut self, node: u64, term: Term, indexes: Indexes) -> Verdict {
         let now = (term, indexes.commit, indexes.applied);
         let before = self.reached.insert(node, now).unwrap_or(now);
         let (previous_term, previous_commit, previous_applied) = before;
@@ -29,9 +29,9 @@ impl Monotone {
         if !decreases && is_ordered {
             return Ok(());
         }
-        let what =
+        let description =
             format!("node {node} went from (term, commit, applied) {before:?} to {now:?}, {indexes:?}");
-        broken(Rule::Monotone, what)
+        broken(Rule::Monotone, description)
     }
 }
 
@@ -47,11 +47,11 @@ mod tests {
     #[test]
     fn regression_without_a_restart_is_a_violation() {
         let mut checker = Monotone::default();
-        assert_eq!(checker.settled(1, Term::new(2), indexes(5, 5)), Ok(()));
-        assert!(checker.settled(1, Term::new(2), indexes(4, 4)).is_err());
-        checker.started(1);
-        assert_eq!(checker.settled(1, Term::new(2), indexes(3, 2)), Ok(()));
-        assert!(checker.settled(1, Term::new(1), indexes(3, 2)).is_err());
-        assert!(checker.settled(2, Term::new(1), indexes(3, 4)).is_err(), "applied is past commit");
+        assert_eq!(checker.on_drained(1, Term::new(2), indexes(5, 5)), Ok(()));
+        assert!(checker.on_drained(1, Term::new(2), indexes(4, 4)).is_err());
+        checker.on_start(1);
+        assert_eq!(checker.on_drained(1, Term::new(2), indexes(3, 2)), Ok(()));
+        assert!(checker.on_drained(1, Term::new(1), indexes(3, 2)).is_err());
+        assert!(checker.on_drained(2, Term::new(1), indexes(3, 4)).is_err(), "applied is past commit");
     }
 }

@@ -38,29 +38,29 @@ pub struct Tenure {
 pub struct MutualExclusion {
     tenures: Vec<Tenure>,
     /// Keys that their participants have removed, or tried to, each with the index of the attempt.
-    left: Vec<(Range, LogIndex)>,
+    departures: Vec<(Range, LogIndex)>,
 }
 
 /// An entry of a queue.
 struct QueueEntry<'a> {
     key: &'a Bytes,
     /// Index at which it was deleted.
-    gone: Option<LogIndex>,
+    deleted_at: Option<LogIndex>,
 }
 
 /// Returns the entries of all queues, by their tokens.
-fn places(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
-    let mut places = SortedMap::new();
+fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
+    let mut entries = SortedMap::new();
     for Change { at, key, before, after } in
         changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
     {
         if let Some(entry) = after.as_ref().or(before.as_ref())
             && entry.session.is_some()
         {
-            places.insert(entry.created, QueueEntry { key, gone: after.is_none().then_some(*at) });
+            entries.insert(entry.created, QueueEntry { key, deleted_at: after.is_none().then_some(*at) });
         }
     }
-    places
+    entries
 }
 
 /// Checks whether a rule lets a participant proceed next to others, of which `exclusive` do not share.
@@ -75,54 +75,55 @@ fn admits(turn: Turn, others: usize, exclusive: usize) -> bool {
 
 impl MutualExclusion {
     /// Records a participant that has proceeded.
-    pub fn held(&mut self, tenure: Tenure) {
+    pub fn record_tenure(&mut self, tenure: Tenure) {
         self.tenures.push(tenure);
     }
 
     /// Reads a transaction of a session. It may be the one with which a participant leaves its queue.
-    pub fn executed(&mut self, at: LogIndex, transaction: &Transaction) {
+    pub fn on_transaction(&mut self, at: LogIndex, transaction: &Transaction) {
         if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
-            self.left.push((range.clone(), at));
+            self.departures.push((range.clone(), at));
         }
     }
 
     /// Returns how often the place of a holder ended at one of these indexes.
-    pub fn passed_on(&self, changes: &[Change<Entry>], ends: &BTreeSet<LogIndex>) -> usize {
-        let places = places(changes);
-        let gone = self.tenures.iter().filter_map(|tenure| places.get(&tenure.token)?.gone);
-        gone.filter(|at| ends.contains(at)).count()
+    pub fn count_handovers(&self, changes: &[Change<Entry>], ends: &BTreeSet<LogIndex>) -> usize {
+        let entries = queue_entries(changes);
+        let deleted_at = self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deleted_at);
+        deleted_at.filter(|at| ends.contains(at)).count()
     }
 
-    /// Checks all holders against the changes of the log, which was read up to `read`.
+    /// Checks all holders against the changes of the log, which was read up to `read_index`.
     ///
     /// `is_excused` tells whether a wrong clock may have ended a lease early at this time.
-    pub fn judge(
+    pub fn check(
         &self,
         changes: &[Change<Entry>],
-        read: LogIndex,
+        read_index: LogIndex,
         is_excused: &mut dyn FnMut(Duration) -> bool,
     ) -> Verdict {
-        let places = places(changes);
+        let entries = queue_entries(changes);
         if let Some((token, QueueEntry { key, .. })) =
-            places.iter().find(|(token, place)| self.has_left(place.key, **token))
+            entries.iter().find(|(token, entry)| self.has_left(entry.key, **token))
         {
-            let what =
+            let description =
                 format!("the place {key:?} is in its queue at index {token}, after its client had left");
-            return broken(Rule::MutualExclusion, what);
+            return broken(Rule::MutualExclusion, description);
         }
-        for tenure in self.tenures.iter().filter(|tenure| tenure.since <= read) {
-            let queue = || places.iter().filter(|(_, place)| place.key.starts_with(&tenure.queue));
+        for tenure in self.tenures.iter().filter(|tenure| tenure.since <= read_index) {
+            let queue = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
             let at = |index: LogIndex| {
-                queue().filter(move |(token, place)| {
-                    **token <= index && place.gone.is_none_or(|gone| index < gone)
+                queue().filter(move |(token, entry)| {
+                    **token <= index && entry.deleted_at.is_none_or(|deleted_at| index < deleted_at)
                 })
             };
             // It may have proceeded only while its own entry was there.
-            let gone = places.get(&tenure.token).and_then(|place| place.gone);
-            let latest = gone.map_or(tenure.since, |gone| LogIndex::new(gone.value() - 1).min(tenure.since));
+            let deleted_at = entries.get(&tenure.token).and_then(|entry| entry.deleted_at);
+            let latest = deleted_at
+                .map_or(tenure.since, |deleted_at| LogIndex::new(deleted_at.value() - 1).min(tenure.since));
             let earlier = || at(latest).filter(|(token, _)| **token < tenure.token);
-            let exclusive = earlier().filter(|(_, place)| !place.key.ends_with(b"shared")).count();
-            if !places.contains_key(&tenure.token) || !admits(tenure.turn, earlier().count(), exclusive) {
+            let exclusive = earlier().filter(|(_, entry)| !entry.key.ends_with(b"shared")).count();
+            if !entries.contains_key(&tenure.token) || !admits(tenure.turn, earlier().count(), exclusive) {
                 let earlier: Vec<&LogIndex> = earlier().map(|(token, _)| token).collect();
                 return broken(
                     Rule::MutualExclusion,
@@ -139,7 +140,7 @@ impl MutualExclusion {
                     format!("{tenure:?} passed a barrier that was never full"),
                 );
             }
-            if let Err(overlap) = self.judge_time(tenure)
+            if let Err(overlap) = self.check_time(tenure)
                 && !is_excused(Duration::from_nanos(tenure.from))
             {
                 return Err(overlap);
@@ -149,11 +150,11 @@ impl MutualExclusion {
     }
 
     fn has_left(&self, key: &Bytes, token: LogIndex) -> bool {
-        self.left.iter().any(|(range, left)| *left < token && range.contains(key))
+        self.departures.iter().any(|(range, left_at)| *left_at < token && range.contains(key))
     }
 
     /// Checks a holder against those that still relied on their places when it began.
-    fn judge_time(&self, tenure: &Tenure) -> Verdict {
+    fn check_time(&self, tenure: &Tenure) -> Verdict {
         let overlaps = |other: &&Tenure| {
             other.queue == tenure.queue
                 && other.token != tenure.token
@@ -200,7 +201,7 @@ mod tests {
     fn passes(first: Turn, (turn, since, from): (Turn, u64, u64), are_clocks_even: bool) -> bool {
         let mut checker = MutualExclusion::default();
         for (turn, token, since, from) in [(turn, 6, since, from), (first, 4, 5, 10)] {
-            checker.held(Tenure {
+            checker.record_tenure(Tenure {
                 queue: "rivven/q/".into(),
                 turn,
                 token: index(token),
@@ -211,8 +212,8 @@ mod tests {
         }
         let mode = if first == Turn::Shared { "shared" } else { "alone" };
         let changes = [change(4, mode, None), change(6, "shared", None), change(4, mode, Some(8))];
-        assert_eq!(checker.passed_on(&changes, &BTreeSet::from([index(8)])), 1);
-        checker.judge(&changes, index(9), &mut |_| !are_clocks_even).is_ok()
+        assert_eq!(checker.count_handovers(&changes, &BTreeSet::from([index(8)])), 1);
+        checker.check(&changes, index(9), &mut |_| !are_clocks_even).is_ok()
     }
 
     #[test]
@@ -247,8 +248,8 @@ mod tests {
             let removal = Transaction::new()
                 .then(Operation::get(created.key.clone()))
                 .then(Operation::delete(created.key.clone()));
-            checker.executed(index(at), &removal);
-            checker.judge(&[created], index(9), &mut |_| false).is_ok()
+            checker.on_transaction(index(at), &removal);
+            checker.check(&[created], index(9), &mut |_| false).is_ok()
         };
         assert_eq!([passes_if_left_at(7), passes_if_left_at(5)], [true, false]);
     }

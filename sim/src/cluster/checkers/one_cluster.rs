@@ -1,6 +1,6 @@
 //! (Ours, formation) No two clusters with the same name acknowledge writes (split brain).
 //!
-//! Two mistakes can create a second cluster: a sole founding node loses its disk and bootstraps again, or a node that
+//! Two mistakes can create a second cluster: a sole initial member loses its disk and bootstraps again, or a node that
 //! should join is started without peers and bootstraps instead. Most other checkers ignore the nodes of the second
 //! cluster, because they would compare two unrelated logs.
 
@@ -17,44 +17,44 @@ use crate::cluster::observe::questions::answers;
 /// Remembers which nodes have bootstrapped which cluster.
 #[derive(Default)]
 pub struct OneCluster {
-    /// Founders of the first cluster.
+    /// Initial members of the first cluster.
     founders: Option<VoterSet>,
     /// Nodes whose bootstrap is durable. Those in `bootstrapping` are still writing it. If that write is lost, the node
     /// bootstraps the same cluster again.
-    founded_by: BTreeSet<u64>,
-    founding: BTreeSet<u64>,
+    bootstrapped: BTreeSet<u64>,
+    bootstrapping: BTreeSet<u64>,
     /// Nodes of another cluster.
-    elsewhere: BTreeSet<u64>,
+    foreign: BTreeSet<u64>,
     /// Whether the first cluster has acknowledged a write since a second one exists.
-    continues: bool,
+    has_first_acknowledged: bool,
     /// A node of the second cluster that has acknowledged a write.
-    beside: Option<u64>,
+    foreign_writer: Option<u64>,
     /// Time before which the clusters cannot have found each other.
     excused_until: Duration,
 }
 
 impl OneCluster {
     /// Records a batch that `node` writes. It may bootstrap a cluster.
-    pub fn write(&mut self, node: u64, batch: &WriteBatch) {
+    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let Some(FormationState::Formed(founders)) = &batch.standing else { return };
         let first = self.founders.get_or_insert_with(|| founders.clone());
         let is_alone = founders.voters().len() == 1;
-        if first != founders || (is_alone && self.founded_by.contains(&node)) {
-            self.elsewhere.insert(node);
+        if first != founders || (is_alone && self.bootstrapped.contains(&node)) {
+            self.foreign.insert(node);
         }
-        self.founding.insert(node);
+        self.bootstrapping.insert(node);
     }
 
     /// Records that the batch of `node` is durable.
-    pub fn written(&mut self, node: u64) {
-        if self.founding.remove(&node) {
-            self.founded_by.insert(node);
+    pub fn on_written(&mut self, node: u64) {
+        if self.bootstrapping.remove(&node) {
+            self.bootstrapped.insert(node);
         }
     }
 
     /// Treats `node` as a member of another cluster.
     pub fn ignore(&mut self, node: u64) {
-        self.elsewhere.insert(node);
+        self.foreign.insert(node);
     }
 
     /// Allows both clusters to acknowledge writes until a time.
@@ -63,25 +63,26 @@ impl OneCluster {
     }
 
     /// Checks whether `node` belongs to another cluster than the first one.
-    pub fn is_elsewhere(&self, node: u64) -> bool {
-        self.elsewhere.contains(&node)
+    pub fn is_foreign(&self, node: u64) -> bool {
+        self.foreign.contains(&node)
     }
 
     /// Checks the answer of `node` to a request.
-    pub fn answers(&mut self, node: u64, reply: &Reply, now: Duration) -> Verdict {
-        if self.elsewhere.is_empty() || now < self.excused_until || !acknowledges_write(reply) {
+    pub fn on_reply(&mut self, node: u64, reply: &Reply, now: Duration) -> Verdict {
+        if self.foreign.is_empty() || now < self.excused_until || !acknowledges_write(reply) {
             return Ok(());
         }
-        if self.is_elsewhere(node) {
-            self.beside = Some(node);
+        if self.is_foreign(node) {
+            self.foreign_writer = Some(node);
         } else {
-            self.continues = true;
+            self.has_first_acknowledged = true;
         }
-        if self.continues
-            && let Some(node) = self.beside
+        if self.has_first_acknowledged
+            && let Some(node) = self.foreign_writer
         {
-            let what = format!("node {node} has founded a second cluster, and both acknowledge writes");
-            return broken(Rule::OneCluster, what);
+            let description =
+                format!("node {node} has founded a second cluster, and both acknowledge writes");
+            return broken(Rule::OneCluster, description);
         }
         Ok(())
     }
@@ -110,25 +111,25 @@ mod tests {
     #[test]
     fn two_clusters_that_acknowledge_writes_are_a_violation() {
         let mut checker = OneCluster::default();
-        checker.write(1, &founds(&[1]));
-        checker.write(1, &founds(&[1]));
-        assert!(!checker.is_elsewhere(1), "the first time its disk had not done it");
-        checker.written(1);
-        assert_eq!(checker.answers(1, &opened(), Duration::ZERO), Ok(()));
-        checker.write(1, &founds(&[1]));
-        assert!(checker.is_elsewhere(1), "it has founded twice");
-        assert_eq!(checker.answers(1, &opened(), Duration::ZERO), Ok(()), "the first one is silent");
-        assert!(checker.answers(2, &opened(), Duration::ZERO).is_err());
+        checker.on_write(1, &founds(&[1]));
+        checker.on_write(1, &founds(&[1]));
+        assert!(!checker.is_foreign(1), "the first time its disk had not done it");
+        checker.on_written(1);
+        assert_eq!(checker.on_reply(1, &opened(), Duration::ZERO), Ok(()));
+        checker.on_write(1, &founds(&[1]));
+        assert!(checker.is_foreign(1), "it has founded twice");
+        assert_eq!(checker.on_reply(1, &opened(), Duration::ZERO), Ok(()), "the first one is silent");
+        assert!(checker.on_reply(2, &opened(), Duration::ZERO).is_err());
     }
 
     #[test]
     fn founding_nodes_that_bootstrap_in_sequence_form_one_cluster() {
         let mut checker = OneCluster::default();
         for node in [1, 2, 2] {
-            checker.write(node, &founds(&[1, 2]));
-            assert!(!checker.is_elsewhere(node));
+            checker.on_write(node, &founds(&[1, 2]));
+            assert!(!checker.is_foreign(node));
         }
-        checker.write(3, &founds(&[3]));
-        assert!(checker.is_elsewhere(3));
+        checker.on_write(3, &founds(&[3]));
+        assert!(checker.is_foreign(3));
     }
 }

@@ -14,16 +14,20 @@ impl Checkers {
         let Some(id) = NodeId::new(node) else { return };
         let Some(members) = machine.membership() else { return };
         let Some(indexes) = machine.indexes() else { return };
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             return;
         }
         if machine.health().ready.is_err() {
             return;
         }
-        let log = self.readiness.judge_log(id, indexes.applied, self.now);
-        self.note_unless(self.readiness.is_misled(id, self.now), Exemption::DeposedLeader, log);
+        let log = self.readiness.check_log(id, indexes.applied, self.now);
+        self.record_unless_excused(
+            self.readiness.trusts_deposed_leader(id, self.now),
+            Exemption::DeposedLeader,
+            log,
+        );
         let predecessors = self.procedures.predecessors(id);
-        self.judge(Rule::Readiness, Readiness::judge_duties(id, members, machine.metadata(), predecessors));
+        self.judge(Rule::Readiness, Readiness::check_duties(id, members, machine.metadata(), predecessors));
     }
 
     /// Reports that a backup, a recovery or a restore has failed on a disk without a fault.
@@ -36,14 +40,14 @@ impl Checkers {
 
     /// Records that an operator stops a node.
     pub fn operator_stops(&mut self, node: u64) {
-        self.service.stops(Some(node), self.copies.metadata(), self.now);
+        self.service.on_operator_stop(Some(node), self.copies.metadata(), self.now);
     }
 
     /// Records that an operator deletes the volume of a node. With `is_planned`, all nodes have just been ready.
     pub fn operator_wipes(&mut self, node: u64, is_planned: bool) {
         if is_planned && let Some(id) = NodeId::new(node) {
-            self.procedures.wiped(id, self.now);
-            self.records.note_whole();
+            self.procedures.on_disk_wiped(id, self.now);
+            self.records.forget_disk_losses();
         }
         self.disk_emptied(node);
     }
@@ -51,7 +55,7 @@ impl Checkers {
     /// Records that a node has joined at the address of another one.
     pub fn replaces(&mut self, node: NodeId, former: u64) {
         if let Some(former) = NodeId::new(former) {
-            self.procedures.replaces(node, former);
+            self.procedures.record_replacement(node, former);
         }
     }
 }

@@ -33,7 +33,7 @@ impl LatestCall {
 }
 
 /// Compares the history of the clients with the log.
-pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
+pub(super) fn check<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
     let mut machine = app.machine_of(app.releases());
     let mut version = 1;
     let mut seen = BTreeSet::new();
@@ -45,23 +45,29 @@ pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &State
     }
     let mut latest = LatestCall { called: 0, ticket: Ticket { client: 0, operation: 0 } };
     let until = commands.adopted.as_ref().map_or(LogIndex::default(), |rows| rows.until);
-    let ahead = commands.adopted.iter().flat_map(|rows| &rows.ahead).filter(|it| is_for_database(app, it));
-    let before =
-        commands.in_order().filter(|it| it.index < until && !(lacks(it.index) && is_for_database(app, it)));
-    let after = commands.in_order().filter(|it| it.index >= until);
-    for Executed { index, command: ticketed, version: in_force, .. } in before.chain(ahead).chain(after) {
+    let ahead = commands
+        .adopted
+        .iter()
+        .flat_map(|rows| &rows.ahead)
+        .filter(|executed| is_for_database(app, executed));
+    let before = commands.in_order().filter(|executed| {
+        executed.index < until && !(lacks(executed.index) && is_for_database(app, executed))
+    });
+    let after = commands.in_order().filter(|executed| executed.index >= until);
+    for Executed { index, command: ticketed, version: entry_version, .. } in before.chain(ahead).chain(after)
+    {
         let index = *index;
         let later = queries.split_off(&index);
-        judge_queries(&machine, &queries, &mut latest)?;
+        check_queries(&machine, &queries, &mut latest)?;
         queries = later;
         if is_transaction(ticketed) {
             // The coordination workload has keys and rules of its own.
             continue;
         }
         let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
-        context.version = *in_force;
-        if version != *in_force {
-            version = *in_force;
+        context.version = *entry_version;
+        if version != *entry_version {
+            version = *entry_version;
             machine.raised(&context);
         }
         if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
@@ -70,21 +76,22 @@ pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &State
             continue;
         }
         let sent = Ticket::unwrap(ticketed).and_then(|(ticket, command)| {
-            let is_it = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
-            let operation = history.find(ticket).filter(|operation| is_it(&operation.call))?;
+            let is_same_command = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
+            let operation = history.find(ticket).filter(|operation| is_same_command(&operation.call))?;
             seen.insert(ticket).then_some((command, operation))
         });
         let Some((command, operation)) = sent else {
-            let what = format!("index {index} holds what no client sent, or what stands elsewhere, too");
-            return broken(Rule::Oracle, what);
+            let description =
+                format!("index {index} holds what no client sent, or what stands elsewhere, too");
+            return broken(Rule::Oracle, description);
         };
         let answer = machine.apply_in(&context, command);
-        if !is_of_lost(operation, index, commands) {
-            judge_answer(index, operation, &answer, latest)?;
+        if !is_answer_to_lost_execution(operation, index, commands) {
+            check_answer(index, operation, &answer, latest)?;
         }
         latest = latest.max(LatestCall::of(operation));
     }
-    judge_queries(&machine, &queries, &mut latest)
+    check_queries(&machine, &queries, &mut latest)
 }
 
 fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
@@ -93,9 +100,13 @@ fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
 }
 
 /// Checks whether the client was answered for an earlier execution of its command, which was lost in a recovery.
-fn is_of_lost(operation: &Operation, index: LogIndex, commands: &StateMachineSafety) -> bool {
-    let Outcome::Done { index: told, .. } = &operation.outcome else { return false };
-    *told != index && commands.may_be_lost(*told)
+fn is_answer_to_lost_execution(
+    operation: &Operation,
+    index: LogIndex,
+    commands: &StateMachineSafety,
+) -> bool {
+    let Outcome::Done { index: received, .. } = &operation.outcome else { return false };
+    *received != index && commands.may_be_lost(*received)
 }
 
 /// Returns the answered queries, by the index at which each one was answered.
@@ -112,7 +123,7 @@ fn queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
 }
 
 /// Checks queries against the present state of the state machine. Queries at the same index commute.
-fn judge_queries<M: StateMachine>(
+fn check_queries<M: StateMachine>(
     machine: &M,
     queries: &SortedMap<LogIndex, Vec<&Operation>>,
     latest: &mut LatestCall,
@@ -120,7 +131,7 @@ fn judge_queries<M: StateMachine>(
     for (index, queries) in queries {
         let before = *latest;
         for operation in queries {
-            judge_answer(*index, operation, &machine.query(operation.call.bytes()), before)?;
+            check_answer(*index, operation, &machine.query(operation.call.bytes()), before)?;
             *latest = (*latest).max(LatestCall::of(operation));
         }
     }
@@ -128,19 +139,20 @@ fn judge_queries<M: StateMachine>(
 }
 
 /// Checks the answer that the client of `operation` received.
-fn judge_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: LatestCall) -> Verdict {
-    let Outcome::Done { answer: told, .. } = &operation.outcome else { return Ok(()) };
+fn check_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: LatestCall) -> Verdict {
+    let Outcome::Done { answer: received, .. } = &operation.outcome else { return Ok(()) };
     let ticket = operation.ticket;
-    if told != answer {
-        let what = format!("{ticket:?} at index {index} was answered {told:?}, the log says {answer:?}");
-        return broken(Rule::Oracle, what);
+    if received != answer {
+        let description =
+            format!("{ticket:?} at index {index} was answered {received:?}, the log says {answer:?}");
+        return broken(Rule::Oracle, description);
     }
     if operation.returned.is_some_and(|returned| returned < latest.called) {
-        let what = format!(
+        let description = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
             latest.ticket
         );
-        return broken(Rule::Oracle, what);
+        return broken(Rule::Oracle, description);
     }
     Ok(())
 }
@@ -166,7 +178,7 @@ mod tests {
 
     /// Checks a write and a read that were applied at the given indexes. The read returns the value that a read after
     /// the write finds.
-    fn judge(write_at: u64, write: (u64, u64), read_at: u64, read: (u64, u64)) -> Verdict {
+    fn check(write_at: u64, write: (u64, u64), read_at: u64, read: (u64, u64)) -> Verdict {
         let mut commands = StateMachineSafety::default();
         let mut history = History::default();
         let mut map = KeyValue::default();
@@ -181,19 +193,19 @@ mod tests {
             history.call(ticket(client), Call::Command(command), called);
             history.end(ticket(client), returned, Outcome::Done { index, answer });
         }
-        super::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+        super::check(&DefaultApp::new(&Shape::light(1)), &history, &commands)
     }
 
     #[test]
     fn result_that_does_not_follow_from_the_log_is_a_violation() {
-        assert_eq!(judge(2, (1, 9), 3, (1, 9)), Ok(()));
-        assert!(judge(3, (1, 9), 2, (1, 9)).is_err(), "it read what was written later");
+        assert_eq!(check(2, (1, 9), 3, (1, 9)), Ok(()));
+        assert!(check(3, (1, 9), 2, (1, 9)).is_err(), "it read what was written later");
     }
 
     #[test]
     fn log_order_that_contradicts_real_time_is_a_violation() {
-        assert_eq!(judge(2, (1, 2), 3, (3, 4)), Ok(()));
-        assert!(judge(2, (3, 4), 3, (1, 2)).is_err());
+        assert_eq!(check(2, (1, 2), 3, (3, 4)), Ok(()));
+        assert!(check(2, (3, 4), 3, (1, 2)).is_err());
     }
 
     #[test]
@@ -210,7 +222,7 @@ mod tests {
             let state = if index < 5 { KeyValue::default() } else { map };
             let answer = state.query(b"k");
             history.end(ticket(2), 20, Outcome::Done { index: LogIndex::new(index), answer });
-            super::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+            super::check(&DefaultApp::new(&Shape::light(1)), &history, &commands)
         };
         assert_eq!(read_at(5, 11), Ok(()));
         assert_eq!(read_at(4, 9), Ok(()), "they overlap");
@@ -224,8 +236,8 @@ mod tests {
         let app = DefaultApp::new(&Shape::light(1));
         history.call(ticket(1), Call::Command(put()), 1);
         commands.executes(1, LogIndex::new(2), ticket(1).wrap(&put()), "").unwrap();
-        assert_eq!(super::judge(&app, &history, &commands), Ok(()));
+        assert_eq!(super::check(&app, &history, &commands), Ok(()));
         commands.executes(1, LogIndex::new(3), ticket(1).wrap(&get()), "").unwrap();
-        assert!(super::judge(&app, &history, &commands).is_err());
+        assert!(super::check(&app, &history, &commands).is_err());
     }
 }

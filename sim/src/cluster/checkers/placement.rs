@@ -1,16 +1,16 @@
 //! (Ours) After the faults end, each partition reaches its replication factor and its best spread, if the disks allow it.
 //!
-//! The spread is judged by trying every exchange of one replica, independently of the code that it checks.
+//! The spread is checked by trying every exchange of one replica, independently of the code that it checks.
 
 use rivven_cluster::id::{NodeId, PartitionId};
 use rivven_cluster::partition::metadata::{Metadata, NodeState};
 
-/// Describes a partition that a move could bring closer to its topic. `has_room` says whether it fits on a node.
+/// Describes a partition that a move could bring closer to its topic. `has_space` says whether it fits on a node.
 ///
 /// Only partitions whose replicas are all in sync count, because no other move can complete.
 pub(crate) fn misplacement(
     metadata: &Metadata,
-    has_room: &dyn Fn(PartitionId, NodeId) -> bool,
+    has_space: &dyn Fn(PartitionId, NodeId) -> bool,
 ) -> Option<String> {
     metadata.all_partitions().find_map(|(id, record)| {
         let spec = &metadata.topic(id.topic)?.spec;
@@ -19,10 +19,10 @@ pub(crate) fn misplacement(
             return None;
         }
         let free: Vec<NodeId> =
-            free_nodes(metadata, &record.replicas).filter(|node| has_room(id, *node)).collect();
+            free_nodes(metadata, &record.replicas).filter(|node| has_space(id, *node)).collect();
         let count = record.replicas.len();
         let factor = usize::from(spec.replicas);
-        let what = if count > factor {
+        let description = if count > factor {
             "has too many replicas"
         } else if count < factor && !free.is_empty() && count + free.len() >= usize::from(spec.min_in_sync) {
             "lacks a replica"
@@ -33,12 +33,12 @@ pub(crate) fn misplacement(
         } else {
             return None;
         };
-        Some(format!("partition {id} {what}, and nodes {free:?} have room: {record:?}"))
+        Some(format!("partition {id} {description}, and nodes {free:?} have room: {record:?}"))
     })
 }
 
 /// Checks whether a partition could span more racks, whatever the free space of the nodes.
-pub(super) fn is_crowded(metadata: &Metadata, replicas: &[NodeId]) -> bool {
+pub(super) fn could_span_more_racks(metadata: &Metadata, replicas: &[NodeId]) -> bool {
     free_nodes(metadata, replicas).any(|node| improves_spread(metadata, replicas, node))
 }
 
@@ -58,9 +58,9 @@ fn improves_spread(metadata: &Metadata, replicas: &[NodeId], node: NodeId) -> bo
             replicas.iter().filter_map(|node| metadata.node(*node)?.rack.as_ref()).collect();
         racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count() - 1).sum::<usize>()
     };
-    (0..replicas.len()).any(|place| {
+    (0..replicas.len()).any(|position| {
         let mut exchanged = replicas.to_vec();
-        exchanged[place] = node;
+        exchanged[position] = node;
         pairs(&exchanged) < pairs(replicas)
     })
 }

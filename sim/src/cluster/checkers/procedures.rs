@@ -23,19 +23,19 @@ pub struct Procedures {
     /// The nodes that each joining node replaces.
     predecessors: SortedMap<NodeId, Vec<NodeId>>,
     /// Time at which each replaced node was stopped while it was ready.
-    stopped: SortedMap<NodeId, Duration>,
+    stopped_at: SortedMap<NodeId, Duration>,
     /// Terms in which a leader that is being removed has chosen a successor that is being removed, too.
-    futile: BTreeSet<Term>,
+    futile_transfers: BTreeSet<Term>,
 }
 
 impl Procedures {
     /// Records that a node is stopped for good while it is ready.
-    pub fn wiped(&mut self, node: NodeId, now: Duration) {
-        self.stopped.insert(node, now);
+    pub fn on_disk_wiped(&mut self, node: NodeId, now: Duration) {
+        self.stopped_at.insert(node, now);
     }
 
     /// Records that a node has joined at the address of another one.
-    pub fn replaces(&mut self, node: NodeId, former: NodeId) {
+    pub fn record_replacement(&mut self, node: NodeId, former: NodeId) {
         let all = self.predecessors(former).iter().copied().chain([former]).collect();
         self.predecessors.insert(node, all);
     }
@@ -46,30 +46,35 @@ impl Procedures {
     }
 
     /// Checks a leadership transfer between two nodes that are being removed. A leader may not know of the removal yet.
-    pub fn transfers_among_leavers(&mut self, term: Term) -> Verdict {
-        self.futile.insert(term);
-        if self.futile.len() < FUTILE_TRANSFERS_LIMIT {
+    pub fn check_futile_transfer(&mut self, term: Term) -> Verdict {
+        self.futile_transfers.insert(term);
+        if self.futile_transfers.len() < FUTILE_TRANSFERS_LIMIT {
             return Ok(());
         }
         broken(
             Rule::Procedures,
-            format!("the nodes to be removed hand over to each other in the terms {:?}", self.futile),
+            format!(
+                "the nodes to be removed hand over to each other in the terms {:?}",
+                self.futile_transfers
+            ),
         )
     }
 
     /// Checks the committed membership: a replacement waits for the former member, and never enlarges the quorum.
-    pub fn judge_members(&mut self, members: &Membership, now: Duration) -> Verdict {
+    pub fn check_members(&mut self, members: &Membership, now: Duration) -> Verdict {
         let votes = |node: &NodeId| members.voters().contains(node);
-        if let Some((node, formers)) =
-            self.predecessors.iter().find(|(node, formers)| votes(node) && formers.iter().any(votes))
+        if let Some((node, predecessors)) = self
+            .predecessors
+            .iter()
+            .find(|(node, predecessors)| votes(node) && predecessors.iter().any(votes))
         {
             return broken(
                 Rule::Procedures,
-                format!("node {node} votes next to one of its predecessors {formers:?}"),
+                format!("node {node} votes next to one of its predecessors {predecessors:?}"),
             );
         }
         let silence = Duration::from_millis(to_u64(Knob::ReplacementMillis.or(30_000)));
-        let mut demoted = self.stopped.extract_if(.., |node, _| !votes(node));
+        let mut demoted = self.stopped_at.extract_if(.., |node, _| !votes(node));
         match demoted.find(|(_, at)| now + LAST_CONTACT < *at + silence) {
             None => Ok(()),
             Some((node, at)) => broken(

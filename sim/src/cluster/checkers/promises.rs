@@ -24,7 +24,7 @@ pub struct Promises {
 
 #[derive(Default)]
 struct Voter {
-    promised: Option<Duration>,
+    promised_at: Option<Duration>,
     /// Context of the last read that the leader has asked it to confirm, and the time of that.
     read_context: Bytes,
     read_received_at: Duration,
@@ -35,12 +35,12 @@ struct Voter {
 
 impl Promises {
     /// Records that a process of `node` started, as a member or not.
-    pub fn started(&mut self, node: u64, is_member: bool, now: Duration) {
-        self.voters.insert(node, Voter { promised: is_member.then_some(now), ..Voter::default() });
+    pub fn on_start(&mut self, node: u64, is_member: bool, now: Duration) {
+        self.voters.insert(node, Voter { promised_at: is_member.then_some(now), ..Voter::default() });
     }
 
     /// Records a message that `node` receives.
-    pub fn hears(&mut self, node: u64, message: &Message, now: Duration) {
+    pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
         if let Body::Vote(ballot) | Body::PreVote(ballot) = &message.body {
             let voter = self.voters.entry(node).or_default();
             voter.requests.entry(message.term).or_insert(now);
@@ -57,13 +57,13 @@ impl Promises {
     }
 
     /// Checks a message that `node` sends. A promise lasts for `length`.
-    pub fn sends(&mut self, node: u64, message: &Message, now: Duration, length: Duration) -> Verdict {
+    pub fn on_send(&mut self, node: u64, message: &Message, now: Duration, length: Duration) -> Verdict {
         let voter = self.voters.entry(node).or_default();
         if let Body::HeartbeatResponse { context, .. } = &message.body
             && !context.is_empty()
             && *context == voter.read_context
         {
-            voter.promised = Some(voter.read_received_at);
+            voter.promised_at = Some(voter.read_received_at);
         }
         let (Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict)) = &message.body else {
             return Ok(());
@@ -71,15 +71,15 @@ impl Promises {
         if !verdict.granted || voter.transfers.contains(&message.term) {
             return Ok(());
         }
-        let Some(promised) = voter.promised else { return Ok(()) };
-        let Some(requested) = voter.requests.get(&message.term) else { return Ok(()) };
-        if promised < *requested && now + SLACK < promised + length {
-            let what = format!(
+        let Some(promised_at) = voter.promised_at else { return Ok(()) };
+        let Some(requested_at) = voter.requests.get(&message.term) else { return Ok(()) };
+        if promised_at < *requested_at && now + SLACK < promised_at + length {
+            let description = format!(
                 "node {node} votes in term {} only {:?} after its promise",
                 message.term,
-                now - promised
+                now - promised_at
             );
-            return broken(Rule::ReadLeases, what);
+            return broken(Rule::ReadLeases, description);
         }
         Ok(())
     }

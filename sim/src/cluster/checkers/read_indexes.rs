@@ -23,12 +23,12 @@ fn key(call: CallId) -> (u64, u64, u64) {
 
 impl ReadIndexes {
     /// Records that a process of `node` started. Its requests have new IDs.
-    pub fn started(&mut self, node: u64) {
-        self.reads.retain(|(of, _), _| *of != node);
+    pub fn on_start(&mut self, node: u64) {
+        self.reads.retain(|(owner, _), _| *owner != node);
     }
 
     /// Records an input of `node`. `committed` is the highest commit index of any node.
-    pub fn input(&mut self, node: u64, input: &Input, committed: LogIndex) {
+    pub fn on_input(&mut self, node: u64, input: &Input, committed: LogIndex) {
         if let Input::Request { id, request: Request::Query { .. } | Request::Metadata, .. } = input {
             self.reads.insert((node, *id), committed);
         }
@@ -36,8 +36,8 @@ impl ReadIndexes {
 
     /// Checks an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other output concerns reads")]
-    pub fn output(&mut self, node: u64, output: &Output, committed: LogIndex) -> Verdict {
-        let (due, found, what) = match output {
+    pub fn on_output(&mut self, node: u64, output: &Output, committed: LogIndex) -> Verdict {
+        let (expected, found, action) = match output {
             Output::Send { message: message @ Message::ReadIndex(call), .. } if !message.is_probe() => {
                 self.calls.entry(key(*call)).or_insert(committed);
                 return Ok(());
@@ -50,11 +50,11 @@ impl ReadIndexes {
             }
             _ => return Ok(()),
         };
-        match due.zip(found).filter(|(due, found)| found < due) {
+        match expected.zip(found).filter(|(expected, found)| found < expected) {
             None => Ok(()),
-            Some((due, found)) => broken(
+            Some((expected, found)) => broken(
                 Rule::ReadIndexes,
-                format!("node {node} {what} {found}, but {due} was committed before the read began"),
+                format!("node {node} {action} {found}, but {expected} was committed before the read began"),
             ),
         }
     }
@@ -71,13 +71,13 @@ mod tests {
         let passes = |applied| {
             let mut checker = ReadIndexes::default();
             let id = RequestId::new(1);
-            checker.input(
+            checker.on_input(
                 1,
                 &Input::Request { id, from: Caller::Client, request: Request::Metadata },
                 LogIndex::new(5),
             );
             let reply = Reply::Answer { applied: LogIndex::new(applied), answer: "".into() };
-            checker.output(1, &Output::Reply { id, reply }, LogIndex::new(9)).is_ok()
+            checker.on_output(1, &Output::Reply { id, reply }, LogIndex::new(9)).is_ok()
         };
         assert_eq!([passes(5), passes(4)], [true, false]);
     }

@@ -1,8 +1,8 @@
 //! Raft thesis §6.4.1: a leader holds a read lease only while a quorum would not elect another node.
 //!
 //! A client observes a violated lease only if it writes through a new leader and reads from the old one before the lease
-//! expires. This checker judges each lease while it is held: a quorum must have heard from the leader within the shortest
-//! election timeout, and must not have voted since. It also judges each election against the leases of other nodes.
+//! expires. This checker verifies each lease while it is held: a quorum must have heard from the leader within the shortest
+//! election timeout, and must not have voted since. It also checks each election against the leases of other nodes.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -17,29 +17,29 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct ReadLeases {
     /// Time at which each node last heard from the leader of each term.
-    heard: SortedMap<(u64, Term), Duration>,
+    heard_at: SortedMap<(u64, Term), Duration>,
     /// Latest term in which each node has voted.
-    voted: SortedMap<u64, Term>,
+    voted_term: SortedMap<u64, Term>,
     /// Terms whose leaders have asked a successor to campaign.
     transferred: BTreeSet<Term>,
     /// Members of each leader that held a lease at the end of its last step.
-    held: SortedMap<u64, (Term, Membership)>,
+    leases: SortedMap<u64, (Term, Membership)>,
 }
 
 impl ReadLeases {
     /// Records a message that `node` receives.
-    pub fn hears(&mut self, node: u64, message: &Message, now: Duration) {
+    pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
         if matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. }) {
-            self.heard.insert((node, message.term), now);
+            self.heard_at.insert((node, message.term), now);
         }
     }
 
     /// Records a message that `node` sends.
-    pub fn sends(&mut self, node: u64, message: &Message) {
+    pub fn on_send(&mut self, node: u64, message: &Message) {
         if matches!(&message.body, Body::Vote(_))
             || matches!(&message.body, Body::VoteResponse(verdict) if verdict.granted)
         {
-            self.voted.insert(node, message.term);
+            self.voted_term.insert(node, message.term);
         }
         if message.body == Body::TimeoutNow {
             self.transferred.insert(message.term);
@@ -53,17 +53,22 @@ impl ReadLeases {
 
     /// Checks the lease that `leader` holds after a step, with its term and its members. Nodes that have not heard from it
     /// `since` may vote for another node.
-    pub fn holds(&mut self, leader: u64, lease: Option<(Term, &Membership)>, since: Duration) -> Verdict {
+    pub fn check_lease(
+        &mut self,
+        leader: u64,
+        lease: Option<(Term, &Membership)>,
+        since: Duration,
+    ) -> Verdict {
         let Some((term, members)) = lease else {
-            self.held.remove(&leader);
+            self.leases.remove(&leader);
             return Ok(());
         };
         let violation =
-            |why: &str| broken(Rule::ReadLeases, format!("node {leader} keeps its read lease {why}"));
+            |reason: &str| broken(Rule::ReadLeases, format!("node {leader} keeps its read lease {reason}"));
         if self.transferred.contains(&term) {
             return violation("after a leadership transfer");
         }
-        let (held_term, held_members) = self.held.entry(leader).or_insert_with(|| (term, members.clone()));
+        let (held_term, held_members) = self.leases.entry(leader).or_insert_with(|| (term, members.clone()));
         if *held_term != term || held_members != members {
             let is_alone = members.is_quorum(&NodeId::new(leader).into_iter().collect());
             let is_same_term = *held_term == term;
@@ -75,8 +80,8 @@ impl ReadLeases {
         }
         let is_bound = |node: &NodeId| {
             let has_heard = node.value() == leader
-                || self.heard.get(&(node.value(), term)).is_some_and(|heard| *heard >= since);
-            has_heard && self.voted.get(&node.value()).is_none_or(|voted| *voted <= term)
+                || self.heard_at.get(&(node.value(), term)).is_some_and(|heard_at| *heard_at >= since);
+            has_heard && self.voted_term.get(&node.value()).is_none_or(|voted| *voted <= term)
         };
         let bound: BTreeSet<NodeId> = members.members().filter(is_bound).collect();
         if members.is_quorum(&bound) {
@@ -90,14 +95,14 @@ impl ReadLeases {
 }
 
 /// Checks the election of `node` against the nodes that have a lease at that moment, and the terms of these leases.
-pub fn judge(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict {
-    match leases.iter().find(|(holder, of)| *holder != node && *of < term) {
+pub fn check(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict {
+    match leases.iter().find(|(holder, lease_term)| *holder != node && *lease_term < term) {
         None => Ok(()),
-        Some((holder, of)) => {
-            let what = format!(
-                "node {node} leads term {term} while node {holder} still answers reads alone, by its lease of term {of}"
+        Some((holder, lease_term)) => {
+            let description = format!(
+                "node {node} leads term {term} while node {holder} still answers reads alone, by its lease of term {lease_term}"
             );
-            broken(Rule::ReadLeases, what)
+            broken(Rule::ReadLeases, description)
         }
     }
 }
@@ -108,13 +113,13 @@ mod tests {
 
     #[test]
     fn an_election_during_the_lease_of_another_leader_is_a_violation() {
-        let judge = |leases: &[(u64, u64)]| {
+        let check = |leases: &[(u64, u64)]| {
             let leases: Vec<_> = leases.iter().map(|(node, term)| (*node, Term::new(*term))).collect();
-            judge(1, Term::new(5), &leases)
+            check(1, Term::new(5), &leases)
         };
-        assert_eq!(judge(&[]), Ok(()));
-        assert_eq!(judge(&[(1, 4)]), Ok(()), "it knows that its own lease has ended");
-        assert_eq!(judge(&[(2, 6)]), Ok(()), "this election came late: a later leader exists");
-        assert!(judge(&[(2, 4)]).is_err());
+        assert_eq!(check(&[]), Ok(()));
+        assert_eq!(check(&[(1, 4)]), Ok(()), "it knows that its own lease has ended");
+        assert_eq!(check(&[(2, 6)]), Ok(()), "this election came late: a later leader exists");
+        assert!(check(&[(2, 4)]).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! (Ours, operating) A node reports that it is ready only if the conditions of the manual hold.
 //!
 //! An operator stops the next node as soon as this one is ready. A false signal costs the quorum or a partition only if the
-//! timing is unlucky, so the checker judges the signal itself, on every node and all the time.
+//! timing is unlucky, so the checker verifies the signal itself, on every node and all the time.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -14,63 +14,64 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Longest time for which a successful catch-up check counts: six seconds, on the slowest clock.
-pub(super) const VALID: Duration = Duration::from_secs(11);
+pub(super) const CATCH_UP_VALIDITY: Duration = Duration::from_secs(11);
 
 /// Remembers what each node must have caught up with.
 #[derive(Default)]
 pub struct Readiness {
-    /// The commit index of the cluster over the last [`VALID`].
+    /// The commit index of the cluster over the last [`CATCH_UP_VALIDITY`].
     commits: VecDeque<(Duration, LogIndex)>,
     /// Commit index of the cluster when the process of each node started.
-    started: SortedMap<u64, LogIndex>,
+    commit_at_start: SortedMap<u64, LogIndex>,
     /// Time at which each node last took a commit index from a deposed leader.
-    misled: SortedMap<u64, Duration>,
+    deposed_leader_at: SortedMap<u64, Duration>,
 }
 
 impl Readiness {
     /// Records that the commit index of the cluster has advanced.
-    pub fn committed(&mut self, index: LogIndex, now: Duration) {
+    pub fn on_commit(&mut self, index: LogIndex, now: Duration) {
         self.commits.push_back((now, index));
-        while self.commits.get(1).is_some_and(|(at, _)| *at + VALID <= now) {
+        while self.commits.get(1).is_some_and(|(at, _)| *at + CATCH_UP_VALIDITY <= now) {
             self.commits.pop_front();
         }
     }
 
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
-        self.started.insert(node, self.commits.back().map(|(_, index)| *index).unwrap_or_default());
+    pub fn on_start(&mut self, node: u64) {
+        self.commit_at_start.insert(node, self.commits.back().map(|(_, index)| *index).unwrap_or_default());
     }
 
     /// Records that `node` takes the commit index of a leader that has a successor. It cannot know that.
-    pub fn misled(&mut self, node: u64, now: Duration) {
-        self.misled.insert(node, now);
+    pub fn record_deposed_leader(&mut self, node: u64, now: Duration) {
+        self.deposed_leader_at.insert(node, now);
     }
 
     /// Returns whether a deposed leader may have told a node that it has caught up.
-    pub fn is_misled(&self, node: NodeId, now: Duration) -> bool {
-        self.misled.get(&node.value()).is_some_and(|at| now < *at + VALID)
+    pub fn trusts_deposed_leader(&self, node: NodeId, now: Duration) -> bool {
+        self.deposed_leader_at.get(&node.value()).is_some_and(|at| now < *at + CATCH_UP_VALIDITY)
     }
 
     /// Checks that a node which reports that it is ready has caught up.
-    pub fn judge_log(&self, node: NodeId, applied: LogIndex, now: Duration) -> Verdict {
-        let earlier = self.commits.front().filter(|(at, _)| *at + VALID <= now).map(|(_, index)| index);
-        match earlier.max(self.started.get(&node.value())).filter(|due| applied < **due) {
+    pub fn check_log(&self, node: NodeId, applied: LogIndex, now: Duration) -> Verdict {
+        let earlier =
+            self.commits.front().filter(|(at, _)| *at + CATCH_UP_VALIDITY <= now).map(|(_, index)| index);
+        match earlier.max(self.commit_at_start.get(&node.value())).filter(|expected| applied < **expected) {
             None => Ok(()),
-            Some(due) => unready(
+            Some(expected) => unready(
                 node,
-                &format!("it has applied only {applied}, and {due} was committed before its last check"),
+                &format!("it has applied only {applied}, and {expected} was committed before its last check"),
             ),
         }
     }
 
     /// Checks the role and the replicas of such a node. It replaces the nodes in `predecessors`.
-    pub fn judge_duties(
+    pub fn check_duties(
         node: NodeId,
         members: &Membership,
         metadata: &Metadata,
         predecessors: &[NodeId],
     ) -> Verdict {
-        let violation = |why: String| unready(node, &why);
+        let violation = |reason: String| unready(node, &reason);
         if let Some(former) = predecessors.iter().find(|former| members.is_voter(**former)) {
             return violation(format!("its predecessor {former} is a voter"));
         }
@@ -81,9 +82,9 @@ impl Readiness {
         if let Some(id) = find(metadata, node, |record| lacks(record) && !is_arriving(record)) {
             return violation(format!("it is not in sync for {id}"));
         }
-        let takers =
+        let candidates =
             metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
-        if takers.map(|(other, _)| other).max() == Some(node)
+        if candidates.map(|(other, _)| other).max() == Some(node)
             && let Some(id) = members.removed().iter().find_map(|former| find(metadata, *former, lacks))
         {
             return violation(format!("a removed member still has a replica of {id}"));
@@ -92,14 +93,14 @@ impl Readiness {
     }
 }
 
-fn unready(node: NodeId, why: &str) -> Verdict {
-    broken(Rule::Readiness, format!("node {node} is ready, although {why}"))
+fn unready(node: NodeId, reason: &str) -> Verdict {
+    broken(Rule::Readiness, format!("node {node} is ready, although {reason}"))
 }
 
 /// Finds a partition of a node, and describes it.
-fn find(metadata: &Metadata, node: NodeId, is_it: impl Fn(&Partition) -> bool) -> Option<String> {
-    let mut held = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
-    held.find(|(_, record)| is_it(record)).map(|(id, record)| format!("{id}: {record:?}"))
+fn find(metadata: &Metadata, node: NodeId, predicate: impl Fn(&Partition) -> bool) -> Option<String> {
+    let mut partitions = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
+    partitions.find(|(_, record)| predicate(record)).map(|(id, record)| format!("{id}: {record:?}"))
 }
 
 #[cfg(test)]
@@ -112,12 +113,12 @@ mod tests {
         let members = Membership::of_voters([former, node]);
         let metadata = Metadata::default();
         let mut checker = Readiness::default();
-        checker.committed(LogIndex::new(7), Duration::ZERO);
-        checker.started(2);
-        checker.committed(LogIndex::new(9), Duration::from_secs(1));
+        checker.on_commit(LogIndex::new(7), Duration::ZERO);
+        checker.on_start(2);
+        checker.on_commit(LogIndex::new(9), Duration::from_secs(1));
         let passes = |applied, predecessors: &[NodeId], seconds| {
-            let log = checker.judge_log(node, LogIndex::new(applied), Duration::from_secs(seconds));
-            log.and(Readiness::judge_duties(node, &members, &metadata, predecessors)).is_ok()
+            let log = checker.check_log(node, LogIndex::new(applied), Duration::from_secs(seconds));
+            log.and(Readiness::check_duties(node, &members, &metadata, predecessors)).is_ok()
         };
         assert_eq!([passes(7, &[], 2), passes(6, &[], 2), passes(9, &[former], 2)], [true, false, false]);
     }

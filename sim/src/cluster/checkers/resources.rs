@@ -36,7 +36,7 @@ impl LogUsage {
 }
 
 /// Checks the number of outputs that `node` returned at once.
-pub(super) fn judge_outputs(node: u64, outputs: u64) -> Verdict {
+pub(super) fn check_outputs(node: u64, outputs: u64) -> Verdict {
     if outputs <= OUTPUTS_MAX {
         return Ok(());
     }
@@ -44,17 +44,20 @@ pub(super) fn judge_outputs(node: u64, outputs: u64) -> Verdict {
 }
 
 /// Checks the work of one step of `node`.
-pub(super) fn judge_effort(node: u64, effort: u64) -> Verdict {
+pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
     if effort <= EFFORT_MAX {
         return Ok(());
     }
-    let took = effort::UNIT * saturating_u32(effort);
-    broken(Rule::Resources, format!("one step of node {node} is work for {took:?}, and stops its heartbeats"))
+    let duration = effort::UNIT * saturating_u32(effort);
+    broken(
+        Rule::Resources,
+        format!("one step of node {node} is work for {duration:?}, and stops its heartbeats"),
+    )
 }
 
 /// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
 /// the row after each chunk.
-pub(super) fn judge_journal(node: u64, excess: u64, sent: u64) -> Verdict {
+pub(super) fn check_journal(node: u64, excess: u64, sent: u64) -> Verdict {
     let limit = to_u64(Knob::ReaderBytes.or(16 << 20)) + 2 * sent;
     if excess <= limit {
         return Ok(());
@@ -66,7 +69,7 @@ pub(super) fn judge_journal(node: u64, excess: u64, sent: u64) -> Verdict {
 }
 
 /// Checks a data directory against the bounds in the library's `storage/segments/room.rs`.
-pub(super) fn judge_directory(node: u64, usage: LogUsage) -> Verdict {
+pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
     let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
     // A simulated segment holds only a few writes, so up to half of it stays unused.
@@ -79,7 +82,7 @@ pub(super) fn judge_directory(node: u64, usage: LogUsage) -> Verdict {
 }
 
 /// Checks the size of a batch that `node` writes.
-pub(super) fn judge_batch(node: u64, batch: &WriteBatch) -> Verdict {
+pub(super) fn check_batch(node: u64, batch: &WriteBatch) -> Verdict {
     let bytes: usize = batch.entries.iter().map(|entry| entry.length()).sum();
     if bytes <= BATCH_BYTES_MAX {
         return Ok(());
@@ -96,11 +99,11 @@ mod tests {
 
     #[test]
     fn resource_usage_above_its_bound_is_a_violation() {
-        assert_eq!(judge_outputs(1, 10), Ok(()));
-        assert!(judge_outputs(1, OUTPUTS_MAX + 1).is_err());
-        assert_eq!(judge_effort(1, EFFORT_MAX), Ok(()));
-        assert!(judge_effort(1, EFFORT_MAX + 1).is_err());
-        assert!(judge_journal(1, 17 << 20, 1 << 20).is_ok() && judge_journal(1, 17 << 20, 0).is_err());
+        assert_eq!(check_outputs(1, 10), Ok(()));
+        assert!(check_outputs(1, OUTPUTS_MAX + 1).is_err());
+        assert_eq!(check_effort(1, EFFORT_MAX), Ok(()));
+        assert!(check_effort(1, EFFORT_MAX + 1).is_err());
+        assert!(check_journal(1, 17 << 20, 1 << 20).is_ok() && check_journal(1, 17 << 20, 0).is_err());
         let usage = LogUsage {
             used: 2102,
             records: 100,
@@ -110,11 +113,11 @@ mod tests {
             segments_per_snapshot: 4,
         };
         assert!(
-            judge_directory(1, usage).is_ok()
-                && judge_directory(1, LogUsage { used: 2103, ..usage }).is_err()
+            check_directory(1, usage).is_ok()
+                && check_directory(1, LogUsage { used: 2103, ..usage }).is_err()
         );
         let mut large = entry(2, 2, "");
         large.content = Content::Command(Bytes::from(vec![0; BATCH_BYTES_MAX + 1]));
-        assert!(judge_batch(1, &batch(vec![large])).is_err());
+        assert!(check_batch(1, &batch(vec![large])).is_err());
     }
 }

@@ -20,84 +20,86 @@ const SLACK: Duration = Duration::from_secs(6);
 #[derive(Default)]
 pub(super) struct Retained {
     /// Retention of each topic, by the version of the topic.
-    said: SortedMap<TopicId, SortedMap<u32, Retention>>,
+    retentions: SortedMap<TopicId, SortedMap<u32, Retention>>,
     /// Version of each topic that each node knew at its last check.
-    heard: SortedMap<(u64, TopicId), u32>,
+    known_versions: SortedMap<(u64, TopicId), u32>,
     /// Version that each node knew before the check that followed its last batch.
-    since: SortedMap<(u64, TopicId), u32>,
+    oldest_versions: SortedMap<(u64, TopicId), u32>,
     /// Nodes that have written a batch since their last check.
     has_written: BTreeSet<u64>,
     /// Topics that have changed on each node since its last check.
-    stirred: BTreeSet<(u64, TopicId)>,
+    dirty: BTreeSet<(u64, TopicId)>,
 }
 
 impl Retained {
     /// Records that a process of `node` started. It knows whatever versions its disk holds.
-    pub(super) fn started(&mut self, node: u64) {
-        self.heard.retain(|(of, _), _| *of != node);
-        self.since.retain(|(of, _), _| *of != node);
-        self.stirred.retain(|(of, _)| *of != node);
+    pub(super) fn on_start(&mut self, node: u64) {
+        self.known_versions.retain(|(key, _), _| *key != node);
+        self.oldest_versions.retain(|(key, _), _| *key != node);
+        self.dirty.retain(|(key, _)| *key != node);
         self.has_written.remove(&node);
     }
 
     /// Records that `node` writes a batch.
-    pub(super) fn written(&mut self, node: u64) {
+    pub(super) fn on_write(&mut self, node: u64) {
         self.has_written.insert(node);
     }
 
     /// Records that the metadata of a topic has changed on `node`.
-    pub(super) fn changed(&mut self, node: u64, id: TopicId) {
-        self.stirred.insert((node, id));
+    pub(super) fn on_topic_change(&mut self, node: u64, id: TopicId) {
+        self.dirty.insert((node, id));
     }
 
     /// Records the retentions that `node` knows, before its drops are checked.
-    pub(super) fn note(&mut self, node: u64, metadata: &Metadata) {
-        for (id, topic) in self.news(node).into_iter().filter_map(|id| Some((id, metadata.topic(id)?))) {
-            self.said.entry(id).or_default().insert(topic.version, topic.spec.retention);
+    pub(super) fn record_changed_topics(&mut self, node: u64, metadata: &Metadata) {
+        for (id, topic) in
+            self.changed_topics(node).into_iter().filter_map(|id| Some((id, metadata.topic(id)?)))
+        {
+            self.retentions.entry(id).or_default().insert(topic.version, topic.spec.retention);
         }
     }
 
     /// Records the retention of a topic in a version. A node that recovers applies its log without showing the changes.
-    pub(super) fn knows(&mut self, id: TopicId, version: u32, retention: Retention) {
-        self.said.entry(id).or_default().insert(version, retention);
+    pub(super) fn record_retention(&mut self, id: TopicId, version: u32, retention: Retention) {
+        self.retentions.entry(id).or_default().insert(version, retention);
     }
 
     /// Records the topic versions that `node` knows, after its drops were checked.
-    pub(super) fn settled(&mut self, node: u64, metadata: &Metadata) {
+    pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
         if self.has_written.remove(&node) {
-            let heard = self.heard.range(every_topic(node));
-            self.since.extend(heard.map(|(of, version)| (*of, *version)));
+            let known_versions = self.known_versions.range(every_topic(node));
+            self.oldest_versions.extend(known_versions.map(|(key, version)| (*key, *version)));
         }
-        for id in self.news(node) {
-            self.stirred.remove(&(node, id));
+        for id in self.changed_topics(node) {
+            self.dirty.remove(&(node, id));
             if let Some(topic) = metadata.topic(id) {
-                self.heard.insert((node, id), topic.version);
+                self.known_versions.insert((node, id), topic.version);
             }
         }
     }
 
-    fn news(&self, node: u64) -> Vec<TopicId> {
-        self.stirred.range(every_topic(node)).map(|(_, id)| *id).collect()
+    fn changed_topics(&self, node: u64) -> Vec<TopicId> {
+        self.dirty.range(every_topic(node)).map(|(_, id)| *id).collect()
     }
 
-    /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `left` bytes. `age`
+    /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `remaining_bytes` bytes. `age`
     /// is the age of the youngest dropped batch, if known.
     pub(super) fn allows(
         &self,
         node: u64,
         id: TopicId,
         version: u32,
-        left: u64,
+        remaining_bytes: u64,
         age: Option<Duration>,
     ) -> bool {
-        let since = self.since.get(&(node, id)).copied().unwrap_or(0);
+        let since = self.oldest_versions.get(&(node, id)).copied().unwrap_or(0);
         let allows = |Retention { bytes, seconds }: &Retention| {
-            let is_old = |kept: u32| age.is_none_or(|age| age + SLACK >= Duration::from_secs(kept.into()));
-            seconds.is_some_and(is_old) || bytes.is_some_and(|kept| left >= kept)
+            let is_old = |limit: u32| age.is_none_or(|age| age + SLACK >= Duration::from_secs(limit.into()));
+            seconds.is_some_and(is_old) || bytes.is_some_and(|limit| remaining_bytes >= limit)
         };
-        self.said
-            .get(&id)
-            .is_some_and(|said| said.range(since.min(version)..=version).any(|(_, it)| allows(it)))
+        self.retentions.get(&id).is_some_and(|retentions| {
+            retentions.range(since.min(version)..=version).any(|(_, retention)| allows(retention))
+        })
     }
 }
 
@@ -111,38 +113,38 @@ mod tests {
 
     const TOPIC: TopicId = TopicId::new(1);
 
-    fn said(versions: &[(u32, Option<u64>)]) -> Retained {
+    fn retentions(versions: &[(u32, Option<u64>)]) -> Retained {
         let row =
             versions.iter().map(|(version, bytes)| (*version, Retention { bytes: *bytes, seconds: None }));
-        Retained { said: [(TOPIC, row.collect())].into(), ..Retained::default() }
+        Retained { retentions: [(TOPIC, row.collect())].into(), ..Retained::default() }
     }
 
     #[test]
     fn remaining_records_must_satisfy_the_retention_policy() {
-        let retained = said(&[(1, Some(500))]);
+        let retained = retentions(&[(1, Some(500))]);
         assert!(retained.allows(1, TOPIC, 1, 500, None));
         assert!(!retained.allows(1, TOPIC, 1, 499, None));
-        assert!(!said(&[(1, None)]).allows(1, TOPIC, 1, 500, None));
+        assert!(!retentions(&[(1, None)]).allows(1, TOPIC, 1, 500, None));
     }
 
     #[test]
     fn records_deleted_by_age_must_be_old_enough() {
-        let kept = Retention { bytes: None, seconds: Some(60) };
-        let said = SortedMap::from([(TOPIC, SortedMap::from([(1, kept)]))]);
-        let retained = Retained { said, ..Retained::default() };
+        let limit = Retention { bytes: None, seconds: Some(60) };
+        let retentions = SortedMap::from([(TOPIC, SortedMap::from([(1, limit)]))]);
+        let retained = Retained { retentions, ..Retained::default() };
         let allows = |age| retained.allows(1, TOPIC, 1, 0, Some(Duration::from_secs(age)));
         assert!(allows(60) && !allows(50));
     }
 
     #[test]
     fn deletion_is_a_violation_only_if_decided_after_retention_was_extended() {
-        let mut retained = said(&[(1, Some(300)), (2, None)]);
+        let mut retained = retentions(&[(1, Some(300)), (2, None)]);
         let settle = |retained: &mut Retained, writes: bool, version| {
             if writes {
-                retained.written(1);
+                retained.on_write(1);
             }
-            retained.settled(1, &Metadata::default());
-            retained.heard.insert((1, TOPIC), version);
+            retained.on_drained(1, &Metadata::default());
+            retained.known_versions.insert((1, TOPIC), version);
         };
         settle(&mut retained, true, 1);
         assert!(retained.allows(1, TOPIC, 2, 392, None), "heard of in the same step: seed 7970");

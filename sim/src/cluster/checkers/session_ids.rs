@@ -9,26 +9,27 @@ use super::{Rule, Verdict, broken};
 /// Remembers the session IDs that clients received.
 #[derive(Default)]
 pub struct SessionIds {
-    told: BTreeSet<LogIndex>,
+    assigned: BTreeSet<LogIndex>,
     /// Highest ID that was assigned before the cluster continued with one node.
-    former: LogIndex,
+    highest_before_recovery: LogIndex,
 }
 
 impl SessionIds {
     /// Checks the ID of a session that `node` opens for a client.
-    pub fn opened(&mut self, node: u64, session: LogIndex) -> Verdict {
-        if session > self.former && self.told.insert(session) {
+    pub fn on_open(&mut self, node: u64, session: LogIndex) -> Verdict {
+        if session > self.highest_before_recovery && self.assigned.insert(session) {
             return Ok(());
         }
-        let former = self.former;
-        let what =
+        let former = self.highest_before_recovery;
+        let description =
             format!("node {node} opens session {session}, which was told before, or is not above {former}");
-        broken(Rule::SessionIds, what)
+        broken(Rule::SessionIds, description)
     }
 
     /// Records that the cluster continues with one node.
-    pub fn continues_alone(&mut self) {
-        self.former = self.told.last().copied().unwrap_or_default().max(self.former);
+    pub fn on_recovery(&mut self) {
+        self.highest_before_recovery =
+            self.assigned.last().copied().unwrap_or_default().max(self.highest_before_recovery);
     }
 }
 
@@ -40,11 +41,11 @@ mod tests {
     fn reused_or_decreasing_session_id_after_recovery_is_a_violation() {
         let mut checker = SessionIds::default();
         let id = LogIndex::new;
-        assert_eq!(checker.opened(1, id(9)), Ok(()));
-        assert_eq!(checker.opened(2, id(5)), Ok(()), "an answer may be late");
-        assert!(checker.opened(2, id(9)).is_err());
-        checker.continues_alone();
-        assert!(checker.opened(1, id(7)).is_err());
-        assert_eq!(checker.opened(1, id(10)), Ok(()));
+        assert_eq!(checker.on_open(1, id(9)), Ok(()));
+        assert_eq!(checker.on_open(2, id(5)), Ok(()), "an answer may be late");
+        assert!(checker.on_open(2, id(9)).is_err());
+        checker.on_recovery();
+        assert!(checker.on_open(1, id(7)).is_err());
+        assert_eq!(checker.on_open(1, id(10)), Ok(()));
     }
 }

@@ -23,9 +23,9 @@ pub struct StateMachineSafety {
     /// Applied command at each index, with its answer and the version of the rules.
     executed: SortedMap<LogIndex, Executed>,
     /// First and last index of the range that each running node has applied.
-    reached: SortedMap<u64, (LogIndex, LogIndex)>,
+    applied_ranges: SortedMap<u64, (LogIndex, LogIndex)>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
-    places: SortedMap<u128, LogIndex>,
+    indexes: SortedMap<u128, LogIndex>,
     /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
     installed: SortedMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
@@ -82,28 +82,32 @@ impl StateMachineSafety {
     }
 
     /// Records that `node` started. Its state machine begins after its snapshot.
-    pub fn started(&mut self, node: u64, snapshot: Option<LogIndex>) {
+    pub fn on_start(&mut self, node: u64, snapshot: Option<LogIndex>) {
         let start = snapshot.unwrap_or_default();
         self.installed.remove(&node);
-        self.reached.insert(node, (start, start));
+        self.applied_ranges.insert(node, (start, start));
     }
 
     /// Records that the cluster continues with one node, which has the committed log up to `shared`. The commands
     /// after that, up to `last`, are lost.
-    pub fn continues_alone(&mut self, shared: LogIndex, last: LogIndex) {
+    pub fn on_recovery(&mut self, shared: LogIndex, last: LogIndex) {
         if let Some(rows) = self.adopted.as_mut().filter(|rows| rows.shared > shared) {
-            rows.ahead = self.executed.range(shared.next()..=rows.shared).map(|(_, it)| it.clone()).collect();
+            rows.ahead = self
+                .executed
+                .range(shared.next()..=rows.shared)
+                .map(|(_, executed)| executed.clone())
+                .collect();
             rows.shared = shared;
         }
         for lost in self.executed.split_off(&shared.next()).into_values() {
-            self.places.remove(&xxh3_128(&lost.command));
+            self.indexes.remove(&xxh3_128(&lost.command));
         }
-        self.reached.clear();
+        self.applied_ranges.clear();
         self.lost = Some((shared, last));
     }
 
     /// Records that the survivor's database ends at `last`, whatever its log has before `until`.
-    pub(super) fn adopts_rows(&mut self, last: LogIndex, until: LogIndex) {
+    pub(super) fn adopt_rows(&mut self, last: LogIndex, until: LogIndex) {
         self.adopted = Some(AdoptedRows { shared: last, until, ahead: Vec::new() });
     }
 
@@ -114,41 +118,42 @@ impl StateMachineSafety {
 
     /// Checks whether an operation is a command that was executed, and not lost since.
     pub fn has_executed(&self, operation: &Operation) -> bool {
-        matches!(&operation.call, Call::Command(command) if self.place_of(&operation.ticket.wrap(command)).is_some())
+        matches!(&operation.call, Call::Command(command) if self.index_of(&operation.ticket.wrap(command)).is_some())
     }
 
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
-    pub fn write(&mut self, node: u64, batch: &WriteBatch) {
+    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         self.installed.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));
     }
 
     /// Records that all commands of a step of `node` have been checked.
-    pub fn settled(&mut self, node: u64) {
+    pub fn on_drained(&mut self, node: u64) {
         if let Some(snapshot) = self.installed.remove(&node) {
-            self.started(node, Some(snapshot));
+            self.on_start(node, Some(snapshot));
         }
     }
 
     /// Checks a command that `node` has applied, and its answer. `app` describes them if something is wrong.
-    pub fn applied(&mut self, app: &impl Describe, node: u64, executed: &Executed) -> Verdict {
+    pub fn on_apply(&mut self, app: &impl Describe, node: u64, executed: &Executed) -> Verdict {
         let Executed { index, command, .. } = executed;
         let index = *index;
-        let violation = |what: String| broken(Rule::StateMachineSafety, what);
+        let violation = |description: String| broken(Rule::StateMachineSafety, description);
         if self.installed.get(&node).is_some_and(|snapshot| *snapshot < index) {
-            self.settled(node);
+            self.on_drained(node);
         }
-        let (_, reached) = self.reached.entry(node).or_default();
-        if *reached >= index {
+        let (_, last_applied) = self.applied_ranges.entry(node).or_default();
+        if *last_applied >= index {
             return violation(format!("node {node} went back to index {index}"));
         }
-        let between = (Bound::Excluded(*reached), Bound::Excluded(index));
+        let between = (Bound::Excluded(*last_applied), Bound::Excluded(index));
         if let Some((skipped, _)) = self.executed.range(between).next() {
             return violation(format!("node {node} left out the command at index {skipped}"));
         }
-        *reached = index;
+        *last_applied = index;
         let is_new = !self.executed.contains_key(&index);
-        let left_out = |(start, reached): &(LogIndex, LogIndex)| *start < index && index < *reached;
-        if let Some((other, _)) = self.reached.iter().find(|(_, range)| is_new && left_out(range)) {
+        let has_skipped =
+            |(start, last_applied): &(LogIndex, LogIndex)| *start < index && index < *last_applied;
+        if let Some((other, _)) = self.applied_ranges.iter().find(|(_, range)| is_new && has_skipped(range)) {
             return violation(format!("node {other} left out the command at index {index}"));
         }
         let first = self.executed.entry(index).or_insert_with(|| executed.clone());
@@ -161,9 +166,11 @@ impl StateMachineSafety {
             // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
             return Ok(());
         }
-        let place = *self.places.entry(xxh3_128(command)).or_insert(index);
-        if place != index {
-            return violation(format!("node {node} executed at index {index} what was executed at {place}"));
+        let first_index = *self.indexes.entry(xxh3_128(command)).or_insert(index);
+        if first_index != index {
+            return violation(format!(
+                "node {node} executed at index {index} what was executed at {first_index}"
+            ));
         }
         Ok(())
     }
@@ -174,19 +181,19 @@ impl StateMachineSafety {
     }
 
     /// Returns the index at which a command was applied, if it was.
-    pub fn place_of(&self, command: &[u8]) -> Option<LogIndex> {
-        self.places.get(&xxh3_128(command)).copied()
+    pub fn index_of(&self, command: &[u8]) -> Option<LogIndex> {
+        self.indexes.get(&xxh3_128(command)).copied()
     }
 
     /// Checks that `node` has neither applied a command nor started from a snapshot of applied commands.
     pub fn has_executed_nothing(&self, node: u64) -> bool {
-        self.reached.get(&node).is_none_or(|(_, reached)| *reached == LogIndex::default())
+        self.applied_ranges.get(&node).is_none_or(|(_, last_applied)| *last_applied == LogIndex::default())
     }
 
     /// Returns the first index that another node has applied and `node` has not.
     pub fn first_gap(&self, node: u64) -> Option<LogIndex> {
-        let (_, reached) = self.reached.get(&node).copied().unwrap_or_default();
-        let beyond = (Bound::Excluded(reached), Bound::Unbounded);
+        let (_, last_applied) = self.applied_ranges.get(&node).copied().unwrap_or_default();
+        let beyond = (Bound::Excluded(last_applied), Bound::Unbounded);
         self.executed.range(beyond).next().map(|(index, _)| *index)
     }
 }
@@ -206,10 +213,10 @@ fn difference(
     app: &impl Describe,
     node: u64,
     first: &Executed,
-    now: &Executed,
+    current: &Executed,
     is_without_tickets: bool,
 ) -> String {
-    let index = now.index;
+    let index = current.index;
     let bare = |executed: &Executed| match Ticket::unwrap(&executed.command) {
         Some((_, bare)) if !is_without_tickets => executed.command.slice_ref(bare),
         Some(_) | None => executed.command.clone(),
@@ -218,30 +225,30 @@ fn difference(
         let bare = bare(executed);
         app.command_text(&bare).unwrap_or_else(|| brief(&bare))
     };
-    if first.command != now.command {
+    if first.command != current.command {
         let first = command(first);
-        let now = command(now);
+        let current = command(current);
         return format!(
-            "node {node} executed another command at index {index} than a node before it: {now}, not {first}"
+            "node {node} executed another command at index {index} than a node before it: {current}, not {first}"
         );
     }
-    if first.version != now.version {
+    if first.version != current.version {
         return format!(
             "node {node} executed the command at index {index} by version {}, and a node before it by version {}: {}",
-            now.version,
+            current.version,
             first.version,
-            command(now)
+            command(current)
         );
     }
     let answer = |executed: &Executed| {
         let described = app.answer_text(&bare(executed), &executed.answer);
         described.unwrap_or_else(|| brief(&executed.answer))
     };
-    let what = command(now);
+    let command_text = command(current);
     let first = answer(first);
-    let now = answer(now);
+    let current = answer(current);
     format!(
-        "node {node} got another answer at index {index} than a node before it: to {what}, {now}, not {first}"
+        "node {node} got another answer at index {index} than a node before it: to {command_text}, {current}, not {first}"
     )
 }
 
@@ -264,7 +271,7 @@ mod tests {
         ) -> Verdict {
             let app = DefaultApp::new(&Shape::light(1));
             let command = command.into();
-            self.applied(&app, node, &Executed { index, version: 1, command, answer: answer.into() })
+            self.on_apply(&app, node, &Executed { index, version: 1, command, answer: answer.into() })
         }
     }
 
@@ -294,7 +301,7 @@ mod tests {
     fn regression_without_a_restart_is_a_violation() {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
-        checker.started(1, None);
+        checker.on_start(1, None);
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         assert!(apply(&mut checker, 1, 2, "a").is_err());
     }

@@ -22,9 +22,9 @@ use super::{Rule, Verdict, broken};
 const APPLIED_MAX: usize = 2048;
 /// Budget for the entries in appends, and the entries that each follower gets beyond it.
 const SENT_MAX: usize = 4096;
-const SENT_BEYOND: usize = 16;
+const SENT_OVER_BUDGET: usize = 16;
 /// First bytes of the results that the node itself returns, such as its health. They are short, and have no budget.
-const OWN_ANSWER: &[u8] = b"\0\xf1node query";
+const NODE_QUERY_PREFIX: &[u8] = b"\0\xf1node query";
 /// Longest time for which a command waits for others to share its append.
 const BATCHING_DELAY: Duration = Duration::from_millis(2);
 
@@ -47,8 +47,8 @@ struct Step {
     raft_inputs: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
     is_exempt: bool,
-    answers: Tally,
-    sent: SortedMap<NodeId, Tally>,
+    answers: BudgetUse,
+    sent: SortedMap<NodeId, BudgetUse>,
     changes: Vec<(LogIndex, Vec<Delta>)>,
 }
 
@@ -60,12 +60,12 @@ struct LogState {
 
 /// A sum of items. One item may exceed a budget, so the largest one does not count.
 #[derive(Clone, Copy, Default)]
-struct Tally {
+struct BudgetUse {
     sum: usize,
     largest: usize,
 }
 
-impl Tally {
+impl BudgetUse {
     fn add(&mut self, item: usize) {
         self.sum += item;
         self.largest = self.largest.max(item);
@@ -83,12 +83,12 @@ impl Steps {
     }
 
     /// Records that a process of `node` started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.nodes.remove(&node);
     }
 
     /// Records an input of `node`. A report of an unreachable peer belongs to the drain.
-    pub fn input(&mut self, node: u64, input: &Input) {
+    pub fn on_input(&mut self, node: u64, input: &Input) {
         let step = self.nodes.entry(node).or_default();
         if !matches!(input, Input::Unreachable(_)) {
             step.inputs += 1;
@@ -100,10 +100,12 @@ impl Steps {
 
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no budget")]
-    pub fn output(&mut self, node: u64, output: &Output) {
+    pub fn on_output(&mut self, node: u64, output: &Output) {
         let step = self.nodes.entry(node).or_default();
         match output {
-            Output::Reply { reply: Reply::Answer { answer, .. }, .. } if !answer.starts_with(OWN_ANSWER) => {
+            Output::Reply { reply: Reply::Answer { answer, .. }, .. }
+                if !answer.starts_with(NODE_QUERY_PREFIX) =>
+            {
                 step.answers.add(answer.len());
             }
             Output::Send {
@@ -123,13 +125,19 @@ impl Steps {
     }
 
     /// Checks the step that `node` has completed at this time of its own clock.
-    pub fn ended<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) -> Verdict {
+    pub fn on_step_end<S: StateMachine>(
+        &mut self,
+        node: u64,
+        machine: &Node<S>,
+        local_time: Instant,
+    ) -> Verdict {
         let after =
             machine.indexes().map(|indexes| LogState { indexes, first_in_memory: machine.first_entry() });
         let step = self.nodes.insert(node, Step { before: after, ..Step::default() }).unwrap_or_default();
-        let violation = |what: String| broken(Rule::Resources, format!("in one step, node {node} {what}"));
+        let violation =
+            |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
         let allowed = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
-        if self.answer_bytes.is_some_and(|most| step.answers.counted() > allowed(most)) {
+        if self.answer_bytes.is_some_and(|limit| step.answers.counted() > allowed(limit)) {
             return violation(format!("returns {} bytes of query results", step.answers.sum));
         }
         // A new cluster holds its first commands until it has its feature level.
@@ -137,7 +145,7 @@ impl Steps {
             machine.commands_waiting() > 0 && machine.metadata().feature_level() == FEATURE_LEVEL;
         if has_ready_commands
             && machine.halted().is_none()
-            && machine.deadline() > Some(local + BATCHING_DELAY)
+            && machine.deadline() > Some(local_time + BATCHING_DELAY)
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
@@ -160,8 +168,8 @@ impl Steps {
             return violation(format!("applies {applied} entries, and examines {examined} partitions"));
         }
         // Each input and each proposal has a budget of its own.
-        let most = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_BEYOND);
-        match step.sent.iter().find(|(_, sent)| sent.counted() > most) {
+        let limit = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_OVER_BUDGET);
+        match step.sent.iter().find(|(_, sent)| sent.counted() > limit) {
             Some((to, sent)) if step.inputs == 1 && step.raft_inputs == 1 && before.last == after.last => {
                 violation(format!("sends {} entries to node {to}", sent.sum))
             }

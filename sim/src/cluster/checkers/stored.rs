@@ -29,9 +29,9 @@ struct Disk {
     /// Newest state, including the write in progress.
     newest: DiskSummary,
     /// Hash of each state, with the hash of the state before it.
-    all: SortedMap<u128, u128>,
+    predecessors: SortedMap<u128, u128>,
     /// Last state that the disk has reported as durable.
-    promised: u128,
+    durable_hash: u128,
     /// Whether the disk was replaced by an older copy since its last start.
     is_replaced: bool,
     /// Number of damages since its last start.
@@ -59,68 +59,69 @@ struct LogStart {
 
 impl Stored {
     /// Records the state that a batch of `node` leads to.
-    pub fn write(&mut self, node: u64, batch: &WriteBatch) {
+    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let disk = self.disks.entry(node).or_default();
         let before = disk.newest.hash();
         disk.newest.apply(batch);
         let after = disk.newest.hash();
         if after != before {
-            disk.all.entry(after).or_insert(before);
+            disk.predecessors.entry(after).or_insert(before);
         }
     }
 
     /// Records that the batch of `node` is durable.
-    pub fn written(&mut self, node: u64) {
+    pub fn on_written(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
-        disk.promised = disk.newest.hash();
+        disk.durable_hash = disk.newest.hash();
     }
 
     /// Records that the disk of `node` was emptied on purpose. An older copy of it may still come back.
-    pub fn emptied(&mut self, node: u64) {
+    pub fn on_disk_wiped(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
         disk.newest = DiskSummary::default();
-        disk.promised = disk.newest.hash();
+        disk.durable_hash = disk.newest.hash();
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
-    pub fn replaced(&mut self, node: u64) {
+    pub fn on_disk_reverted(&mut self, node: u64) {
         self.disks.entry(node).or_default().is_replaced = true;
     }
 
     /// Records one more damage of the disk of `node`.
-    pub fn damaged(&mut self, node: u64) {
+    pub fn on_damage(&mut self, node: u64) {
         self.disks.entry(node).or_default().damages += 1;
     }
 
     /// Checks the state `found` that `node` started with. `is_whole` is set if it is the state that the disk had
     /// reported as durable.
-    pub fn started(&mut self, node: u64, found: &Durable, is_whole: bool) -> Verdict {
+    pub fn on_start(&mut self, node: u64, found: &Durable, is_whole: bool) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         disk.newest = DiskSummary::of(found);
         let hash = disk.newest.hash();
-        let is_known = disk.all.contains_key(&hash) || hash == DiskSummary::default().hash();
+        let is_known = disk.predecessors.contains_key(&hash) || hash == DiskSummary::default().hash();
         let damages = core::mem::take(&mut disk.damages).max(1);
-        let earlier = |state: &u128| disk.all.get(state).copied();
-        let is_recent =
-            core::iter::successors(Some(disk.promised), earlier).take(1 + damages).any(|state| state == hash);
+        let earlier = |state: &u128| disk.predecessors.get(state).copied();
+        let is_recent = core::iter::successors(Some(disk.durable_hash), earlier)
+            .take(1 + damages)
+            .any(|state| state == hash);
         let is_replaced = core::mem::take(&mut disk.is_replaced);
-        disk.promised = hash;
+        disk.durable_hash = hash;
         if is_whole || is_recent || (is_replaced && is_known) {
             return Ok(());
         }
-        let what = format!(
+        let description = format!(
             "the damaged disk of node {node} was read as {} entries, boot {} and {:?}, which {}",
             found.entries.len(),
             found.boot,
             found.hard_state,
             if is_known { "is more than one batch old" } else { "was never there" }
         );
-        broken(Rule::Stored, what)
+        broken(Rule::Stored, description)
     }
 }
 
 /// Returns the index and the hash of the snapshot with which a log begins.
-fn beginning(snapshot: &Snapshot) -> LogStart {
+fn log_start(snapshot: &Snapshot) -> LogStart {
     let Snapshot { at, membership, state } = snapshot;
     // The state can be large, so it is hashed in place.
     let snapshot_hash = xxh3_64_with_seed(state, xxh3_64(&codec::encode(&(at, membership))));
@@ -129,22 +130,22 @@ fn beginning(snapshot: &Snapshot) -> LogStart {
 
 impl DiskSummary {
     fn of(durable: &Durable) -> DiskSummary {
-        let mut outline = DiskSummary {
+        let mut summary = DiskSummary {
             boot: durable.boot,
             standing: durable.standing.clone(),
             hard_state: durable.hard_state,
             ..DiskSummary::default()
         };
-        outline.begin(durable.snapshot.as_ref());
-        outline.put(&durable.entries);
-        outline
+        summary.begin(durable.snapshot.as_ref());
+        summary.put(&durable.entries);
+        summary
     }
 
     fn apply(&mut self, batch: &WriteBatch) {
         self.boot = batch.boot.unwrap_or(self.boot);
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
-        if let Some(standing) = &batch.standing {
-            self.standing = standing.clone();
+        if let Some(formation_state) = &batch.standing {
+            self.standing = formation_state.clone();
         }
         self.begin(batch.snapshot.as_ref());
         if let Some(snapshot) = &batch.compact {
@@ -152,22 +153,22 @@ impl DiskSummary {
                 self.start.index += 1;
                 self.base = self.sums.pop_front().unwrap_or(self.base);
             }
-            self.start = beginning(snapshot);
+            self.start = log_start(snapshot);
         }
         self.put(&batch.entries);
     }
 
     fn begin(&mut self, snapshot: Option<&Snapshot>) {
         let Some(snapshot) = snapshot else { return };
-        self.start = beginning(snapshot);
+        self.start = log_start(snapshot);
         self.sums = VecDeque::new();
         self.base = 0;
     }
 
     fn put(&mut self, entries: &[Entry]) {
         for entry in entries {
-            let place = entry.at.index.value().saturating_sub(self.start.index + 1);
-            self.sums.truncate(to_usize(place));
+            let position = entry.at.index.value().saturating_sub(self.start.index + 1);
+            self.sums.truncate(to_usize(position));
             let before = self.sums.back().copied().unwrap_or(self.base);
             self.sums.push_back(before.wrapping_add(xxh3_64(&codec::encode(entry))));
         }
@@ -192,8 +193,8 @@ mod tests {
     fn written() -> Stored {
         let mut checker = Stored::default();
         for batch in [birth(), batch(vec![entry(2, 2, "a")]), batch(vec![entry(3, 2, "b")])] {
-            checker.write(1, &batch);
-            checker.written(1);
+            checker.on_write(1, &batch);
+            checker.on_written(1);
         }
         checker
     }
@@ -201,9 +202,9 @@ mod tests {
     #[test]
     fn losing_the_last_batch_is_allowed_but_altered_entries_are_a_violation() {
         let older = durable(vec![entry(2, 2, "a")]);
-        assert_eq!(written().started(1, &older, false), Ok(()));
+        assert_eq!(written().on_start(1, &older, false), Ok(()));
         let changed_inside = durable(vec![entry(2, 2, "x"), entry(3, 2, "b")]);
-        assert!(written().started(1, &changed_inside, false).is_err());
+        assert!(written().on_start(1, &changed_inside, false).is_err());
     }
 
     #[test]
@@ -212,18 +213,18 @@ mod tests {
         for (damages, is_explained) in [(1, false), (2, true)] {
             let mut checker = written();
             for _ in 0..damages {
-                checker.damaged(1);
+                checker.on_damage(1);
             }
-            assert_eq!(checker.started(1, &much_older, false).is_ok(), is_explained, "{damages}");
+            assert_eq!(checker.on_start(1, &much_older, false).is_ok(), is_explained, "{damages}");
         }
     }
 
     #[test]
     fn only_a_replaced_disk_may_be_more_than_one_batch_behind() {
         let much_older = durable(Vec::new());
-        assert!(written().started(1, &much_older, false).is_err());
+        assert!(written().on_start(1, &much_older, false).is_err());
         let mut checker = written();
-        checker.replaced(1);
-        assert_eq!(checker.started(1, &much_older, false), Ok(()));
+        checker.on_disk_reverted(1);
+        assert_eq!(checker.on_start(1, &much_older, false), Ok(()));
     }
 }

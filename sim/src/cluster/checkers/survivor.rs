@@ -1,7 +1,7 @@
 //! (Ours, survivor) The only survivor of a recovery or a restore leads every partition of which it has a replica.
 //!
 //! It must do so without operator action, because no better copy will ever appear. Its logs are checked like those of
-//! any other leader; see [`Records::continues_alone`](super::Records::continues_alone).
+//! any other leader; see [`Records::on_recovery`](super::Records::on_recovery).
 
 use std::collections::BTreeSet;
 
@@ -15,31 +15,32 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct Survivor {
     /// The survivor and the replicas that it has, until its metadata is checked for the first time.
-    begins: Option<(u64, Holdings)>,
-    awaited: BTreeSet<PartitionId>,
+    unchecked_holdings: Option<(u64, Holdings)>,
+    leaderless: BTreeSet<PartitionId>,
 }
 
 impl Survivor {
     /// Records that the cluster continues with `node` alone.
-    pub fn continues_alone(&mut self, node: u64, holdings: &Holdings) {
-        self.begins = Some((node, holdings.clone()));
+    pub fn on_recovery(&mut self, node: u64, holdings: &Holdings) {
+        self.unchecked_holdings = Some((node, holdings.clone()));
     }
 
     /// Checks the metadata of `node`.
-    pub fn settled(&mut self, node: u64, metadata: &Metadata) -> Verdict {
-        if let Some((_, holdings)) = self.begins.take_if(|(survivor, _)| *survivor == node) {
+    pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
+        if let Some((_, holdings)) = self.unchecked_holdings.take_if(|(survivor, _)| *survivor == node) {
             let is_missing = |id: &PartitionId| {
                 let name = metadata.topic(id.topic).map(|topic| &topic.spec.name);
                 holdings.missing.iter().any(|(topic, number)| Some(topic) == name && *number == id.number)
             };
-            self.awaited = metadata.all_partitions().map(|(id, _)| id).filter(|id| !is_missing(id)).collect();
+            self.leaderless =
+                metadata.all_partitions().map(|(id, _)| id).filter(|id| !is_missing(id)).collect();
         }
         // A new node has no metadata yet. That does not mean that the partitions were deleted.
         if metadata.nodes().next().is_none() {
             return Ok(());
         }
         let mut forced = None;
-        self.awaited.retain(|id| match metadata.partition(*id) {
+        self.leaderless.retain(|id| match metadata.partition(*id) {
             Some(partition) if partition.leader.is_some() => {
                 if partition.why == Why::Unclean {
                     forced.get_or_insert(*id);
@@ -52,15 +53,16 @@ impl Survivor {
         match forced {
             None => Ok(()),
             Some(id) => {
-                let what = format!("the node that is left holds {id}, and led it only when it was told to");
-                broken(Rule::Survivor, what)
+                let description =
+                    format!("the node that is left holds {id}, and led it only when it was told to");
+                broken(Rule::Survivor, description)
             }
         }
     }
 
     /// Returns a partition that still needs a leader.
-    pub fn unled(&self) -> Option<PartitionId> {
-        self.awaited.first().copied()
+    pub fn leaderless_partition(&self) -> Option<PartitionId> {
+        self.leaderless.first().copied()
     }
 }
 
@@ -81,12 +83,12 @@ mod tests {
         let partition = place(&metadata);
         let survivor = |metadata: &Metadata, missing| {
             let mut checker = Survivor::default();
-            checker.continues_alone(1, &Holdings { missing, ..Holdings::default() });
-            assert_eq!(checker.settled(2, metadata), Ok(()), "another node");
-            assert_eq!(checker.settled(1, metadata), Ok(()));
+            checker.on_recovery(1, &Holdings { missing, ..Holdings::default() });
+            assert_eq!(checker.on_drained(2, metadata), Ok(()), "another node");
+            assert_eq!(checker.on_drained(1, metadata), Ok(()));
             checker
         };
-        assert_eq!(survivor(&metadata, vec![]).unled(), None);
+        assert_eq!(survivor(&metadata, vec![]).leaderless_partition(), None);
         // Node 1 is fenced first, while enough others are in sync. So it is no longer eligible.
         for node in [1, 2, 3] {
             let command = fence(&metadata, node);
@@ -94,8 +96,8 @@ mod tests {
         }
         let mut held = survivor(&metadata, vec![]);
         let mut missing = survivor(&metadata, vec![("t".to_owned(), 0)]);
-        assert_eq!(held.settled(4, &Metadata::default()), Ok(()), "a new node");
-        assert_eq!((held.unled(), missing.unled()), (Some(partition), None));
+        assert_eq!(held.on_drained(4, &Metadata::default()), Ok(()), "a new node");
+        assert_eq!((held.leaderless_partition(), missing.leaderless_partition()), (Some(partition), None));
         let record = metadata.node(id(1)).unwrap().clone();
         let applied = LogIndex::new(100);
         run(
@@ -105,7 +107,7 @@ mod tests {
         let epoch = metadata.partition(partition).unwrap().epoch;
         let election = Election::Unclean(id(1));
         run(&mut metadata, Command::ElectLeader { partition, epoch, election });
-        assert!(held.settled(1, &metadata).is_err());
-        assert_eq!(missing.settled(1, &metadata), Ok(()));
+        assert!(held.on_drained(1, &metadata).is_err());
+        assert_eq!(missing.on_drained(1, &metadata), Ok(()));
     }
 }

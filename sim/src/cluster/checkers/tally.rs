@@ -1,4 +1,4 @@
-//! (Ours) Counts what each rule has judged, and how often each exemption has applied.
+//! (Ours) Counts what each rule has checked, and how often each exemption has applied.
 //!
 //! A rule that never meets its subject passes every sweep, and line coverage does not show that.
 
@@ -27,14 +27,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts cases that a rule has judged in this run.
-    pub(super) fn judge(&mut self, rule: Rule, cases: u64) {
+    /// Counts cases that a rule has checked in this run.
+    pub(super) fn count_checks(&mut self, rule: Rule, cases: u64) {
         if cases > 0 {
             self.judged.entry(rule).or_insert(Count { runs: 1, cases: 0 }).cases += cases;
         }
     }
 
-    /// Counts a case that is not judged in this run.
+    /// Counts a case that is not checked in this run.
     pub(super) fn exempt(&mut self, exemption: Exemption) {
         self.exempted.entry(exemption).or_insert(Count { runs: 1, cases: 0 }).cases += 1;
     }
@@ -45,7 +45,7 @@ impl Tally {
         add(&mut self.exempted, &other.exempted);
     }
 
-    /// Returns what a rule has judged.
+    /// Returns what a rule has checked.
     pub fn judged(&self, rule: Rule) -> Count {
         self.judged.get(&rule).copied().unwrap_or_default()
     }
@@ -55,9 +55,9 @@ impl Tally {
         self.exempted.get(&exemption).copied().unwrap_or_default()
     }
 
-    /// Returns the rules that have judged in too few of these runs, each with the number that it needs.
+    /// Returns the rules that have checked in too few of these runs, each with the number that it needs.
     pub fn idle_rules(&self, runs: u64, world: WorldKind) -> Vec<(Rule, u64)> {
-        let needed = Rule::ALL.iter().map(|rule| (*rule, runs * least_share(*rule, world) / 1000));
+        let needed = Rule::ALL.iter().map(|rule| (*rule, runs * min_runs_per_thousand(*rule, world) / 1000));
         needed.filter(|(rule, needed)| self.judged(*rule).runs < *needed).collect()
     }
 }
@@ -70,9 +70,9 @@ fn add<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<K, Coun
     }
 }
 
-/// Returns the number of runs in a thousand in which a rule must judge.
+/// Returns the number of runs in a thousand in which a rule must check.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the subjects of the others occur in most runs")]
-fn least_share(rule: Rule, world: WorldKind) -> u64 {
+fn min_runs_per_thousand(rule: Rule, world: WorldKind) -> u64 {
     let is_pure = world == WorldKind::Pure;
     match rule {
         Rule::Diagnosis | Rule::Repair | Rule::Divergence | Rule::Lies if !is_pure => 0,
@@ -103,7 +103,7 @@ mod tests {
     fn rule_that_judges_much_in_few_runs_is_idle() {
         let mut run = Tally::default();
         let mut sweep = Tally::default();
-        run.judge(Rule::Availability, 1000);
+        run.count_checks(Rule::Availability, 1000);
         let is_idle =
             |sweep: &Tally| sweep.idle_rules(25, WorldKind::Pure).contains(&(Rule::Availability, 2));
         sweep.add(&run);

@@ -26,7 +26,7 @@ impl UnevenClocks {
     }
 
     /// Returns whether a clock may have measured a duration that ends at this time wrongly.
-    pub(super) fn distort(&self, duration: Duration, until: Duration) -> bool {
+    pub(super) fn may_distort(&self, duration: Duration, until: Duration) -> bool {
         self.0.iter().any(|period| period.start <= until && until <= period.end + duration)
     }
 }
@@ -39,7 +39,7 @@ mod tests {
     fn only_a_duration_that_overlaps_a_drift_is_distorted() {
         let seconds = Duration::from_secs;
         let clocks = UnevenClocks(vec![seconds(5)..seconds(7)]);
-        let distorted = [4, 6, 8, 10].map(|until| clocks.distort(seconds(2), seconds(until)));
+        let distorted = [4, 6, 8, 10].map(|until| clocks.may_distort(seconds(2), seconds(until)));
         assert_eq!(distorted, [false, true, true, false]);
     }
 }

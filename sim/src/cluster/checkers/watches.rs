@@ -24,10 +24,10 @@ pub struct Watched {
 }
 
 /// Compares a change with the one in the log. An answer that reaches its size limit leaves earlier values out.
-fn is_same(found: &Change<Entry>, due: &Change<Entry>) -> bool {
+fn is_same(found: &Change<Entry>, expected: &Change<Entry>) -> bool {
     let may_omit = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
-    (found.at, &found.key, &found.after) == (due.at, &due.key, &due.after)
-        && (found.before == due.before || (may_omit && found.before.is_none()))
+    (found.at, &found.key, &found.after) == (expected.at, &expected.key, &expected.after)
+        && (found.before == expected.before || (may_omit && found.before.is_none()))
 }
 
 /// Remembers the changes that clients received of the keys that they watch.
@@ -46,23 +46,23 @@ struct RejectedWatch {
 
 impl Watches {
     /// Records an answer.
-    pub fn watched(&mut self, watched: Watched) {
+    pub fn record_response(&mut self, watched: Watched) {
         self.watched.push(watched);
     }
 
     /// Records that a watch could not continue after an index, while the log ended at `until`.
-    pub fn compacted(&mut self, range: Range, after: LogIndex, until: LogIndex) {
+    pub fn record_rejection(&mut self, range: Range, after: LogIndex, until: LogIndex) {
         self.compacted.push(RejectedWatch { range, after, until });
     }
 
-    /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read`.
-    pub fn judge_rejections(&self, changes: &[Change<Entry>], read: LogIndex) -> Verdict {
+    /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read_index`.
+    pub fn check_rejections(&self, changes: &[Change<Entry>], read_index: LogIndex) -> Verdict {
         // A store that remembers few key prefixes attributes changes to their neighbors, too.
         if Knob::ChangeGroups.or(usize::MAX) < usize::MAX {
             return Ok(());
         }
         let has_missed = |RejectedWatch { range, after, until }: &&RejectedWatch| {
-            *until > read
+            *until > read_index
                 || changes
                     .iter()
                     .any(|change| *after < change.at && change.at <= *until && range.contains(&change.key))
@@ -83,30 +83,31 @@ impl Watches {
         self.watched.iter().map(|watched| watched.changes.changes.len()).sum()
     }
 
-    /// Compares all answers with the changes of the log, which was read up to `read`.
-    pub fn judge(&self, changes: &[Change<Entry>], read: LogIndex) -> Verdict {
+    /// Compares all answers with the changes of the log, which was read up to `read_index`.
+    pub fn check(&self, changes: &[Change<Entry>], read_index: LogIndex) -> Verdict {
         let mut reached: SortedMap<u64, LogIndex> = SortedMap::new();
         for Watched { watch, range, after, changes: received } in &self.watched {
             let before = reached.insert(*watch, received.until);
             if received.until < *after || before.is_some_and(|before| before != *after) {
-                let what = format!(
+                let description = format!(
                     "watch {watch} goes on after {after:?}, up to {}, and was at {before:?}",
                     received.until
                 );
-                return broken(Rule::Watches, what);
+                return broken(Rule::Watches, description);
             }
             let first = changes.partition_point(|change| change.at <= *after);
-            let until = read.min(received.until);
-            let due = changes[first..].iter().take_while(|change| change.at <= until);
-            let due = due.filter(|change| range.contains(&change.key));
-            let found = || received.changes.iter().filter(|change| change.at <= read);
-            if found().count() != due.clone().count()
-                || !found().zip(due.clone()).all(|(found, due)| is_same(found, due))
+            let until = read_index.min(received.until);
+            let expected = changes[first..].iter().take_while(|change| change.at <= until);
+            let expected = expected.filter(|change| range.contains(&change.key));
+            let found = || received.changes.iter().filter(|change| change.at <= read_index);
+            if found().count() != expected.clone().count()
+                || !found().zip(expected.clone()).all(|(found, expected)| is_same(found, expected))
             {
-                let due: Vec<&Change<Entry>> = due.collect();
-                let what =
-                    format!("watch {watch} of {range:?} got {received:?} after {after}, the log has {due:?}");
-                return broken(Rule::Watches, what);
+                let expected: Vec<&Change<Entry>> = expected.collect();
+                let description = format!(
+                    "watch {watch} of {range:?} got {received:?} after {after}, the log has {expected:?}"
+                );
+                return broken(Rule::Watches, description);
             }
         }
         Ok(())
@@ -126,30 +127,30 @@ mod tests {
 
     /// Checks a client that watches `a` after index 2. The log has changes at 3, 4 and 6. Each answer has the index
     /// after which it begins, the one up to which it is complete, and the indexes of its changes.
-    fn judge(answers: &[(u64, u64, &[u64])]) -> Verdict {
+    fn check(answers: &[(u64, u64, &[u64])]) -> Verdict {
         let log = [change(3, "a1"), change(4, "b"), change(4, "a2"), change(6, "a3")];
         let mut checker = Watches::default();
         for (after, until, received) in answers {
             let is_received =
                 |change: &&Change<Entry>| received.contains(&change.at.value()) && change.key != "b";
             let changes = log.iter().filter(is_received).cloned().collect();
-            checker.watched(Watched {
+            checker.record_response(Watched {
                 watch: 1,
                 range: Range::prefix("a"),
                 after: LogIndex::new(*after),
                 changes: Changes { changes, until: LogIndex::new(*until) },
             });
         }
-        checker.judge(&log, LogIndex::new(6))
+        checker.check(&log, LogIndex::new(6))
     }
 
     #[test]
     fn a_change_that_is_missed_repeated_or_too_early_is_a_violation() {
-        assert_eq!(judge(&[(2, 3, &[3]), (3, 5, &[4]), (5, 5, &[]), (5, 7, &[6])]), Ok(()));
-        assert!(judge(&[(2, 3, &[3]), (3, 6, &[6])]).is_err(), "one is missed");
-        assert!(judge(&[(2, 3, &[3]), (3, 5, &[3, 4])]).is_err(), "one comes twice");
-        assert!(judge(&[(2, 3, &[3, 4])]).is_err(), "the client would get one of them again");
-        assert!(judge(&[(2, 3, &[3]), (4, 6, &[6])]).is_err(), "the client went on too far");
-        assert!(judge(&[(2, 1, &[])]).is_err(), "the client would go back");
+        assert_eq!(check(&[(2, 3, &[3]), (3, 5, &[4]), (5, 5, &[]), (5, 7, &[6])]), Ok(()));
+        assert!(check(&[(2, 3, &[3]), (3, 6, &[6])]).is_err(), "one is missed");
+        assert!(check(&[(2, 3, &[3]), (3, 5, &[3, 4])]).is_err(), "one comes twice");
+        assert!(check(&[(2, 3, &[3, 4])]).is_err(), "the client would get one of them again");
+        assert!(check(&[(2, 3, &[3]), (4, 6, &[6])]).is_err(), "the client went on too far");
+        assert!(check(&[(2, 1, &[])]).is_err(), "the client would go back");
     }
 }

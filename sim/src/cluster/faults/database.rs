@@ -59,12 +59,12 @@ pub fn add_database(
         return;
     }
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
-    plan.need_all_nodes();
+    plan.remove_node_losses();
     for _ in 0..2 {
         let node = plan.stream.between(1, plan.shape.nodes + 1);
-        let (begins, ends) = plan.period(4000);
-        let by = *pick(plan.stream, &[Substitute::Empty, Substitute::Stale, Substitute::Foreign]);
-        plan.add(begins, ends, Fault::WrongDatabase { node, by });
+        let (begins, ends) = plan.random_period(4000);
+        let substitute = *pick(plan.stream, &[Substitute::Empty, Substitute::Stale, Substitute::Foreign]);
+        plan.add(begins, ends, Fault::WrongDatabase { node, by: substitute });
     }
 }
 
@@ -121,7 +121,7 @@ impl Plan<'_> {
 
     /// Cuts a node off until shortly before a time, so that it probably fetches its state then.
     fn fetch_at(&mut self, node: u64, at: u64) {
-        self.need_transfers(at - 1500);
+        self.ensure_transfers(at - 1500);
         if self.shape.on_disk.is_some_and(|limits| !limits.fills) {
             self.shape.snapshot_part_bytes = 100;
         }
@@ -130,7 +130,7 @@ impl Plan<'_> {
     }
 
     /// Ensures that a node which misses a burst of commands has to fetch them.
-    fn need_transfers(&mut self, burst_at: u64) {
+    fn ensure_transfers(&mut self, burst_at: u64) {
         self.shape.snapshot_entries = 1;
         self.shape.retained_entries = 0;
         self.shape.on_disk = self.shape.on_disk.map(|limits| OnDisk { burst_at, ..limits });
@@ -144,8 +144,8 @@ impl Plan<'_> {
         let cut_at = begins + 1500;
         let returns = begins + 4000;
         let lost_at = begins + 5500;
-        self.need_all_nodes();
-        self.need_transfers(begins);
+        self.remove_node_losses();
+        self.ensure_transfers(begins);
         self.shape.extend_faults(2500);
         self.shape.snapshot_part_bytes = 16 * 1024;
         self.shape.has_priorities = false;

@@ -14,9 +14,9 @@ use crate::kit::runtime::choice::pick;
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 2000;
 /// Time by which a cluster without faults has formed, in milliseconds.
-const FORMED: u64 = 2500;
+const FORMED_BY: u64 = 2500;
 /// Time for which the state of a node differs silently, in milliseconds. Large states are compared every five seconds.
-const SILENT: u64 = 9000;
+const SILENT_DIVERGENCE_MILLIS: u64 = 9000;
 
 /// Decides how the state machine runs, and adds its faults.
 pub fn add_machine(
@@ -55,14 +55,14 @@ pub fn add_machine(
 
 impl Plan<'_> {
     /// Draws a period of up to `longest` milliseconds, after the cluster has formed and before the faults end.
-    pub(super) fn period(&mut self, longest: u64) -> (u64, u64) {
-        let begins = self.stream.between(FORMED, self.shape.faults_until - 1500);
+    pub(super) fn random_period(&mut self, longest: u64) -> (u64, u64) {
+        let begins = self.stream.between(FORMED_BY, self.shape.faults_until - 1500);
         (begins, (begins + self.stream.between(1000, longest)).min(self.shape.faults_until - 1))
     }
 
     /// Slows the state machines of all nodes down, or those of some.
     fn slow_machines(&mut self) {
-        let (begins, ends) = self.period(5000);
+        let (begins, ends) = self.random_period(5000);
         let is_everywhere = self.stream.chance(1, 2);
         let command = *pick(self.stream, &[2, 30, 200, 700]);
         let query = *pick(self.stream, &[1, 100, 3500]);
@@ -74,7 +74,7 @@ impl Plan<'_> {
     }
 
     fn poison(&mut self) {
-        let (begins, ends) = self.period(3000);
+        let (begins, ends) = self.random_period(3000);
         self.add(begins, ends, Fault::Poison);
     }
 
@@ -91,10 +91,10 @@ impl Plan<'_> {
 
     fn wrong_founder(&mut self) {
         if self.shape.founders() > 1 {
-            self.need_calm(0, FORMED + 1000);
+            self.remove_faults_in(0, FORMED_BY + 1000);
             let node = self.stream.between(1, self.shape.founders() + 1);
             let has_other_program = self.stream.chance(1, 2);
-            self.add(0, FORMED, Fault::WrongFounder { node, has_other_program });
+            self.add(0, FORMED_BY, Fault::WrongFounder { node, has_other_program });
         }
     }
 
@@ -106,7 +106,7 @@ impl Plan<'_> {
         self.shape.diverges_silently = true;
         self.shape.set_knob(Knob::ComparedBytes, 200);
         self.shape.snapshot_entries = self.shape.snapshot_entries.max(300);
-        self.shape.extend_faults(SILENT);
+        self.shape.extend_faults(SILENT_DIVERGENCE_MILLIS);
         let until = self.shape.faults_until - 1;
         self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
         for window in self.faults.iter_mut() {

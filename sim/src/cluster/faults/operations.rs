@@ -1,16 +1,16 @@
 //! Adds a cluster operation, such as a recovery or a restore, to a fault plan.
 //!
 //! The operation is generated from its own random stream, after the other faults. Faults that would make it impossible
-//! are removed, such as a wiped disk when only one node will remain, or a network partition while the founding node
+//! are removed, such as a wiped disk when only one node will remain, or a network partition while the initial member
 //! searches for its cluster.
 //!
 //! | Kind | What happens | Required behavior |
 //! |---|---|---|
 //! | `recovery` | All nodes but one are lost. That node is force-recovered, and new nodes join it. In the pure world, the lost nodes return. | It serves all data that it held, and the lost nodes stop. |
 //! | `restore` | A node is backed up, all nodes are lost, and the backup is restored. | It serves all data in the backup, and lost nodes that return stop. |
-//! | `founder-emptied` | The only founding node restarts with an empty disk and its original configuration. With a founding record, that happens at any time. | No second cluster forms. |
+//! | `founder-emptied` | The only initial member restarts with an empty disk and its original configuration. With a founding record, that happens at any time. | No second cluster forms. |
 //! | `founder-damaged` | The same, with a damaged disk. | The node rejoins its cluster. |
-//! | `split-brain` | The only founding node is cut off, loses its disk, and bootstraps a second cluster (pure world). | Once they meet, only one cluster accepts writes. |
+//! | `split-brain` | The only initial member is cut off, loses its disk, and bootstraps a second cluster (pure world). | Once they meet, only one cluster accepts writes. |
 //! | `two-names` | Some nodes list a peer under a name other than its advertised one. | All nodes connect. |
 //! | `relocation` | All nodes stop and restart at new addresses. | All nodes connect. |
 //! | `joint-removal` | One membership change removes several voters, often including the leader. | The change succeeds. |
@@ -19,7 +19,7 @@
 //! | `wall-clock` | Wall clocks are briefly wrong by minutes to years (pure world). | Retention deletes no record early. |
 //!
 //! After a recovery or a restore, the checkers continue from the committed entries and records that the surviving node
-//! held. They do not require any other data to survive. Locks, transactions, watches and registers are judged on both
+//! held. They do not require any other data to survive. Locks, transactions, watches and registers are checked on both
 //! branches of the log.
 
 use rivven_cluster::primitives::to_u64;
@@ -33,13 +33,13 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 /// First ID of these faults, above the IDs of all others.
 const FIRST_ID: u64 = 1001;
 /// Time by which all nodes have joined, in milliseconds.
-pub(super) const ALL_ARE_THERE: u64 = 14_000;
+pub(super) const ALL_JOINED_BY: u64 = 14_000;
 /// Time without faults in which all joining nodes become voters, in milliseconds.
 const ALL_VOTE_WITHIN: u64 = 7000;
 /// Time after its start in which the initial member finds its cluster, or bootstraps another one, in milliseconds.
-const FOUNDING: u64 = 6000;
+const BOOTSTRAP_MILLIS: u64 = 6000;
 /// Longest time that a wall clock is wrong, in milliseconds, and its largest error, in seconds.
-const SET_RIGHT_WITHIN: u64 = 3500;
+const WRONG_CLOCK_MILLIS_MAX: u64 = 3500;
 const WALL_CLOCK_MAX: u64 = 250_000_000;
 
 /// Adds the operation of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)). Changes the shape if the operation
@@ -57,19 +57,19 @@ pub fn add_operation(
     // A loss of data concerns every feature, so these two get twice as many runs.
     let losses = [FaultKind::Recovery, FaultKind::Restore];
     let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().chain(losses).filter(is_possible).collect();
-    let place = variant * to_u64(kinds.len()) / VARIANTS;
-    let Some(kind) = usize::try_from(place).ok().and_then(|place| kinds.get(place)) else { return };
+    let position = variant * to_u64(kinds.len()) / VARIANTS;
+    let Some(kind) = usize::try_from(position).ok().and_then(|position| kinds.get(position)) else { return };
     let mut plan = Plan::new(stream, shape, faults);
     match kind {
         FaultKind::Recovery => plan.recovery(),
         FaultKind::Restore => plan.restore(),
-        FaultKind::FounderEmptied => plan.founder(Fault::FounderEmptied { node: 1 }, world),
-        FaultKind::FounderDamaged => plan.founder(Fault::FounderDamaged { node: 1 }, world),
+        FaultKind::FounderEmptied => plan.wipe_initial_member(Fault::FounderEmptied { node: 1 }, world),
+        FaultKind::FounderDamaged => plan.wipe_initial_member(Fault::FounderDamaged { node: 1 }, world),
         FaultKind::SplitBrain => plan.split_brain(),
         FaultKind::TwoNames => plan.two_names(),
         FaultKind::Relocation => plan.relocation(),
         FaultKind::JointRemoval => plan.joint_removal(),
-        FaultKind::Clone => plan.clone_machine(),
+        FaultKind::Clone => plan.clone_host(),
         FaultKind::WallClock => plan.wall_clocks(),
         _ => plan.reassignments(),
     }
@@ -98,21 +98,21 @@ impl<'a> Plan<'a> {
     }
 
     /// Ensures a minimum number of initial members.
-    pub(super) fn need_founders(&mut self, least: u64) {
-        let missing = least.saturating_sub(self.shape.founders());
+    pub(super) fn ensure_initial_members(&mut self, min: u64) {
+        let missing = min.saturating_sub(self.shape.founders());
         self.shape.nodes = (self.shape.nodes + missing).min(NODES_MAX);
-        self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - least);
+        self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - min);
     }
 
     /// Ensures that one node bootstraps the cluster, and at least two others join it.
-    fn need_one_founder(&mut self) {
+    fn ensure_one_initial_member(&mut self) {
         self.shape.nodes = self.shape.nodes.max(3);
         self.shape.newcomers = self.shape.nodes - 1;
         self.shape.replace_after = 0;
     }
 
     /// Removes faults that damage or remove a node, or leave it broken when a quorum is healed: all nodes are needed.
-    pub(super) fn need_all_nodes(&mut self) {
+    pub(super) fn remove_node_losses(&mut self) {
         let healed = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
@@ -121,18 +121,18 @@ impl<'a> Plan<'a> {
     }
 
     /// Draws the start of an operation. A short plan begins it within a second.
-    fn moment(&mut self, earliest: u64, latest: u64) -> u64 {
+    fn random_start(&mut self, earliest: u64, latest: u64) -> u64 {
         let latest = latest.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest + 1000);
         self.stream.between(earliest, latest)
     }
 
     /// Lets the faults last beyond this time.
-    fn need_time(&mut self, until: u64) {
+    fn extend_faults_beyond(&mut self, until: u64) {
         self.shape.end_faults_at(self.shape.faults_until.max(until + 1));
     }
 
     /// Removes the other faults in this period.
-    pub(super) fn need_calm(&mut self, from: u64, until: u64) {
+    pub(super) fn remove_faults_in(&mut self, from: u64, until: u64) {
         self.faults.retain(|window| window.ends < from || window.begins > until);
     }
 
@@ -144,29 +144,29 @@ impl<'a> Plan<'a> {
         self.shape.successors = count;
         self.shape.survivor = survivor;
         self.shape.goes_on_at = goes_on_at;
-        self.need_time(goes_on_at + 4000);
+        self.extend_faults_beyond(goes_on_at + 4000);
     }
 
     fn recovery(&mut self) {
-        self.need_founders(3);
-        self.need_all_nodes();
-        let begins = self.moment(ALL_ARE_THERE, 22_000);
+        self.ensure_initial_members(3);
+        self.remove_node_losses();
+        let begins = self.random_start(ALL_JOINED_BY, 22_000);
         let ends = begins + self.stream.between(500, 3000);
-        self.need_calm(begins - 500, ends + 2000);
+        self.remove_faults_in(begins - 500, ends + 2000);
         let node = self.stream.between(1, self.shape.nodes + 1);
         self.add(begins, ends, Fault::Recovery { node });
         self.add_successors(node, ends);
     }
 
     fn restore(&mut self) {
-        self.need_founders(3);
-        self.need_all_nodes();
-        let begins = self.moment(ALL_ARE_THERE, 20_000);
+        self.ensure_initial_members(3);
+        self.remove_node_losses();
+        let begins = self.random_start(ALL_JOINED_BY, 20_000);
         let ends = begins + self.stream.between(2000, self.shape.faults_until / 4);
         let node = self.stream.between(1, self.shape.nodes + 1);
         let starts = self.stream.below(6);
-        self.need_calm(begins - 500 * (starts + 1), begins + 1000);
-        self.need_calm(ends - 500, ends + 2000);
+        self.remove_faults_in(begins - 500 * (starts + 1), begins + 1000);
+        self.remove_faults_in(ends - 500, ends + 2000);
         for start in 1..=starts {
             let killed = begins - 500 * start;
             self.add(killed, killed + 50, Fault::Restart { node });
@@ -175,27 +175,27 @@ impl<'a> Plan<'a> {
         self.add_successors(node, ends);
     }
 
-    fn founder(&mut self, fault: Fault, world: WorldKind) {
-        self.need_one_founder();
-        self.need_all_nodes();
-        let begins = self.moment(ALL_ARE_THERE + 2000, 25_000);
+    fn wipe_initial_member(&mut self, fault: Fault, world: WorldKind) {
+        self.ensure_one_initial_member();
+        self.remove_node_losses();
+        let begins = self.random_start(ALL_JOINED_BY + 2000, 25_000);
         if world == WorldKind::Pure && !begins.is_multiple_of(3) {
-            return self.founder_with_record(fault);
+            return self.wipe_with_founding_record(fault);
         }
-        let ends = begins + FOUNDING;
-        self.need_calm(begins - 1000, ends + FOUNDING);
-        self.need_time(ends + FOUNDING);
+        let ends = begins + BOOTSTRAP_MILLIS;
+        self.remove_faults_in(begins - 1000, ends + BOOTSTRAP_MILLIS);
+        self.extend_faults_beyond(ends + BOOTSTRAP_MILLIS);
         // A node that restarts with another version is absent for a moment, too.
         self.shape.upgrade_at = 0;
         self.shape.downgrade_at = 0;
         if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
-            self.stall_founder(begins);
+            self.stall_initial_member(begins);
         }
         self.add(begins, ends, fault);
     }
 
     /// Takes the disk of the initial member with a founding record at any time. Often no member can reach it then.
-    fn founder_with_record(&mut self, fault: Fault) {
+    fn wipe_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
         let begins = self.stream.between(1, self.shape.faults_until * 3 / 5);
         let ends = self.shape.faults_until - 1;
@@ -213,8 +213,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Delays the initial member's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
-    fn stall_founder(&mut self, until: u64) {
-        self.need_calm(until - 2400, until);
+    fn stall_initial_member(&mut self, until: u64) {
+        self.remove_faults_in(until - 2400, until);
         for to in 2..=self.shape.nodes {
             self.add(until - 1400, until, Fault::Clog { from: 1, to });
         }
@@ -222,11 +222,11 @@ impl<'a> Plan<'a> {
     }
 
     fn split_brain(&mut self) {
-        self.need_one_founder();
-        self.need_all_nodes();
-        let begins = self.moment(ALL_ARE_THERE, 18_000);
-        self.need_calm(begins - ALL_VOTE_WITHIN, u64::MAX);
-        self.need_time(begins + 15_000);
+        self.ensure_one_initial_member();
+        self.remove_node_losses();
+        let begins = self.random_start(ALL_JOINED_BY, 18_000);
+        self.remove_faults_in(begins - ALL_VOTE_WITHIN, u64::MAX);
+        self.extend_faults_beyond(begins + 15_000);
         self.shape.upgrade_at = 0;
         self.shape.downgrade_at = 0;
         self.shape.rest = None;
@@ -235,28 +235,28 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn two_names(&mut self) {
-        self.need_founders(2);
+        self.ensure_initial_members(2);
         self.add(0, self.shape.faults_until - 1, Fault::TwoNames);
     }
 
     fn relocation(&mut self) {
         if self.stream.chance(1, 2) {
-            self.need_one_founder();
+            self.ensure_one_initial_member();
         } else {
-            self.need_founders(2);
+            self.ensure_initial_members(2);
         }
-        self.need_all_nodes();
+        self.remove_node_losses();
         // With gossip, the members would find each other in another way.
         self.shape.gossip_period = 0;
-        let begins = self.moment(ALL_ARE_THERE, 25_000);
+        let begins = self.random_start(ALL_JOINED_BY, 25_000);
         let ends = begins + self.stream.between(300, 2000);
-        self.need_calm(begins - 500, ends + 1000);
+        self.remove_faults_in(begins - 500, ends + 1000);
         self.add(begins, ends, Fault::Relocation);
     }
 
     fn joint_removal(&mut self) {
-        self.need_founders(5);
-        self.need_all_nodes();
+        self.ensure_initial_members(5);
+        self.remove_node_losses();
         self.shape.replace_after = 0;
         // The leaders alone choose their successors.
         self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
@@ -264,25 +264,25 @@ impl<'a> Plan<'a> {
         let count = self.stream.between(2, founders - 1);
         let first = self.stream.below(founders);
         let nodes = (first..first + count).map(|node| node % founders + 1).collect();
-        let begins = self.moment(ALL_ARE_THERE, 25_000);
-        self.need_time(begins + 6000);
+        let begins = self.random_start(ALL_JOINED_BY, 25_000);
+        self.extend_faults_beyond(begins + 6000);
         self.add(begins, begins + 5000, Fault::JointRemoval { nodes });
     }
 
-    fn clone_machine(&mut self) {
-        self.need_founders(3);
-        self.need_all_nodes();
-        let begins = self.moment(ALL_ARE_THERE, 25_000);
+    fn clone_host(&mut self) {
+        self.ensure_initial_members(3);
+        self.remove_node_losses();
+        let begins = self.random_start(ALL_JOINED_BY, 25_000);
         let ends = begins + self.stream.between(3000, 8000);
         let node = self.stream.between(1, self.shape.founders() + 1);
-        self.need_calm(begins - 500, ends + 1000);
-        self.need_time(ends + 1000);
+        self.remove_faults_in(begins - 500, ends + 1000);
+        self.extend_faults_beyond(ends + 1000);
         self.shape.gossip_period = 200;
         self.add(begins, ends, Fault::Clone { node });
     }
 
     /// Ensures that the nodes have partitions.
-    pub(super) fn need_partitions(&mut self) {
+    pub(super) fn ensure_partitions(&mut self) {
         if self.shape.beat_interval == 0 {
             self.shape.beat_interval = if self.shape.has_defaults { 1000 } else { 100 };
         }
@@ -291,13 +291,13 @@ impl<'a> Plan<'a> {
     /// Sets wall clocks wrong, one at a time. Monotonic clocks stay right, because the checker needs them to measure
     /// ages.
     fn wall_clocks(&mut self) {
-        self.need_partitions();
+        self.ensure_partitions();
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
         // A node trusts its clock from the second reading on, after 10 s.
         let mut begins = self.stream.between(6000, 14_000);
-        while begins + SET_RIGHT_WITHIN < self.shape.faults_until {
-            let ends = begins + self.stream.between(200, SET_RIGHT_WITHIN);
+        while begins + WRONG_CLOCK_MILLIS_MAX < self.shape.faults_until {
+            let ends = begins + self.stream.between(200, WRONG_CLOCK_MILLIS_MAX);
             let node = self.stream.between(1, self.shape.nodes + 1);
             let seconds = i64::try_from(self.stream.between(100, WALL_CLOCK_MAX)).unwrap_or_default();
             let ahead = if self.stream.chance(1, 2) { seconds } else { -seconds };
@@ -307,9 +307,9 @@ impl<'a> Plan<'a> {
     }
 
     fn reassignments(&mut self) {
-        self.need_founders(4);
-        self.need_partitions();
-        let begins = self.moment(6000, 20_000);
+        self.ensure_initial_members(4);
+        self.ensure_partitions();
+        let begins = self.random_start(6000, 20_000);
         let ends = begins + self.stream.between(5000, 12_000);
         self.add(begins, ends, Fault::Reassignments);
     }

@@ -24,7 +24,7 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
-use super::operations::{ALL_ARE_THERE, Plan};
+use super::operations::{ALL_JOINED_BY, Plan};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, RecordLimits};
 use crate::cluster::scenario::kind::VARIANTS;
@@ -35,7 +35,7 @@ use crate::kit::runtime::choice::below;
 /// Time that one procedure may take, in milliseconds.
 const PROCEDURE_MAX: u64 = 90_000;
 /// Time within which the wrong results of a member must be reported, in milliseconds.
-const DIVERGENCE: u64 = 4500;
+const DIVERGENCE_MILLIS: u64 = 4500;
 /// Times for which a member must be silent before a joining node replaces it, in milliseconds. The second one is much longer
 /// than a join.
 const SHORT_SILENCE: u64 = 2000;
@@ -64,15 +64,15 @@ pub fn add_maintenance(
     faults: &mut Vec<Window>,
 ) {
     let kinds: Vec<FaultKind> = KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
-    let place = variant * to_u64(kinds.len()) / VARIANTS;
-    let kind = kinds[to_usize(place)];
-    Plan::new(stream, shape, faults).maintain(kind);
+    let position = variant * to_u64(kinds.len()) / VARIANTS;
+    let kind = kinds[to_usize(position)];
+    Plan::new(stream, shape, faults).add_maintenance(kind);
 }
 
 /// Adds several cluster operations at once, and adapts the shape to them.
 pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
     let mut plan = Plan::new(stream, shape, faults);
-    plan.need_founders(4);
+    plan.ensure_initial_members(4);
     let begins = plan.stream.between(2500, 4000);
     plan.add(begins, plan.shape.faults_until - 1, Fault::Reassignments);
     if plan.stream.chance(1, 3) {
@@ -84,15 +84,15 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
         kinds.remove(below(plan.stream, kinds.len()));
     }
     for kind in kinds {
-        plan.maintain(kind);
+        plan.add_maintenance(kind);
     }
 }
 
 impl Plan<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the last of the kinds")]
-    pub(super) fn maintain(&mut self, kind: FaultKind) {
-        self.need_founders(if kind == FaultKind::ScaleDown { 4 } else { 3 });
-        self.need_all_nodes();
+    pub(super) fn add_maintenance(&mut self, kind: FaultKind) {
+        self.ensure_initial_members(if kind == FaultKind::ScaleDown { 4 } else { 3 });
+        self.remove_node_losses();
         self.shape.replace_after = 0;
         self.shape.downgrade_at = 0;
         self.shape.renews_certificates = false;
@@ -127,15 +127,15 @@ impl Plan<'_> {
         let is_early = self.stream.chance(1, 2) && self.shape.trial.is_none();
         let begins = if is_early { self.stream.between(healed / 2, healed) } else { healed };
         if self.stream.chance(2, 3) {
-            self.need_partitions();
+            self.ensure_partitions();
         }
         self.add(begins, begins + 1, fault);
         self.shape.extend_quorum(PROCEDURE_MAX);
     }
 
     /// Ensures that the records are large enough to fill segments.
-    pub(super) fn need_large_records(&mut self) {
-        self.need_partitions();
+    pub(super) fn ensure_large_records(&mut self) {
+        self.ensure_partitions();
         self.shape.store = Store::Segments;
         self.shape.record_limits = None;
         self.shape.record_bytes_max = 3000;
@@ -143,7 +143,7 @@ impl Plan<'_> {
 
     /// Lets old records decay. They must be read from the disk.
     fn decay(&mut self) {
-        self.need_large_records();
+        self.ensure_large_records();
         let shape = &mut *self.shape;
         shape.rest = None;
         let answer_bytes = 1_000_000;
@@ -157,9 +157,9 @@ impl Plan<'_> {
 
     /// Lets records fill the disks of some nodes, for long enough that these restart and work without free space.
     fn full_disks(&mut self) {
-        self.need_large_records();
+        self.ensure_large_records();
         let begins = self.stream.between(3000, 5000);
-        self.need_calm(begins, u64::MAX);
+        self.remove_faults_in(begins, u64::MAX);
         self.shape.rest = None;
         self.shape.upgrade_at = 0;
         self.shape.extend_faults(4000);
@@ -188,13 +188,13 @@ impl Plan<'_> {
         shape.upgrade_at = 0;
         shape.retained_entries = 100;
         shape.retained_bytes = 0;
-        let begins = shape.faults_until - DIVERGENCE;
+        let begins = shape.faults_until - DIVERGENCE_MILLIS;
         // A node has no answers to compare until it has joined.
         if node > shape.founders() {
-            shape.extend_faults(ALL_ARE_THERE.saturating_sub(begins));
+            shape.extend_faults(ALL_JOINED_BY.saturating_sub(begins));
         }
         let ends = shape.faults_until - 1;
-        self.need_calm(0, ends);
+        self.remove_faults_in(0, ends);
         self.add(begins, ends, Fault::Divergence { node });
     }
 }

@@ -13,7 +13,7 @@ const FIRST_ID: u64 = 5000;
 const QUIET_START: u64 = 1500;
 
 /// Aims some faults at the transitions that the run can have. They also occur while an operator follows a procedure.
-pub(super) fn add_strikes(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+pub(super) fn add_targeted_faults(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let has = |kind: FaultKind| faults.iter().any(|window| window.fault.kind() == kind);
     let joins = shape.newcomers > 0 || has(FaultKind::ScaleUp) || has(FaultKind::VolumeReplacement);
     let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());

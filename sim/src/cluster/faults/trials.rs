@@ -5,7 +5,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
 
 use super::operations::Plan;
-use super::strikes::add_strikes;
+use super::strikes::add_targeted_faults;
 use super::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Rest, Traffic, Trial};
@@ -17,14 +17,14 @@ use crate::kit::runtime::choice::{below, pick};
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 4000;
 /// Times after the bursts at which the lasting faults begin, and by which they have taken effect, in milliseconds.
-const ONSET: u64 = 2000;
-const IN_EFFECT: u64 = 6000;
-/// Times for which the healthy quorum is judged, in milliseconds. The last one exceeds the 30 s of a node's longest timers.
-const JUDGED: [u64; 5] = [6000, 6000, 6000, 6000, 32_000];
+const ONSET_MILLIS: u64 = 2000;
+const IN_EFFECT_MILLIS: u64 = 6000;
+/// Times for which the healthy quorum is checked, in milliseconds. The last one exceeds the 30 s of a node's longest timers.
+const CHECKED_MILLIS: [u64; 5] = [6000, 6000, 6000, 6000, 32_000];
 /// Time by which a cluster without faults has formed, in milliseconds.
-const FORMED: u64 = 4000;
+const FORMED_BY: u64 = 4000;
 /// Time without commands, in milliseconds. The sessions of the clients expire in its first five seconds.
-const IDLE: u64 = 17_000;
+const IDLE_MILLIS: u64 = 17_000;
 
 /// Completes the plan of a run of this kind, after all its other faults.
 pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
@@ -32,9 +32,10 @@ pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, fa
         use FaultKind::{Ailment, Divergence, WrongFounder};
         matches!(window.fault.kind(), Ailment | Divergence | WrongFounder)
     });
-    let is_aimed = !matches!(kind, Kind::Graceful | Kind::Operation) && !shape.is_large() && !needs_calm;
-    if is_aimed && world == WorldKind::Pure {
-        add_strikes(&mut root.stream("strikes", 0), shape, faults);
+    let has_targeted_faults =
+        !matches!(kind, Kind::Graceful | Kind::Operation) && !shape.is_large() && !needs_calm;
+    if has_targeted_faults && world == WorldKind::Pure {
+        add_targeted_faults(&mut root.stream("strikes", 0), shape, faults);
     }
     let stream = &mut root.stream("trial", 0);
     if kind == Kind::Lasting {
@@ -49,20 +50,20 @@ pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, fa
 /// Lets faults of a minority last while the other nodes must serve.
 fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
-    plan.need_founders(3);
-    plan.put_on_trial(Trial::Lasting);
-    let spare = |plan: &Plan<'_>| {
+    plan.ensure_initial_members(3);
+    plan.enter_liveness_mode(Trial::Lasting);
+    let spare_nodes = |plan: &Plan<'_>| {
         let budget = budget(plan.shape, voters_taken(plan.faults.iter()));
         budget.saturating_sub(damaged_nodes(plan.faults.iter()).len())
     };
-    if spare(&plan) == 0 {
-        plan.need_all_nodes();
+    if spare_nodes(&plan) == 0 {
+        plan.remove_node_losses();
     }
     let damaged = damaged_nodes(plan.faults.iter());
     let mut healthy: Vec<u64> = (1..=plan.shape.nodes).filter(|node| !damaged.contains(node)).collect();
-    let begins = plan.shape.faults_until + ONSET;
-    plan.shape.extend_faults(IN_EFFECT);
-    plan.shape.extend_quorum(plan.shape.service_bound() + pick(plan.stream, &JUDGED));
+    let begins = plan.shape.faults_until + ONSET_MILLIS;
+    plan.shape.extend_faults(IN_EFFECT_MILLIS);
+    plan.shape.extend_quorum(plan.shape.service_bound() + pick(plan.stream, &CHECKED_MILLIS));
     plan.shape.pace = *pick(plan.stream, &[1, 4, 4, 4, 4, 4]);
     let is_odd = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
     if plan.shape.on_disk.is_some() && is_odd && damaged.is_empty() && plan.stream.chance(3, 4) {
@@ -71,12 +72,12 @@ fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults:
     // The diagnosis of a gray failure is checked without other faults.
     if world == WorldKind::Pure && damaged.is_empty() && plan.stream.chance(1, 5) {
         let node = *pick(plan.stream, &healthy);
-        return plan.lasting_ailment(node, begins);
+        return plan.add_gray_failure(node, begins);
     }
-    let most = to_u64(spare(&plan));
-    for _ in 0..plan.stream.between(1, most + 1) {
+    let count_max = to_u64(spare_nodes(&plan));
+    for _ in 0..plan.stream.between(1, count_max + 1) {
         let node = healthy.remove(below(plan.stream, healthy.len()));
-        plan.sicken(world, node, begins);
+        plan.add_lasting_fault(world, node, begins);
     }
 }
 
@@ -86,9 +87,9 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     faults.clear();
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
     let kind = *pick(plan.stream, &[RollingRestart, RollingRestart, RollingUpgrade, ScaleUp, ScaleDown]);
-    plan.put_on_trial(Trial::Graceful);
+    plan.enter_liveness_mode(Trial::Graceful);
     let shape = &mut *plan.shape;
-    let formed = FORMED + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
+    let formed = FORMED_BY + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
     shape.end_faults_at(formed);
     shape.rest = None;
     // The scenario itself upgrades a node by killing it.
@@ -98,7 +99,7 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     }
     // A join token is for the first CA.
     let replaces_authority = shape.renews_certificates && kind != ScaleUp;
-    plan.maintain(kind);
+    plan.add_maintenance(kind);
     plan.shape.renews_certificates = replaces_authority;
     for _ in 0..plan.stream.below(3) {
         let node = plan.stream.between(1, plan.shape.nodes + 1);
@@ -111,19 +112,19 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
 fn add_idleness(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
     let from = plan.shape.faults_until;
-    plan.shape.extend_faults(IDLE + 1000);
+    plan.shape.extend_faults(IDLE_MILLIS + 1000);
     plan.shape.rest = Some(Rest { traffic: Traffic::Log, from, until: plan.shape.faults_until });
     plan.shape.has_long_session = true;
     plan.shape.knobs.remove(&Knob::Sessions);
     for node in 1..=plan.shape.nodes {
         let down = plan.stream.between(50, 900);
-        plan.add(from + IDLE, from + IDLE + down, Fault::Restart { node });
+        plan.add(from + IDLE_MILLIS, from + IDLE_MILLIS + down, Fault::Restart { node });
     }
 }
 
 impl Plan<'_> {
     /// Gives the nodes timeouts that suit their hosts, so that one without a fault is healthy.
-    fn put_on_trial(&mut self, trial: Trial) {
+    fn enter_liveness_mode(&mut self, trial: Trial) {
         let shape = &mut *self.shape;
         shape.trial = Some(trial);
         if !shape.has_defaults {
@@ -136,7 +137,7 @@ impl Plan<'_> {
     }
 
     /// Gives a node a lasting fault. It is often the leader when that begins, or is made the leader afterwards.
-    fn sicken(&mut self, world: WorldKind, node: u64, begins: u64) {
+    fn add_lasting_fault(&mut self, world: WorldKind, node: u64, begins: u64) {
         let other = (node + self.stream.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
         let fault = match self.stream.below(if world == WorldKind::Pure { 14 } else { 8 }) {
             0 => Fault::Isolation { node },
@@ -150,16 +151,16 @@ impl Plan<'_> {
             5 => Fault::FullDisk { node },
             6 | 7 => Fault::SlowSync { node, most: *pick(self.stream, &[300, 1500, 8000]) },
             8..11 => {
-                self.need_large_records();
+                self.ensure_large_records();
                 Fault::DiskFills { node }
             }
             _ => self.slow_machine(node, begins),
         };
         self.add(begins, self.shape.quorum_until, fault);
-        self.aim_at_leader(node, begins);
+        self.transfer_leadership_to(node, begins);
     }
 
-    fn aim_at_leader(&mut self, node: u64, begins: u64) {
+    fn transfer_leadership_to(&mut self, node: u64, begins: u64) {
         for at in [begins - 1000, self.shape.faults_until - 1000] {
             if self.stream.chance(2, 3) {
                 self.add(at, at + 900, Fault::HandOver { node });
@@ -180,28 +181,28 @@ impl Plan<'_> {
         Fault::SlowMachine { node, command, query }
     }
 
-    fn lasting_ailment(&mut self, node: u64, begins: u64) {
-        let lasting = Ailment::ALL.into_iter().filter(|what| *what != Ailment::SlowDisks);
-        let what = *pick(self.stream, &lasting.collect::<Vec<_>>());
+    fn add_gray_failure(&mut self, node: u64, begins: u64) {
+        let lasting = Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks);
+        let failure = *pick(self.stream, &lasting.collect::<Vec<_>>());
         // Nodes take long to be sure of a diagnosis.
-        let judged_from = self.shape.faults_until + self.shape.service_bound();
-        self.shape.extend_quorum(judged_from + JUDGED[4] - self.shape.quorum_until);
+        let checked_from = self.shape.faults_until + self.shape.service_bound();
+        self.shape.extend_quorum(checked_from + CHECKED_MILLIS[4] - self.shape.quorum_until);
         self.shape.upgrade_at = 0;
         self.shape.downgrade_at = 0;
-        if what == Ailment::ClosedGossipPort {
+        if failure == Ailment::ClosedGossipPort {
             self.shape.gossip_period = 200;
         }
-        self.add(begins, self.shape.quorum_until, Fault::Ailment { node, what });
-        self.aim_at_leader(node, begins);
+        self.add(begins, self.shape.quorum_until, Fault::Ailment { node, what: failure });
+        self.transfer_leadership_to(node, begins);
     }
 
     /// Slows all disks down after the other faults, for long enough that the nodes diagnose it. No quorum is healthy meanwhile.
     pub(super) fn slow_disks(&mut self, node: u64) {
         self.shape.upgrade_at = 0;
         self.shape.rest = None;
-        let begins = self.shape.faults_until + ONSET;
-        let lasts = 20 * (self.shape.election_max + self.shape.election_min);
-        self.shape.extend_faults(ONSET + lasts);
-        self.add(begins, begins + lasts - 1, Fault::Ailment { node, what: Ailment::SlowDisks });
+        let begins = self.shape.faults_until + ONSET_MILLIS;
+        let duration = 20 * (self.shape.election_max + self.shape.election_min);
+        self.shape.extend_faults(ONSET_MILLIS + duration);
+        self.add(begins, begins + duration - 1, Fault::Ailment { node, what: Ailment::SlowDisks });
     }
 }

@@ -243,7 +243,7 @@ pub struct Coverage {
     leaders: BTreeSet<u64>,
     /// The last index that each node has written.
     #[serde(skip)]
-    ends: SortedMap<u64, LogIndex>,
+    last_indexes: SortedMap<u64, LogIndex>,
     /// Membership as each node knows it.
     #[serde(skip)]
     members: SortedMap<u64, Membership>,
@@ -273,7 +273,7 @@ impl Coverage {
     /// Forgets the state of a node's last process, because a new one has started.
     pub fn started(&mut self, node: u64) {
         self.leaders.remove(&node);
-        self.ends.remove(&node);
+        self.last_indexes.remove(&node);
         self.members.remove(&node);
     }
 
@@ -366,7 +366,7 @@ impl Coverage {
         }
         let Some(first) = batch.entries.first() else { return };
         let Some(last) = batch.entries.last() else { return };
-        let end = self.ends.insert(node, last.at.index);
+        let end = self.last_indexes.insert(node, last.at.index);
         if end.is_some_and(|end| first.at.index <= end) {
             reachable!(self, TailReplaced);
         }

@@ -10,8 +10,8 @@ pub(crate) fn questions(request: &Request) -> Vec<(u64, PartitionId, Question)> 
     if let Request::Ask { partition, ask, .. } = request {
         return vec![(0, *partition, Question::Plain(ask.clone()))];
     }
-    let all = request.exchange().into_iter().flat_map(|exchange| exchange.questions);
-    all.map(|(tag, addressed)| (tag, addressed.partition, addressed.question)).collect()
+    let tagged = request.exchange().into_iter().flat_map(|exchange| exchange.questions);
+    tagged.map(|(tag, addressed)| (tag, addressed.partition, addressed.question)).collect()
 }
 
 /// Returns the tags that a reply responds to, each with its response if that is no error.
@@ -19,6 +19,6 @@ pub(crate) fn answers(reply: &Reply) -> Vec<(u64, Option<Answer>)> {
     if let Reply::Told(answer) = reply {
         return vec![(0, answer.clone().ok())];
     }
-    let all = reply.exchanged().into_iter().flat_map(|exchanged| exchanged.answers);
-    all.map(|(tag, answer)| (tag, answer.ok())).collect()
+    let tagged = reply.exchanged().into_iter().flat_map(|exchanged| exchanged.answers);
+    tagged.map(|(tag, answer)| (tag, answer.ok())).collect()
 }

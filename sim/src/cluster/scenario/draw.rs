@@ -83,7 +83,7 @@ impl Shape {
     }
 
     /// Draws the faults of DNS, and the renewal of certificates.
-    pub(super) fn draw_names_and_certificates(&mut self, stream: &mut Stream) {
+    pub(super) fn sample_names_and_certificates(&mut self, stream: &mut Stream) {
         if stream.chance(1, 4) {
             self.slow_down_names();
         }
@@ -93,7 +93,7 @@ impl Shape {
     }
 
     /// Draws the optional features of the nodes, and the programs that use them.
-    pub(super) fn draw_features(&mut self, stream: &mut Stream, kind: Kind, world: WorldKind) {
+    pub(super) fn sample_features(&mut self, stream: &mut Stream, kind: Kind, world: WorldKind) {
         let is_pure = world == WorldKind::Pure;
         self.has_custom_driver = is_pure && stream.chance(3, 4);
         self.lease_reads = stream.chance(2, 5) && !self.has_defaults;
@@ -102,8 +102,8 @@ impl Shape {
         self.backs_up = is_pure && stream.chance(1, 6);
         self.has_priorities = stream.chance(1, 5);
         self.is_monitored = true;
-        let has_newcomer = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
-        self.adds_by_hand = has_newcomer && stream.chance(1, 6);
+        let has_joiner = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
+        self.adds_by_hand = has_joiner && stream.chance(1, 6);
         if !self.is_large() {
             self.blunders = stream.chance(1, 8);
             self.explorers = *pick(stream, &[0, 1, 1, 2]);
@@ -115,10 +115,10 @@ impl Shape {
 
     /// Returns a knob whose value is lower than any that a seed draws, and that minimum.
     pub(super) fn knob_below_minimum(&self) -> Option<(Knob, u64)> {
-        let is_low = |(knob, least, _): &(Knob, u64, u64)| {
-            self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *least)
+        let is_low = |(knob, min, _): &(Knob, u64, u64)| {
+            self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *min)
         };
-        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_low).map(|(knob, least, _)| (knob, least))
+        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_low).map(|(knob, min, _)| (knob, min))
     }
 
     /// Lowers a random subset of the limits, in three of four runs.
@@ -127,9 +127,9 @@ impl Shape {
         if self.is_large() {
             return;
         }
-        for (knob, least, most) in KNOBS {
+        for (knob, min, max) in KNOBS {
             let is_lowered = stream.chance(share, 10);
-            let value = stream.between(least, most + 1);
+            let value = stream.between(min, max + 1);
             // Below feature level 4, a full session table ends sessions that are in use.
             if is_lowered && (knob != Knob::Sessions || self.upgrade_at == 0) {
                 self.set_knob(knob, value);
@@ -149,9 +149,9 @@ impl Shape {
         if stream.chance(share, 20) {
             self.retained_bytes = 2000;
         }
-        for (knob, least, most) in RECORD_KNOBS {
+        for (knob, min, max) in RECORD_KNOBS {
             if self.beat_interval > 0 && stream.chance(share, 10) {
-                self.set_knob(knob, stream.between(least, most + 1));
+                self.set_knob(knob, stream.between(min, max + 1));
             }
         }
     }

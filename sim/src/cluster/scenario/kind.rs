@@ -107,13 +107,13 @@ impl Kind {
         // The multiples of the golden ratio, without their whole parts, are spread evenly. So each kind is spread evenly
         // over any range of seeds, and over the shards of a sweep.
         const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
-        let mut place = ((seed.wrapping_mul(GOLDEN_RATIO) >> 32) * 1000 * VARIANTS) >> 32;
+        let mut position = ((seed.wrapping_mul(GOLDEN_RATIO) >> 32) * 1000 * VARIANTS) >> 32;
         let kinds: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE } else { &TURMOIL };
         for (kind, count) in kinds {
-            if place < count * VARIANTS {
-                return (*kind, place / count);
+            if position < count * VARIANTS {
+                return (*kind, position / count);
             }
-            place -= count * VARIANTS;
+            position -= count * VARIANTS;
         }
         (Kind::Short, 0)
     }

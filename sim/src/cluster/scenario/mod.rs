@@ -112,15 +112,15 @@ impl Scenario {
         let root = Seed::new(seed).child("scenario", 0);
         let scale = Scale::draw(kind, &mut root.stream("scale", 0));
         let mut shape = Shape::draw(&mut root.stream("shape", 0), scale, nodes);
-        shape.suit(kind, variant, scale);
+        shape.adapt_to(kind, variant, scale);
         // The pure world has connections, but no names that must be looked up.
         if world == WorldKind::Turmoil {
-            shape.draw_names_and_certificates(&mut root.stream("hosts", 0));
+            shape.sample_names_and_certificates(&mut root.stream("hosts", 0));
         }
         if kind == Kind::Large {
             shape.enlarge(variant, &mut root.stream("size", 0));
         } else if shape.is_large() {
-            shape.form_large(shape.nodes);
+            shape.configure_large_cluster(shape.nodes);
         } else if kind == Kind::Everything {
             shape.enable_everything(&mut root.stream("everything", 0));
         }
@@ -138,7 +138,7 @@ impl Scenario {
             Kind::Everything => faults::add_everything(stream, world, &mut shape, &mut faults),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
-        shape.draw_features(&mut root.stream("features", 0), kind, world);
+        shape.sample_features(&mut root.stream("features", 0), kind, world);
         faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
         faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
         faults::add_scarcity(kind, &mut root.stream("scarcity", 0), world, &mut shape, &mut faults);
@@ -150,7 +150,7 @@ impl Scenario {
             None => !shape.is_large() && root.stream("embedder", 0).chance(1, 8),
         };
         if shape.lease_reads {
-            steady_clocks(&mut faults);
+            limit_clock_faults(&mut faults);
         }
         Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults }
     }
@@ -212,38 +212,38 @@ impl Scenario {
 
     fn check_shape(&self) -> Result<(), ScenarioError> {
         let shape = &self.shape;
-        let most = Scenario::nodes_max(self.world);
-        if !(1..=most).contains(&shape.nodes) {
-            return senseless(format!("{} nodes; there can be 1 to {most}", shape.nodes));
+        let nodes_max = Scenario::nodes_max(self.world);
+        if !(1..=nodes_max).contains(&shape.nodes) {
+            return invalid(format!("{} nodes; there can be 1 to {nodes_max}", shape.nodes));
         }
         if shape.newcomers >= shape.nodes {
-            return senseless(format!(
+            return invalid(format!(
                 "{} newcomers of {} nodes: at least one node must be a founder",
                 shape.newcomers, shape.nodes
             ));
         }
         if shape.successors > shape.newcomers || (shape.successors > 0 && shape.survivor == 0) {
-            return senseless("successors are newcomers, and join a node that is there".to_owned());
+            return invalid("successors are newcomers, and join a node that is there".to_owned());
         }
         if let Err(error) = shape.timing().validate() {
-            return senseless(error.to_string());
+            return invalid(error.to_string());
         }
-        if let Some((knob, least)) = shape.knob_below_minimum() {
-            return senseless(format!("the knob {knob:?} must be at least {least}"));
+        if let Some((knob, min)) = shape.knob_below_minimum() {
+            return invalid(format!("the knob {knob:?} must be at least {min}"));
         }
         let (_, think_max) = shape.think;
         let ranges = [shape.think, shape.message_micros, shape.write_micros];
         if let Some((low, high)) = ranges.into_iter().find(|(low, high)| low >= high) {
-            return senseless(format!("the range from {low} to {high} is empty"));
+            return invalid(format!("the range from {low} to {high} is empty"));
         }
         let phases = [shape.faults_until, shape.quorum_until, shape.work_until, shape.ends];
         if !phases.is_sorted() {
-            return senseless("faults_until, quorum_until, work_until and ends must not decrease".to_owned());
+            return invalid("faults_until, quorum_until, work_until and ends must not decrease".to_owned());
         }
         let positive =
             [shape.clients, shape.shared_keys, shape.slow_write_in, shape.slow_write, shape.value_bytes_max];
         if positive.contains(&0) {
-            return senseless("a count or size in the shape is zero".to_owned());
+            return invalid("a count or size in the shape is zero".to_owned());
         }
         let times = [
             shape.replace_after,
@@ -255,29 +255,29 @@ impl Scenario {
             shape.ends,
         ];
         if times.into_iter().any(|time| time > TIME_MAX) {
-            return senseless(format!("a time in the shape is longer than {TIME_MAX} ms"));
+            return invalid(format!("a time in the shape is longer than {TIME_MAX} ms"));
         }
         let delays = [shape.message_micros, shape.write_micros];
         if delays.into_iter().any(|(_, max)| max > TIME_MAX * 1000) || shape.clients.max(shape.pace) > 1000 {
-            return senseless(
+            return invalid(
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
             );
         }
         if shape.coordinators.max(shape.explorers) > 1000 {
-            return senseless(
+            return invalid(
                 "more than 1000 clients that take locks, watch keys or explore the API".to_owned(),
             );
         }
         if shape.group_members > 100 || shape.stall_micros > 1_000_000 || shape.record_bytes_max > 1_000_000 {
-            return senseless(
+            return invalid(
                 "more than 100 group members, a stall above a second, or records above 1 MB".to_owned(),
             );
         }
         if shape.record_limits.is_some_and(|limits| limits.unwritten_bytes == 0 || limits.waiting == 0) {
-            return senseless("a limit for records is zero".to_owned());
+            return invalid("a limit for records is zero".to_owned());
         }
         if shape.value_bytes_max > 1_000_000 {
-            return senseless("values may be longer than a command".to_owned());
+            return invalid("values may be longer than a command".to_owned());
         }
         Ok(())
     }
@@ -286,22 +286,23 @@ impl Scenario {
         let shape = &self.shape;
         let mut ids = BTreeSet::new();
         for window in &self.faults {
-            let strangers = window.fault.nodes().into_iter().find(|node| !(1..=shape.nodes).contains(node));
-            if let Some(node) = strangers {
-                return senseless(format!("fault {} names node {node}, which is not there", window.id));
+            let unknown_node =
+                window.fault.nodes().into_iter().find(|node| !(1..=shape.nodes).contains(node));
+            if let Some(node) = unknown_node {
+                return invalid(format!("fault {} names node {node}, which is not there", window.id));
             }
             let kind = window.fault.kind();
             if !kind.fits(self.world, shape) {
-                return senseless(format!("fault {}: this world or store has no {kind}", window.id));
+                return invalid(format!("fault {}: this world or store has no {kind}", window.id));
             }
             if window.ends > TIME_MAX || window.id > TIME_MAX || !window.fault.has_sound_sizes() {
-                return senseless(format!("fault {} has a number that is out of its range", window.id));
+                return invalid(format!("fault {} has a number that is out of its range", window.id));
             }
             if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {
-                return senseless(format!("fault {}: a graceful trial has no {kind}", window.id));
+                return invalid(format!("fault {}: a graceful trial has no {kind}", window.id));
             }
             if self.shape.lease_reads && !is_safe_for_leases(&window.fault) {
-                return senseless(format!("fault {}: leases for reads need a steadier clock", window.id));
+                return invalid(format!("fault {}: leases for reads need a steadier clock", window.id));
             }
             let removed = if let Fault::JointRemoval { nodes } = &window.fault {
                 nodes.len()
@@ -311,11 +312,11 @@ impl Scenario {
                 0
             };
             if to_u64(removed) >= shape.founders() {
-                return senseless(format!("fault {} removes all founders", window.id));
+                return invalid(format!("fault {} removes all founders", window.id));
             }
             let is_duplicate = !ids.insert(window.id);
             if window.begins >= window.ends || is_duplicate {
-                return senseless(format!("fault {} ends before it begins, or is there twice", window.id));
+                return invalid(format!("fault {} ends before it begins, or is there twice", window.id));
             }
         }
         Ok(())
@@ -323,7 +324,7 @@ impl Scenario {
 }
 
 /// Limits clock faults to what read leases tolerate.
-fn steady_clocks(faults: &mut Vec<Window>) {
+fn limit_clock_faults(faults: &mut Vec<Window>) {
     for window in faults.iter_mut() {
         if let Fault::ClockDrift { ppm, .. } = &mut window.fault {
             // The plan draws drifts of up to ten times the maximum.
@@ -342,8 +343,8 @@ fn is_safe_for_leases(fault: &Fault) -> bool {
     }
 }
 
-fn senseless(what: String) -> Result<(), ScenarioError> {
-    Err(ScenarioError::Senseless(what))
+fn invalid(reason: String) -> Result<(), ScenarioError> {
+    Err(ScenarioError::Senseless(reason))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ enum Focus {
 
 impl Shape {
     /// Spends less time on heartbeats, and on the load after the faults.
-    pub(super) fn lighten(&mut self, stream: &mut Stream) {
+    pub(super) fn reduce_load(&mut self, stream: &mut Stream) {
         self.heartbeat = stream.between(40, 51);
         self.clients = stream.between(2, 4);
         self.keeps_pace = true;
@@ -37,7 +37,7 @@ impl Shape {
         let coordinators = *pick(stream, &[4, 4, 6]);
         let members = *pick(stream, &[2, 3]);
         if scale == Scale::Full {
-            if !self.is_narrow() {
+            if !self.has_tiny_limits() {
                 self.coordinators = *pick(stream, &[0, coordinators, coordinators, coordinators]);
                 self.group_members =
                     if self.beat_interval > 0 { *pick(stream, &[0, members, members]) } else { 0 };
@@ -53,7 +53,7 @@ impl Shape {
                 let (think_min, think_max) = self.think;
                 self.think = (think_min, think_max.max(300));
             }
-            if self.uses_transactions() && self.is_narrow() {
+            if self.uses_transactions() && self.has_tiny_limits() {
                 self.append_bytes_max = self.append_bytes_max.max(200);
                 self.appends_in_flight_max = self.appends_in_flight_max.max(4);
                 self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
@@ -66,7 +66,7 @@ impl Shape {
     }
 
     /// Returns whether the limits of Raft are so low that the clients of transactions would outrun a follower forever.
-    pub(crate) fn is_narrow(&self) -> bool {
+    pub(crate) fn has_tiny_limits(&self) -> bool {
         // Less than a transaction per round trip.
         let has_tiny_window = self.appends_in_flight_max == 1 && self.append_bytes_max <= 200;
         // One entry in each append, while most followers have a slow write in progress.

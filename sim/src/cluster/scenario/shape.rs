@@ -110,7 +110,7 @@ pub struct Shape {
     /// The state machine of the built-in application.
     #[serde(default, skip_serializing_if = "is_default")]
     pub program: Program,
-    /// Whether the state machine runs off the node's task, so that the node goes on while a call is in progress.
+    /// Whether the state machine runs off the node's task, so that the node continues while a call is in progress.
     #[serde(default, skip_serializing_if = "is_default")]
     pub offloads: bool,
     /// Whether clients set timers in the built-in application.
@@ -189,7 +189,7 @@ pub struct Shape {
     /// Whether the pace also applies after all faults, except in a graceful trial.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_pace: bool,
-    /// Factor by which clients lengthen their pauses while lasting faults are judged; 0 is the same as 1.
+    /// Factor by which clients lengthen their pauses while lasting faults are checked; 0 is the same as 1.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pace: u64,
     /// Whether an operator polls the health of the cluster.
@@ -296,9 +296,9 @@ const UPGRADE_AT: u64 = 5000;
 /// Time between the upgrades of two nodes, in milliseconds. In short runs it is half as long, too.
 const UPGRADE_INTERVAL: u64 = 1300;
 /// Time for which a node returns to the earlier version, in milliseconds.
-const DOWNGRADED: u64 = 3000;
+const ROLLBACK_MILLIS: u64 = 3000;
 /// The node that returns to the earlier version.
-const WHO_GOES_BACK: u64 = 1;
+const ROLLED_BACK_NODE: u64 = 1;
 
 /// Delay in milliseconds before the first successor starts, and between the starts of two successors.
 const SUCCESSORS_DELAY: u64 = 1500;
@@ -364,7 +364,7 @@ impl Shape {
             ..Shape::light(0)
         };
         if scale != Scale::Full {
-            shape.lighten(stream);
+            shape.reduce_load(stream);
         }
         if (shape.append_bytes_max, shape.appends_in_flight_max) == (1, 1) {
             // There is one entry per round trip. Clients without pauses would outrun a follower forever, and so would any
@@ -417,14 +417,14 @@ impl Shape {
 
     /// Makes each phase long enough to be checked.
     fn plan_phases(&mut self, stream: &mut Stream) {
-        let judged = stream.between(2000, 5000);
+        let checked_millis = stream.between(2000, 5000);
         self.quorum_until = self.faults_until;
-        self.work_until = self.quorum_until + self.service_bound() + judged;
+        self.work_until = self.quorum_until + self.service_bound() + checked_millis;
         self.ends = self.work_until + 15_000;
     }
 
     /// Adapts the shape to a run of this kind and variant (see [`Kind::of`]).
-    pub fn suit(&mut self, kind: Kind, variant: u64, scale: Scale) {
+    pub fn adapt_to(&mut self, kind: Kind, variant: u64, scale: Scale) {
         if kind == Kind::Redb {
             self.store = Store::Redb;
         } else if self.store == Store::Redb {
@@ -439,7 +439,7 @@ impl Shape {
             // The nodes are upgraded while there are faults. One goes back when the cluster is about to use what is new.
             self.upgrade_at /= 2;
             if self.downgrade_at > 0 {
-                self.downgrade_at = self.upgraded(self.nodes) + variant;
+                self.downgrade_at = self.upgraded_at(self.nodes) + variant;
             }
         }
     }
@@ -456,17 +456,17 @@ impl Shape {
     pub fn enlarge(&mut self, variant: u64, stream: &mut Stream) {
         match variant * 3 / VARIANTS {
             0 => {
-                self.form_large(stream.between(20, 31));
+                self.configure_large_cluster(stream.between(20, 31));
             }
             1 => {
-                self.form_large(*pick(stream, &[3, 5]));
+                self.configure_large_cluster(*pick(stream, &[3, 5]));
                 self.beat_interval = 300;
                 self.partitions = stream.between(1500, 3000);
                 // A plan moves one or two hundred partitions per second.
                 self.ends += self.partitions * 10;
             }
             _ => {
-                self.form_large(*pick(stream, &[3, 5]));
+                self.configure_large_cluster(*pick(stream, &[3, 5]));
                 self.snapshot_entries = u64::from(u32::MAX);
                 self.backlog = stream.between(100_000, 300_000);
             }
@@ -474,7 +474,7 @@ impl Shape {
     }
 
     /// Lets this many initial members form the cluster, without the limits that would starve a large run.
-    pub(super) fn form_large(&mut self, founders: u64) {
+    pub(super) fn configure_large_cluster(&mut self, founders: u64) {
         self.nodes = founders;
         self.newcomers = 0;
         self.upgrade_at = 0;
@@ -656,26 +656,26 @@ impl Shape {
     pub fn changes_version(&self) -> Vec<(u64, u64)> {
         let mut restarts = Vec::new();
         if (1..NEVER).contains(&self.upgrade_at) {
-            restarts.extend((1..=self.nodes).map(|node| (self.upgraded(node), node)));
+            restarts.extend((1..=self.nodes).map(|node| (self.upgraded_at(node), node)));
         }
         if self.downgrade_at > 0 {
-            restarts.push((self.downgrade_at, WHO_GOES_BACK));
-            restarts.push((self.downgrade_at + DOWNGRADED, WHO_GOES_BACK));
+            restarts.push((self.downgrade_at, ROLLED_BACK_NODE));
+            restarts.push((self.downgrade_at + ROLLBACK_MILLIS, ROLLED_BACK_NODE));
         }
         restarts
     }
 
-    fn upgraded(&self, node: u64) -> u64 {
+    fn upgraded_at(&self, node: u64) -> u64 {
         let interval = if self.upgrade_at < UPGRADE_AT { UPGRADE_INTERVAL / 2 } else { UPGRADE_INTERVAL };
         self.upgrade_at + interval * node
     }
 
     /// Returns the feature level of a node that starts at time `at`, in milliseconds.
     pub fn features(&self, node: u64, at: u64) -> u16 {
-        let goes_back = (self.downgrade_at..self.downgrade_at + DOWNGRADED).contains(&at);
-        let is_old = self.upgrade_at > 0 && at < self.upgraded(node);
-        let is_back = self.downgrade_at > 0 && node == WHO_GOES_BACK && goes_back;
-        if is_old || is_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
+        let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_MILLIS).contains(&at);
+        let is_old = self.upgrade_at > 0 && at < self.upgraded_at(node);
+        let is_rolled_back = self.downgrade_at > 0 && node == ROLLED_BACK_NODE && is_in_rollback;
+        if is_old || is_rolled_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
     }
 
     /// Returns the partition settings of a node with this feature level, if nodes have partitions.

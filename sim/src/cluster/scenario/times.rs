@@ -3,7 +3,7 @@
 //! After a fault, the cluster first gets time to recover: `service_bound`, which is between 5 and 17 seconds, depending
 //! on the timeouts of the run. Every request that starts later must succeed within the client's timeout. In a run with
 //! a [`Trial`](super::conditions::Trial), that holds for each call of each program, and the timeout is 10 s, like that
-//! of a `RaftNode`'s client. Lasting faults are judged for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's
+//! of a `RaftNode`'s client. Lasting faults are checked for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's
 //! longest timers. Except in long runs, the other quiet phases end once no call has failed for two seconds. A
 //! disturbance that outlasts the faults starts the time to recover again.
 //!
@@ -20,7 +20,7 @@ use super::shape::{SLOW_LOOKUP, Shape};
 /// Timeout of a `RaftNode`'s client.
 const PRODUCTION_TIMEOUT: u64 = 10_000;
 /// Timeout of a program outside a trial. It is short, so that many calls end with an unknown outcome.
-const HASTY_TIMEOUT: u64 = 1500;
+const SHORT_TIMEOUT: u64 = 1500;
 
 impl Shape {
     /// Moves the end of the faults, and with it the later phases.
@@ -70,7 +70,7 @@ impl Shape {
 
     /// Returns the timeout of a program's calls.
     pub(crate) fn timeout(&self) -> u64 {
-        if self.trial.is_some() { PRODUCTION_TIMEOUT } else { HASTY_TIMEOUT }
+        if self.trial.is_some() { PRODUCTION_TIMEOUT } else { SHORT_TIMEOUT }
     }
 
     /// Returns the timeout of the application's clients after the faults.

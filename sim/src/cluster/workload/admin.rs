@@ -24,59 +24,59 @@ const PARTITIONS_MAX: u32 = 12;
 pub(super) const REPLICAS_MAX: usize = 3;
 
 /// Name of the topic with many partitions, in runs that have one.
-const LARGE: &str = "large";
+const LARGE_TOPIC: &str = "large";
 
 /// Draws the next command for a cluster with this metadata.
-pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
-    let found = metadata.all_partitions().nth(below(choices, metadata.partitions().max(1)));
-    let found_topic = found.map(|(id, _)| id.topic);
-    match choices.below(16) {
-        0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
-        3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found_topic? }),
+pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
+    let sampled = metadata.all_partitions().nth(below(rng, metadata.partitions().max(1)));
+    let sampled_topic = sampled.map(|(id, _)| id.topic);
+    match rng.below(16) {
+        0..=2 => create(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
+        3 if rng.below(3) == 0 => Some(Command::DeleteTopic { topic: sampled_topic? }),
         3 | 4 => {
             let topic = match metadata.topic_named(FIRST_TOPIC) {
-                Some((first, _)) if choices.chance(1, 2) => Some(first),
+                Some((first, _)) if rng.chance(1, 2) => Some(first),
                 Some(_) | None => None,
             };
-            extend(metadata, topic.unwrap_or(found_topic?))
+            extend(metadata, topic.unwrap_or(sampled_topic?))
         }
-        5 | 6 => drain(metadata, choices),
+        5 | 6 => drain(metadata, rng),
         7 => plan(metadata),
-        8 if choices.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
+        8 if rng.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
         9 => {
-            let (partition, record) = found?;
-            let node = one_of(&record.replicas, choices)?;
+            let (partition, record) = sampled?;
+            let node = random_node(&record.replicas, rng)?;
             Some(Command::ElectLeader {
                 partition,
                 epoch: record.epoch,
-                election: if choices.chance(1, 4) { Election::Preferred } else { Election::Designated(node) },
+                election: if rng.chance(1, 4) { Election::Preferred } else { Election::Designated(node) },
             })
         }
         10 | 11 => {
-            let (partition, record) = found?;
-            reassign(metadata, partition, record, choices)
+            let (partition, record) = sampled?;
+            reassign(metadata, partition, record, rng)
         }
         12 => {
-            let (node, record) = metadata.nodes().nth(below(choices, 8))?;
-            let weight = u32::try_from(choices.between(1, 4)).ok()?;
+            let (node, record) = metadata.nodes().nth(below(rng, 8))?;
+            let weight = u32::try_from(rng.between(1, 4)).ok()?;
             Some(Command::SetShare { node, seen: record.changed, weight, rack: record.rack.clone() })
         }
         13 => {
             // Only an operator elects such a leader, because it may lack acknowledged records.
             let partition = metadata.leaderless().next()?;
             let record = metadata.partition(partition)?;
-            let election = Election::Unclean(one_of(&record.replicas, choices)?);
+            let election = Election::Unclean(random_node(&record.replicas, rng)?);
             Some(Command::ElectLeader { partition, epoch: record.epoch, election })
         }
         14 => {
-            let topic = found_topic?;
+            let topic = sampled_topic?;
             let version = metadata.topic(topic)?.version;
-            let min = choices.between(1, 3);
-            let min_in_sync = if choices.chance(3, 4) { u16::try_from(min).ok() } else { None };
-            let retention = choices.chance(1, 2).then(|| keep(choices));
-            let recovery = choices
+            let min = rng.between(1, 3);
+            let min_in_sync = if rng.chance(3, 4) { u16::try_from(min).ok() } else { None };
+            let retention = rng.chance(1, 2).then(|| random_retention(rng));
+            let recovery = rng
                 .chance(1, 6)
-                .then(|| *pick(choices, &[Recovery::Manual, Recovery::Balanced, Recovery::Unclean]));
+                .then(|| *pick(rng, &[Recovery::Manual, Recovery::Balanced, Recovery::Unclean]));
             Some(Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention })
         }
         15 => {
@@ -88,37 +88,34 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
 }
 
 /// Draws the number of replicas of a partition.
-fn draw_replicas(choices: &mut Stream) -> usize {
-    *pick(
-        choices,
-        &[1, 2, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX],
-    )
+fn random_replica_count(rng: &mut Stream) -> usize {
+    *pick(rng, &[1, 2, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX])
 }
 
-fn one_of(nodes: &[NodeId], choices: &mut Stream) -> Option<NodeId> {
-    (!nodes.is_empty()).then(|| *pick(choices, nodes))
+fn random_node(nodes: &[NodeId], rng: &mut Stream) -> Option<NodeId> {
+    (!nodes.is_empty()).then(|| *pick(rng, nodes))
 }
 
-pub(super) fn create(metadata: &Metadata, name: String, choices: &mut Stream) -> Option<Command> {
-    let partitions = u32::try_from(choices.between(1, 6)).ok()?;
-    let nodes = metadata.nodes().count().min(draw_replicas(choices));
+pub(super) fn create(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
+    let partitions = u32::try_from(rng.between(1, 6)).ok()?;
+    let nodes = metadata.nodes().count().min(random_replica_count(rng));
     let replicas = u16::try_from(nodes).ok()?;
     let assignments = planning::assign(metadata, &name, (0, partitions), replicas).ok()?;
-    let retention = keep(choices);
-    let recovery = if choices.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
+    let retention = random_retention(rng);
+    let recovery = if rng.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
     let spec = TopicSpec { name, replicas, min_in_sync: replicas / 2 + 1, recovery, retention };
     Some(Command::CreateTopic { spec, assignments })
 }
 
 /// Returns the command that creates the large topic, unless the topic exists.
 pub fn create_large(metadata: &Metadata, partitions: u64) -> Option<Command> {
-    let name = LARGE.to_owned();
+    let name = LARGE_TOPIC.to_owned();
     let replicas = 3;
-    if metadata.topic_named(LARGE).is_some() {
+    if metadata.topic_named(LARGE_TOPIC).is_some() {
         return None;
     }
     let assignments =
-        planning::assign(metadata, LARGE, (0, u32::try_from(partitions).ok()?), replicas).ok()?;
+        planning::assign(metadata, LARGE_TOPIC, (0, u32::try_from(partitions).ok()?), replicas).ok()?;
     let recovery = Recovery::Manual;
     let retention = Retention::default();
     let spec = TopicSpec { name, replicas, min_in_sync: 2, recovery, retention };
@@ -134,10 +131,10 @@ pub(super) fn create_unreplicated(name: &str, assignments: Vec<Vec<NodeId>>) -> 
 }
 
 /// Draws a retention: a few records, a few seconds, longer than a run, or unlimited.
-fn keep(choices: &mut Stream) -> Retention {
-    let bytes = choices.chance(1, 4).then(|| choices.between(0, 1000));
-    let seconds = if choices.chance(1, 3) { Some(600) } else { None };
-    let seconds = if choices.chance(1, 4) { Some(1 + choices.below(20)) } else { seconds };
+fn random_retention(rng: &mut Stream) -> Retention {
+    let bytes = rng.chance(1, 4).then(|| rng.between(0, 1000));
+    let seconds = if rng.chance(1, 3) { Some(600) } else { None };
+    let seconds = if rng.chance(1, 4) { Some(1 + rng.below(20)) } else { seconds };
     let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
     Retention { bytes, seconds }
 }
@@ -152,11 +149,11 @@ fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
 }
 
 /// Starts or ends the draining of a node. Only one node drains at a time.
-fn drain(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
+fn drain(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let draining = metadata.nodes().find(|(_, record)| record.is_draining);
     let nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
     let is_draining = draining.is_none();
-    let node = if let Some((node, _)) = draining { node } else { one_of(&nodes, choices)? };
+    let node = if let Some((node, _)) = draining { node } else { random_node(&nodes, rng)? };
     Some(Command::SetDraining { node, seen: metadata.node(node)?.changed, is_draining })
 }
 
@@ -169,13 +166,13 @@ pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
 }
 
 /// Draws the next command of an operator who only starts, replaces and cancels reassignments.
-pub fn move_replicas(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
+pub fn move_replicas(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let moving = metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some());
     let moving: Vec<PartitionId> = moving.map(|(id, _)| id).collect();
     let all: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
-    let some = if moving.is_empty() || choices.chance(1, 3) { all } else { moving };
-    let id = *some.get(below(choices, some.len().max(1)))?;
-    reassign(metadata, id, metadata.partition(id)?, choices)
+    let candidates = if moving.is_empty() || rng.chance(1, 3) { all } else { moving };
+    let id = *candidates.get(below(rng, candidates.len().max(1)))?;
+    reassign(metadata, id, metadata.partition(id)?, rng)
 }
 
 /// Moves a partition to random nodes, or cancels its reassignment.
@@ -183,17 +180,17 @@ fn reassign(
     metadata: &Metadata,
     partition: PartitionId,
     record: &Partition,
-    choices: &mut Stream,
+    rng: &mut Stream,
 ) -> Option<Command> {
     let epoch = record.epoch;
-    if record.reassignment.is_some() && choices.below(2) == 0 {
+    if record.reassignment.is_some() && rng.below(2) == 0 {
         return Some(Command::CancelReassignment { partition, epoch });
     }
     let mut nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
     let mut target = Vec::new();
-    let count = draw_replicas(choices);
+    let count = random_replica_count(rng);
     while target.len() < count {
-        let Some(node) = one_of(&nodes, choices) else { break };
+        let Some(node) = random_node(&nodes, rng) else { break };
         nodes.retain(|other| *other != node);
         target.push(node);
     }

@@ -73,7 +73,7 @@ impl Actor {
         needs: Needs,
         call: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        let place = Location::caller();
+        let location = Location::caller();
         async move {
             let began = self.moment().now;
             let result = call.await;
@@ -84,7 +84,7 @@ impl Actor {
             };
             let outage =
                 result.as_ref().err().filter(|error| error.is_outage() || signal == AccessSignal::Denied);
-            let failure = outage.map(|error| format!("the call at {place} has failed: {error}"));
+            let failure = outage.map(|error| format!("the call at {location} has failed: {error}"));
             if !self.has_crashed.load(Ordering::Relaxed) {
                 self.report_outcome(began, needs, failure, signal != AccessSignal::None);
             }
@@ -104,7 +104,7 @@ impl Actor {
 
     /// Makes a call whose answer the program does not need. The checkers find its effect in the log.
     #[track_caller]
-    pub(super) fn demand<T, E: CallError>(
+    pub(super) fn call_ignoring_result<T, E: CallError>(
         &self,
         call: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = ()> {
@@ -115,13 +115,13 @@ impl Actor {
 
 /// Checks for a denial that programs provoke. They send what only a later version of the state machine understands, and
 /// end sessions from below feature level 5. The rule for access checks that such a session really has no owner.
-fn is_provoked(error: &str) -> bool {
+fn is_expected_denial(error: &str) -> bool {
     error.contains("cannot decode the request") || error.contains("has no owner")
 }
 
 impl CallError for ClientError {
     fn access(&self) -> AccessSignal {
-        let denial = if is_provoked(&self.to_string()) { None } else { self.denial() };
+        let denial = if is_expected_denial(&self.to_string()) { None } else { self.denial() };
         AccessSignal::new(denial, matches!(self, ClientError::Unknown(_)))
     }
 
@@ -129,7 +129,7 @@ impl CallError for ClientError {
         use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
         if let ClientError::Unknown(last) = self {
             // The retry of a lost attempt was answered. The client only cannot know that each attempt was refused.
-            return !is_provoked(last) && !last.ends_with(&Rejection::Forbidden.to_string());
+            return !is_expected_denial(last) && !last.ends_with(&Rejection::Forbidden.to_string());
         }
         matches!(
             self,

@@ -9,7 +9,7 @@ use crate::cluster::checkers::{Claim, Rule, State, When};
 
 impl Actor {
     /// Returns the states that can explain a linearizable call which begins now.
-    pub(super) fn meanwhile(&self) -> When {
+    pub(super) fn linearization_window(&self) -> When {
         When::Since(self.moment().committed)
     }
 
@@ -21,9 +21,9 @@ impl Actor {
         result: T,
         holds: impl Fn(&T, &State) -> Option<bool> + Send + Sync + 'static,
     ) {
-        let what = self.describe(&result);
+        let description = self.describe(&result);
         let holds = Arc::new(move |state: &State| holds(&result, state));
-        self.report(WorkloadEvent::Claimed(Claim { when, what, holds }));
+        self.report(WorkloadEvent::Claimed(Claim { when, description, holds }));
     }
 
     /// Checks something that is true of a result in every state.

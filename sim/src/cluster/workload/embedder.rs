@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::records;
-use super::stage::{Actor, Phase, draw_lifetime};
+use super::stage::{Actor, Phase, random_lifetime};
 use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::checkers::{Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
@@ -34,7 +34,7 @@ use crate::cluster::scenario::conditions::{Program, Traffic};
 use crate::cluster::world::identities::node_id;
 
 /// Time in which a call counts as failing at once.
-const AT_ONCE: Duration = Duration::from_millis(10);
+const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// What a process knows of the earlier ones on its host.
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl Embedder {
     /// Works until this future is dropped.
     pub(crate) async fn work<T>(&mut self) -> T {
         while !self.actor.is_over() {
-            if self.actor.works_on(Traffic::Log) {
+            if self.actor.is_active(Traffic::Log) {
                 self.open_objects().await;
                 self.read_locally().await;
                 self.begin_writes();
@@ -149,27 +149,27 @@ impl Embedder {
     async fn take_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
         let handover = lock(&self.past).released.take();
-        let lease = actor.call(self.client.lease(draw_lifetime(actor))).await.ok()?;
-        let taken = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
+        let lease = actor.call(self.client.lease(random_lifetime(actor))).await.ok()?;
+        let acquired = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
         if let Some(began) = handover {
-            let is_held = matches!(taken, Err(ClientError::NotFree));
+            let is_held = matches!(acquired, Err(ClientError::NotFree));
             let failure = is_held.then(|| format!("{} has shut down without releasing its lock", self.name));
             actor.report_call(began, Needs::Quorum, failure);
         }
-        taken.ok()
+        acquired.ok()
     }
 
     /// Begins to write a key and some records. The guard proves that the client needs no other request before them.
     fn begin_writes(&mut self) {
         let actor = &self.actor;
-        if self.guard.is_some() && actor.works_on(Traffic::Log) {
+        if self.guard.is_some() && actor.is_active(Traffic::Log) {
             let actor = actor.clone();
             let client = self.client.clone();
             let key = self.name.clone();
-            self.in_flight.spawn(async move { actor.demand(client.put(key, "running")).await });
+            self.in_flight.spawn(async move { actor.call_ignoring_result(client.put(key, "running")).await });
         }
         let Some(manager) = &self.manager else { return };
-        if !actor.works_on(Traffic::Records) {
+        if !actor.is_active(Traffic::Records) {
             return;
         }
         let Some((topic, _)) = records::choose(actor, manager) else { return };
@@ -193,7 +193,7 @@ impl Embedder {
         sleep(Duration::from_millis(1)).await;
         while self.in_flight.try_join_next().is_some() {}
         if !self.in_flight.is_empty() {
-            self.actor.reach(Mark::ShutDownUnderLoad);
+            self.actor.hit(Mark::ShutDownUnderLoad);
         }
         let began = self.actor.moment().now;
         let mut guard = self.guard.take();
@@ -202,12 +202,12 @@ impl Embedder {
         if guard.is_some() && !self.actor.one_in(2) {
             guard = None;
         }
-        let works = async {
+        let work = async {
             if let Some(guard) = guard {
                 guard.lost().await;
             }
         };
-        let (ended, ()) = tokio::join!(biased; shutdown, works);
+        let (ended, ()) = tokio::join!(biased; shutdown, work);
         lock(&self.past).released = had_lock.then_some(began);
         self.try_all_objects().await;
         ended
@@ -217,33 +217,39 @@ impl Embedder {
         let actor = &self.actor;
         let client = &self.client;
         let ended = async { while self.in_flight.join_next().await.is_some() {} };
-        if timeout(AT_ONCE, ended).await.is_err() {
+        if timeout(FAIL_FAST_TIMEOUT, ended).await.is_err() {
             actor.violate(Rule::Clients, "a write outlasts the shutdown of its client".to_owned());
         }
         let closed = || PartitionError::from(ClientError::Closed);
-        expect(actor, "get", client.get("key"), ClientError::Closed).await;
-        expect(actor, "put", client.put("key", "value"), ClientError::Closed).await;
-        expect(actor, "lock", client.lock("lock", Duration::from_secs(1)), ClientError::Closed).await;
+        expect_failure(actor, "get", client.get("key"), ClientError::Closed).await;
+        expect_failure(actor, "put", client.put("key", "value"), ClientError::Closed).await;
+        expect_failure(actor, "lock", client.lock("lock", Duration::from_secs(1)), ClientError::Closed).await;
         if let Some(watch) = &mut self.watch {
-            expect(actor, "Watch::next", Watch::next(watch), ClientError::Closed).await;
+            expect_failure(actor, "Watch::next", Watch::next(watch), ClientError::Closed).await;
         }
         let Some(manager) = self.manager else { return };
         let producer = Producer::new(Arc::clone(&manager), "topic", ProducerSettings::default());
         let record = Record { key: None, value: "late".into() };
-        expect(actor, "Producer::send_to", producer.send_to(0, record), ProduceFailure::from(closed())).await;
+        expect_failure(
+            actor,
+            "Producer::send_to",
+            producer.send_to(0, record),
+            ProduceFailure::from(closed()),
+        )
+        .await;
         let mut consumer = Consumer::new(manager, "topic", 0, StartAt::Earliest);
-        expect(actor, "Consumer::next", consumer.next(), ConsumeFailure::from(closed())).await;
+        expect_failure(actor, "Consumer::next", consumer.next(), ConsumeFailure::from(closed())).await;
     }
 }
 
 /// Checks that a call fails at once with this error.
-async fn expect<T, E: Debug + PartialEq>(
+async fn expect_failure<T, E: Debug + PartialEq>(
     actor: &Actor,
     name: &str,
     call: impl Future<Output = Result<T, E>>,
     error: E,
 ) {
-    let outcome = timeout(AT_ONCE, call).await.map(|result| result.map(drop));
+    let outcome = timeout(FAIL_FAST_TIMEOUT, call).await.map(|result| result.map(drop));
     if outcome != Ok(Err(error)) {
         actor.violate(Rule::Clients, format!("after a shutdown, {name} ends with {outcome:?}"));
     }

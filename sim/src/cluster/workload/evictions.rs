@@ -19,7 +19,7 @@ use crate::cluster::observe::coverage::Mark;
 const WATCH_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum EvictionMethod {
     Revoke,
     Withdraw,
     EndSession,
@@ -37,8 +37,8 @@ enum Failure {
     Untrue(&'static str),
 }
 
-fn expect(is_true: bool, what: &'static str) -> Result<(), Failure> {
-    if is_true { Ok(()) } else { Err(Failure::Untrue(what)) }
+fn ensure(is_true: bool, description: &'static str) -> Result<(), Failure> {
+    if is_true { Ok(()) } else { Err(Failure::Untrue(description)) }
 }
 
 pub(super) async fn evict(actor: Actor) {
@@ -47,21 +47,21 @@ pub(super) async fn evict(actor: Actor) {
         actor.wait_until(actor.shape().faults_until).await;
         for number in 0..u64::MAX {
             sleep(actor.millis(100, 1000)).await;
-            let ways = [Way::Revoke, Way::Withdraw, Way::EndSession];
-            let Some(way) = actor.pick(ways) else { continue };
+            let methods = [EvictionMethod::Revoke, EvictionMethod::Withdraw, EvictionMethod::EndSession];
+            let Some(method) = actor.pick(methods) else { continue };
             if !actor.has_level(ACCESS_CHANGES) {
                 continue;
             }
             let holder = holder(&format!("holder-{number}.client"), 0);
             let began = actor.moment().now;
             let client = actor.open_as(holder);
-            let bound = WATCH_TIME + actor.timeout();
-            let round = Round { operator: &operator, client, name: holder.principal, bound };
-            let ended = round.run(way).await.inspect(|()| actor.reach(Mark::HolderEvicted));
+            let signal_timeout = WATCH_TIME + actor.timeout();
+            let round = Round { operator: &operator, client, name: holder.principal, signal_timeout };
+            let ended = round.run(method).await.inspect(|()| actor.hit(Mark::HolderEvicted));
             actor.report_call(
                 began,
                 Needs::Quorum,
-                ended.err().map(|failure| format!("in an eviction by {way:?}, {failure}")),
+                ended.err().map(|failure| format!("in an eviction by {method:?}, {failure}")),
             );
         }
     };
@@ -74,52 +74,61 @@ struct Round<'a> {
     /// Name of the holder, and of its lock.
     name: Principal,
     /// Time within which a signal must arrive.
-    bound: Duration,
+    signal_timeout: Duration,
 }
 
 impl Round<'_> {
-    async fn run(&self, way: Way) -> Result<(), Failure> {
-        let Round { operator, ref client, name, bound } = *self;
+    async fn run(&self, method: EvictionMethod) -> Result<(), Failure> {
+        let Round { operator, ref client, name, signal_timeout } = *self;
         let lock = name.to_string();
-        let own = SessionSelector::Of(name);
+        let selector = SessionSelector::Of(name);
         let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock)];
         operator.restrict(name, grants.clone()).await?;
-        expect(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
-        let lease = client.lease(bound * 2).await?;
+        ensure(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
+        let lease = client.lease(signal_timeout * 2).await?;
         let guard = lease.lock(&lock).await?;
-        expect(self.holds().await?, "the operator sees the lock")?;
-        let denial = match way {
-            Way::Revoke => operator.revoke(Revocation::Name(name)).await.map(|()| Some(DenialKind::Revoked)),
-            Way::Withdraw => {
+        ensure(self.holds().await?, "the operator sees the lock")?;
+        let denial = match method {
+            EvictionMethod::Revoke => {
+                operator.revoke(Revocation::Name(name)).await.map(|()| Some(DenialKind::Revoked))
+            }
+            EvictionMethod::Withdraw => {
                 operator.withdraw(name, grants.clone()).await.map(|()| Some(DenialKind::Permission))
             }
-            Way::EndSession => operator.end_sessions(own, Release::AtExpiry).await.map(|_| None),
+            EvictionMethod::EndSession => {
+                operator.end_sessions(selector, Release::AtExpiry).await.map(|_| None)
+            }
         }?;
         let mut next = guard.set_value("late").await;
         // A node that has missed the change can forward the command and lose track of it. The retry is then refused.
-        if matches!((way, &next), (Way::Revoke | Way::Withdraw, Err(ClientError::Unknown(_)))) {
+        if matches!(
+            (method, &next),
+            (EvictionMethod::Revoke | EvictionMethod::Withdraw, Err(ClientError::Unknown(_)))
+        ) {
             next = guard.set_value("later").await;
         }
         match next {
             Err(error) if error.denial() == denial => {}
             other => return Err(Failure::NextCommand(other)),
         }
-        expect(timeout(bound, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
+        ensure(timeout(signal_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
         let lost = guard.lease().clone();
         drop(guard);
         sleep(Duration::from_millis(500)).await;
-        expect(self.holds().await?, "the lock is kept for the rest of its lease")?;
-        match way {
-            Way::Revoke => operator.reinstate(Revocation::Name(name)).await?,
-            Way::Withdraw => operator.grant(name, grants).await?,
-            Way::EndSession => drop(operator.end_sessions(own, Release::UnsafeImmediate).await?),
+        ensure(self.holds().await?, "the lock is kept for the rest of its lease")?;
+        match method {
+            EvictionMethod::Revoke => operator.reinstate(Revocation::Name(name)).await?,
+            EvictionMethod::Withdraw => operator.grant(name, grants).await?,
+            EvictionMethod::EndSession => {
+                drop(operator.end_sessions(selector, Release::UnsafeImmediate).await?)
+            }
         }
-        let next = client.lease(bound).await?.with_timeout(bound / 2).lock(&lock).await;
-        expect(
+        let next = client.lease(signal_timeout).await?.with_timeout(signal_timeout / 2).lock(&lock).await;
+        ensure(
             next.as_ref().err() != Some(&ClientError::NotFree),
             "the lock is released when that is possible",
         )?;
-        expect(lost.remaining().is_none(), "a lost lock stays lost")?;
+        ensure(lost.remaining().is_none(), "a lost lock stays lost")?;
         Ok(next?.release().await?)
     }
 

@@ -20,7 +20,7 @@ use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::{Instant, sleep};
 
 use super::records::{open_manager, report_records};
-use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use super::stage::{Actor, Phase, WorkloadEvent, random_lifetime};
 use crate::cluster::app::formats::{GROUP, PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{Delivery, Needs, Processed};
@@ -29,7 +29,7 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::kit::runtime::choice::pick;
 
 /// Time that a member has for the records of a partition that is being revoked.
-const HAND_OVER: Duration = Duration::from_millis(800);
+const REVOCATION_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Returns what the calls of a group need.
 pub(super) fn topic() -> Needs {
@@ -46,7 +46,7 @@ enum Guarantee {
     /// The member commits its result together with the position.
     ExactlyOnce,
     /// The member stores its position with its results in a database, and supplies it when it gains a partition.
-    Elsewhere,
+    ExternalStore,
 }
 
 /// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
@@ -91,13 +91,18 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn draw(choices: &mut Stream) -> Plan {
+    pub(super) fn draw(rng: &mut Stream) -> Plan {
         let guarantee = *pick(
-            choices,
-            &[Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce, Guarantee::Elsewhere],
+            rng,
+            &[
+                Guarantee::AtLeastOnce,
+                Guarantee::AtMostOnce,
+                Guarantee::ExactlyOnce,
+                Guarantee::ExternalStore,
+            ],
         );
-        let begins_at_end = choices.chance(1, 3);
-        let starts_late = choices.chance(1, 4);
+        let begins_at_end = rng.chance(1, 3);
+        let starts_late = rng.chance(1, 4);
         Plan { guarantee, begins_at_end, starts_late, database: Database::default() }
     }
 
@@ -113,7 +118,7 @@ impl Plan {
                 actor.rest(Traffic::Log).await;
                 let client = actor.start();
                 if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
-                    self.take_part(&actor, &client, manager).await;
+                    self.participate(&actor, &client, manager).await;
                 }
             }
         })
@@ -123,17 +128,17 @@ impl Plan {
         let mut options = GroupOptions::from(GroupSettings {
             member: name.to_owned(),
             begins_at_end: self.begins_at_end,
-            lifetime: draw_lifetime(actor),
+            lifetime: random_lifetime(actor),
             commit_interval: actor.millis(50, 2500),
-            hand_over_within: HAND_OVER,
+            hand_over_within: REVOCATION_TIMEOUT,
             ..GroupSettings::default()
         });
         options.records_max = match actor.pick([4, 20, 500]) {
             Some(records_max) if !actor.is_over() => records_max,
             Some(_) | None => 500,
         };
-        options.poll_interval_max = actor.one_in(3).then_some(HAND_OVER * 3 / 2);
-        if self.guarantee != Guarantee::Elsewhere {
+        options.poll_interval_max = actor.one_in(3).then_some(REVOCATION_TIMEOUT * 3 / 2);
+        if self.guarantee != Guarantee::ExternalStore {
             return options;
         }
         let database = self.database.clone();
@@ -141,21 +146,22 @@ impl Plan {
         options.with_positions(move |number, token| {
             let stored = database.update(number, token, None);
             if matches!(stored, Ok(Some(_))) {
-                actor.reach(Mark::PositionSupplied);
+                actor.hit(Mark::PositionSupplied);
             }
             core::future::ready(stored)
         })
     }
 
-    async fn take_part(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
+    async fn participate(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
         let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
         let joined =
             GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
         let Ok(mut member) = actor.call_with(topic(), joined).await else { return };
         let mut last: Option<(Instant, RecordPosition)> = None;
-        while actor.works_on(Traffic::Log) || actor.is_over() {
+        while actor.is_active(Traffic::Log) || actor.is_over() {
             // The next call marks the last records as processed.
-            if let Some((_, position)) = last.take().filter(|(taken, _)| taken.elapsed() < HAND_OVER / 8)
+            if let Some((_, position)) =
+                last.take().filter(|(received_at, _)| received_at.elapsed() < REVOCATION_TIMEOUT / 8)
                 && self.guarantee == Guarantee::AtLeastOnce
             {
                 let member = name.clone();
@@ -165,8 +171,11 @@ impl Plan {
             match actor.before(Phase::Drained, actor.call_with(topic(), member.next_before_end())).await {
                 None => break,
                 Some(Ok(Some(records))) => {
-                    let taken = Instant::now();
-                    last = self.process(actor, &mut member, records).await.map(|position| (taken, position));
+                    let received_at = Instant::now();
+                    last = self
+                        .process(actor, &mut member, records)
+                        .await
+                        .map(|position| (received_at, position));
                 }
                 Some(Ok(None) | Err(_)) if actor.phase() >= Phase::Drained => break,
                 Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
@@ -185,7 +194,7 @@ impl Plan {
             member.finish_before(position.offset());
         }
         if actor.call(member.close()).await.is_ok() {
-            actor.reach(Mark::GroupLeft);
+            actor.hit(Mark::GroupLeft);
         }
     }
 
@@ -198,13 +207,13 @@ impl Plan {
     ) -> Option<RecordPosition> {
         let partition = batch.position.partition();
         let first = batch.records.first()?.offset;
-        let all = batch.records.len();
+        let record_count = batch.records.len();
         report_records(actor, partition, &batch.records);
         if actor.fails_one_in(25) {
-            sleep(HAND_OVER * 2).await;
+            sleep(REVOCATION_TIMEOUT * 2).await;
         }
-        let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::Elsewhere;
-        let count = actor.pick(1..all);
+        let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::ExternalStore;
+        let count = actor.pick(1..record_count);
         if is_partial && let Some(count) = count {
             batch.records.truncate(count);
         }
@@ -228,28 +237,32 @@ impl Plan {
             (Guarantee::ExactlyOnce, true) => {
                 actor.call(member.commit_before(end, result)).await.map(|_| Processed::Once)
             }
-            (Guarantee::Elsewhere, _) => {
+            (Guarantee::ExternalStore, _) => {
                 let stored = self.database.update(partition.number, batch.token, Some(position.clone()));
                 stored.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
             }
         };
-        let how = match committed {
-            Ok(how) => how,
+        let processed = match committed {
+            Ok(processed) => processed,
             Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
                 Processed::Perhaps
             }
             Err(_) => {
-                actor.reach(Mark::GroupCommitRejected);
+                actor.hit(Mark::GroupCommitRejected);
                 return None;
             }
         };
-        if batch.records.len() < all {
-            actor.reach(Mark::PartFinished);
+        if batch.records.len() < record_count {
+            actor.hit(Mark::PartFinished);
         }
         actor.report(WorkloadEvent::Delivered(Delivery::Values(
             batch.records.into_iter().map(|read| read.record.value).collect(),
         )));
-        actor.report(WorkloadEvent::Delivered(Delivery::Processed { partition, offsets: first..end, how }));
+        actor.report(WorkloadEvent::Delivered(Delivery::Processed {
+            partition,
+            offsets: first..end,
+            how: processed,
+        }));
         Some(position)
     }
 
@@ -257,13 +270,13 @@ impl Plan {
     async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
-            actor.demand(client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence())).await;
+            actor.call_ignoring_result(client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence())).await;
             return;
         }
         if actor.one_in(3) {
-            actor.demand(positions.delete()).await;
+            actor.call_ignoring_result(positions.delete()).await;
         } else if let Ok(start) = positions.find(0, StartAt::Earliest).await {
-            actor.demand(positions.store(&[start])).await;
+            actor.call_ignoring_result(positions.store(&[start])).await;
         }
     }
 }

@@ -27,10 +27,10 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     let client = actor.open(Caller::Client);
     while actor.phase() == Phase::Faults {
         if is_full(&actor, &client, command).await {
-            actor.reach(Mark::DatabaseFull);
+            actor.hit(Mark::DatabaseFull);
             actor.pause(300, 1500).await;
             if actor.one_in(COUNT) {
-                discard(&actor, &client).await;
+                delete_data(&actor, &client).await;
             }
         }
         actor.pause(1, 10).await;
@@ -42,7 +42,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     }
     let mut is_decided = false;
     for _ in 0..DELETIONS_MAX {
-        is_decided |= discard(&actor, &client).await;
+        is_decided |= delete_data(&actor, &client).await;
         let resumes = Instant::now() + Duration::from_secs(1);
         actor.pause(1000, 1200).await;
         // The end of the work cuts a pause short.
@@ -53,12 +53,12 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
             return;
         }
     }
-    // Nothing commits while the quorum awaits a state. The liveness rule judges such an outage.
+    // Nothing commits while the quorum awaits a state. The liveness rule checks such an outage.
     if !is_decided {
         return;
     }
-    let what = "the disks of the databases stay full although their data is deleted";
-    actor.violate(Rule::Resources, what.to_owned());
+    let description = "the disks of the databases stay full although their data is deleted";
+    actor.violate(Rule::Resources, description.to_owned());
 }
 
 /// Keeps commands in flight for a while, from a time in milliseconds on.
@@ -67,7 +67,7 @@ pub(super) async fn send_burst(actor: Actor, at: u64) {
     let client = actor.open(Caller::Client);
     let ends = Instant::now() + BURST;
     while Instant::now() < ends {
-        // The call judges its error, and the command has no answer.
+        // The call checks its error, and the command has no answer.
         let _ = actor.call(client.propose(own_command(DISCARD))).await;
         actor.pause(1, 40).await;
     }
@@ -84,7 +84,7 @@ async fn is_full(actor: &Actor, client: &Client, command: &[u8]) -> bool {
 }
 
 /// Deletes the data, with retries until the work is over. Returns whether an attempt committed or was refused for lack of space.
-async fn discard(actor: &Actor, client: &Client) -> bool {
+async fn delete_data(actor: &Actor, client: &Client) -> bool {
     let mut is_refused = false;
     loop {
         let deletion = async {

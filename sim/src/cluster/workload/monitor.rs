@@ -5,7 +5,7 @@ use core::time::Duration;
 use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
-use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use super::stage::{Actor, Phase, WorkloadEvent, random_lifetime};
 use crate::cluster::checkers::{LONG_SESSION, Needs};
 use crate::kit::runtime::MILLISECOND;
 
@@ -30,7 +30,7 @@ pub(super) async fn poll_health(actor: Actor) {
 /// Keeps a lease for as long as it can, and reports each second whether it still has it.
 pub(super) async fn keep_lease(actor: Actor) {
     let client = actor.open(Caller::Client);
-    let lifetime = draw_lifetime(&actor);
+    let lifetime = random_lifetime(&actor);
     while !actor.is_over() {
         let opened = actor.moment().now;
         let lease = actor.call(client.lease(lifetime)).await;

@@ -37,7 +37,7 @@ async fn repeat(actor: &Actor, window: &Window, until: u64) {
     while actor.millis_elapsed() < until {
         if window.fault == Fault::Reassignments {
             reassign(actor, &client, window).await;
-        } else if ask(&client, &window.fault).await == Ok(true) {
+        } else if request_change(&client, &window.fault).await == Ok(true) {
             return actor.count(window);
         } else {
             sleep(INTERVAL).await;
@@ -46,7 +46,7 @@ async fn repeat(actor: &Actor, window: &Window, until: u64) {
 }
 
 /// Tries to add the last joining node as a member, until shortly after its first start.
-pub(super) async fn add_newcomer(actor: Actor) {
+pub(super) async fn add_joiner(actor: Actor) {
     let client = actor.open(Caller::Operator);
     let shape = actor.shape();
     let host = shape.nodes;
@@ -55,7 +55,7 @@ pub(super) async fn add_newcomer(actor: Actor) {
     sleep(actor.millis(arrives / 2, arrives + 200)).await;
     while actor.millis_elapsed() < arrives + 1000 {
         if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
-            return actor.reach(Mark::AddedByHand);
+            return actor.hit(Mark::AddedByHand);
         }
         sleep(INTERVAL).await;
     }
@@ -78,7 +78,7 @@ pub(super) async fn raise_level(actor: Actor) {
 /// Requests the next reassignment, or the end of one.
 async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     if let Ok((_, metadata)) = client.metadata().await
-        && let Some(command) = actor.draw(|choices| move_replicas(&metadata, choices))
+        && let Some(command) = actor.draw(|rng| move_replicas(&metadata, rng))
         && let Ok(ordered) = client.propose_metadata(command).await
         && ordered.answer == Ok(Outcome::Changed)
     {
@@ -92,25 +92,25 @@ async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     clippy::wildcard_enum_match_arm,
     reason = "most faults are no operations, and the rest is not possible now"
 )]
-async fn ask(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
+async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
     let members = client.members().await?;
-    let part =
+    let role_of =
         |node: NodeId| members.members.iter().find(|member| member.node == node).map(|found| found.part);
     if let Fault::JointRemoval { nodes } = fault {
-        let members = nodes.iter().copied().filter_map(NodeId::new).filter(|node| part(*node).is_some());
+        let members = nodes.iter().copied().filter_map(NodeId::new).filter(|node| role_of(*node).is_some());
         let steps: Vec<Step> = members.map(Step::Remove).collect();
         return if steps.is_empty() { Ok(true) } else { client.change_members(steps).await.map(|_| true) };
     }
     let Some(node) = fault.target().and_then(NodeId::new) else { return Ok(false) };
     let steps = match fault {
         Fault::HandOver { .. } => {
-            if part(node) != Some(Part::Voter) || members.leader == Some(node) {
+            if role_of(node) != Some(Part::Voter) || members.leader == Some(node) {
                 return Ok(false);
             }
             return client.transfer_leadership(Some(node)).await.map(|_| true);
         }
-        Fault::Removal { .. } if part(node).is_some() => removal(&members, node),
-        Fault::Demotion { .. } if part(node) == Some(Part::Voter) => demotion(&members, node),
+        Fault::Removal { .. } if role_of(node).is_some() => removal(&members, node),
+        Fault::Demotion { .. } if role_of(node) == Some(Part::Voter) => demotion(&members, node),
         _ => return Ok(false),
     };
     if steps.is_empty() {
@@ -119,20 +119,21 @@ async fn ask(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
     client.change_members(steps).await.map(|_| true)
 }
 
-fn of(members: &Members, part: Part) -> impl Iterator<Item = NodeId> {
+fn nodes_in_role(members: &Members, part: Part) -> impl Iterator<Item = NodeId> {
     members.members.iter().filter(move |member| member.part == part).map(|member| member.node)
 }
 
 fn removal(members: &Members, node: NodeId) -> Vec<Step> {
-    let learner = of(members, Part::Learner).find(|learner| *learner != node);
+    let learner = nodes_in_role(members, Part::Learner).find(|learner| *learner != node);
     [Step::Remove(node)].into_iter().chain(learner.map(Step::Promote)).collect()
 }
 
 fn demotion(members: &Members, node: NodeId) -> Vec<Step> {
-    let voters = of(members, Part::Voter).count();
+    let voters = nodes_in_role(members, Part::Voter).count();
     if voters < 3 {
         return Vec::new();
     }
-    let another = if voters >= 5 { of(members, Part::Voter).find(|voter| *voter > node) } else { None };
+    let another =
+        if voters >= 5 { nodes_in_role(members, Part::Voter).find(|voter| *voter > node) } else { None };
     [Step::Demote(node)].into_iter().chain(another.map(Step::Demote)).collect()
 }

@@ -57,7 +57,7 @@ pub(super) async fn follow(actor: Actor, procedures: Vec<Window>) {
         }
         operator.actor.count(&window);
     }
-    operator.actor.awaits(None);
+    operator.actor.set_operator_goal(None);
 }
 
 /// Begins and cancels joins before and after a loss of data, so that the lost log has assigned IDs.
@@ -74,7 +74,7 @@ pub(super) async fn enroll_around(actor: Actor, loss: Window) {
         if let Ok(token) = client.create_token(1, TOKEN_LIFETIME).await
             && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 1, BRIEF_LIFETIME).await
         {
-            actor.demand(client.cancel_join(welcome.node)).await;
+            actor.call_ignoring_result(client.cancel_join(welcome.node)).await;
         }
         actor.pause(300, 1500).await;
     }
@@ -100,22 +100,22 @@ fn text(error: impl Display) -> String {
 impl Operator {
     /// Repeats a step until it succeeds.
     async fn repeat<T, F: Future<Output = Result<T, String>>>(&self, goal: &str, step: impl Fn() -> F) -> T {
-        self.actor.awaits(Some(goal.to_owned()));
+        self.actor.set_operator_goal(Some(goal.to_owned()));
         loop {
             match step().await {
                 Ok(done) => return done,
-                Err(obstacle) => self.actor.awaits(Some(format!("{goal}: {obstacle}"))),
+                Err(obstacle) => self.actor.set_operator_goal(Some(format!("{goal}: {obstacle}"))),
             }
             sleep(INTERVAL).await;
         }
     }
 
-    fn order(&self, host: u64, order: HostCommand) {
-        self.actor.report(WorkloadEvent::Order(host, order));
+    fn command_host(&self, host: u64, command: HostCommand) {
+        self.actor.report(WorkloadEvent::Order(host, command));
     }
 
-    fn violates(&self, what: String) {
-        self.actor.violate(Rule::Procedures, what);
+    fn report_violation(&self, description: String) {
+        self.actor.violate(Rule::Procedures, description);
     }
 
     async fn is_ready(&self, host: u64) -> Result<(), String> {
@@ -153,7 +153,7 @@ impl Operator {
             let client = self.actor.open_at(address_of(host));
             // Only a query lets it learn the members by itself.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
-            let was_ready = self.wait_until_spared(node).await;
+            let was_ready = self.wait_until_stoppable(node).await;
             self.restart_host(host).await;
             if is_connected && !was_ready {
                 // The client asks for the members after its first answer, and the node may have lost power in between.
@@ -163,25 +163,25 @@ impl Operator {
                 self.repeat("a client that was given only the stopped node has found another", step).await;
             }
             client.close();
-            self.order(host, HostCommand::Start);
+            self.command_host(host, HostCommand::Start);
         }
         self.wait_all_ready().await;
     }
 
     /// Waits until `health --can-stop` succeeds, or until a healthy cluster shows that it never will. Returns whether the node
     /// was ready.
-    async fn wait_until_spared(&self, node: NodeId) -> bool {
+    async fn wait_until_stoppable(&self, node: NodeId) -> bool {
         let step = || async {
             let health = self.client.cluster_health().await.map_err(text)?;
-            let own = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
+            let target = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
             let are_ready = health.members.iter().all(|member| member.not_ready.is_none());
-            match &own.stop_obstacle {
+            match &target.stop_obstacle {
                 Some(StopObstacle::Partitions { .. }) if are_ready => {
                     self.actor.report(WorkloadEvent::Exempt(Exemption::NoSpareReplica));
                     Ok(true)
                 }
                 Some(obstacle) => Err(format!("{obstacle}: {health:?}")),
-                None => Ok(own.not_ready.is_none()),
+                None => Ok(target.not_ready.is_none()),
             }
         };
         self.repeat("a node can be stopped", step).await
@@ -191,8 +191,8 @@ impl Operator {
     async fn upgrade(&self) {
         for (host, _) in self.wait_all_ready().await {
             self.restart_host(host).await;
-            self.order(host, HostCommand::Upgrade);
-            self.order(host, HostCommand::Start);
+            self.command_host(host, HostCommand::Upgrade);
+            self.command_host(host, HostCommand::Start);
             self.wait_ready(host).await;
         }
         self.raise_feature_level().await;
@@ -217,11 +217,11 @@ impl Operator {
         let pasted = format!("'{token}'\n").parse().expect("a token survives its text");
         let mut config = JoinConfig::new(pasted, members.collect(), address_of(host));
         config.timeout = timeout;
-        let meanwhile = self.actor.meanwhile();
+        let window = self.actor.linearization_window();
         let signs = async {
             loop {
                 sleep(INTERVAL * 3).await;
-                self.actor.demand(self.client.sign_pending_joins(authority(0))).await;
+                self.actor.call_ignoring_result(self.client.sign_pending_joins(authority(0))).await;
             }
         };
         let welcome = tokio::select! {
@@ -230,7 +230,7 @@ impl Operator {
             () = signs => unreachable!("it never ends"),
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
-        self.actor.claim(meanwhile, (token.id(), welcome.node), |(id, node), state| {
+        self.actor.claim(window, (token.id(), welcome.node), |(id, node), state| {
             Some(state.tokens.as_ref()?.token(id).is_some_and(|token| token.admitted.contains(&node.value())))
         });
         Ok(welcome)
@@ -244,17 +244,17 @@ impl Operator {
             Ok((token, welcome))
         };
         let (token, welcome) = self.repeat("a node has joined", step).await;
-        self.order(host, HostCommand::Join(welcome.node, welcome.members));
-        self.order(host, HostCommand::Start);
-        self.misuse(token).await;
+        self.command_host(host, HostCommand::Join(welcome.node, welcome.members));
+        self.command_host(host, HostCommand::Start);
+        self.try_invalid_token(token).await;
     }
 
     /// Tries to join another node with a token that is used up, revoked or expired.
-    async fn misuse(&self, mut token: JoinToken) {
-        let mut why = "used up";
+    async fn try_invalid_token(&self, mut token: JoinToken) {
+        let mut reason = "used up";
         if self.actor.one_in(3) {
             token = self.create_token().await;
-            why = "revoked";
+            reason = "revoked";
             let id = token.id();
             self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
                 .await;
@@ -262,7 +262,7 @@ impl Operator {
             && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
         {
             token = brief;
-            why = "expired";
+            reason = "expired";
             // Cluster time stalls without a leader, but a session ends only after its lifetime in cluster time.
             let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
             sleep(BRIEF_LIFETIME * 3 / 2).await;
@@ -271,8 +271,10 @@ impl Operator {
             }
         }
         match self.enroll(&token, self.actor.shape().nodes + 2, Duration::from_millis(600)).await {
-            Ok(welcome) => self.violates(format!("a token that is {why} has admitted node {}", welcome.node)),
-            Err(JoinError::Refused(_)) => self.actor.reach(Mark::TokenRefused),
+            Ok(welcome) => {
+                self.report_violation(format!("a token that is {reason} has admitted node {}", welcome.node))
+            }
+            Err(JoinError::Refused(_)) => self.actor.hit(Mark::TokenRefused),
             Err(_) => {}
         }
     }
@@ -282,11 +284,14 @@ impl Operator {
         self.actor.before(Phase::Quorum, core::future::pending::<()>()).await;
         for host in hosts.iter().copied() {
             let members = self.wait_all_ready().await;
-            let Some((_, former)) = members.into_iter().find(|(of, _)| *of == host) else { continue };
+            let Some((_, former)) = members.into_iter().find(|(host_of_member, _)| *host_of_member == host)
+            else {
+                continue;
+            };
             self.raise_feature_level().await;
             let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former).await;
             self.wait_all_ready().await;
-            self.order(host, HostCommand::Wipe(true));
+            self.command_host(host, HostCommand::Wipe(true));
             if self.actor.one_in(2) {
                 self.move_replica_to(former).await;
             }
@@ -294,11 +299,11 @@ impl Operator {
             if self.actor.one_in(4) {
                 // The new node is lost, too.
                 sleep(self.actor.millis(0, 1000)).await;
-                self.order(host, HostCommand::Wipe(false));
+                self.command_host(host, HostCommand::Wipe(false));
                 self.join(host).await;
             }
             if has_last_copy {
-                self.give_up_scratch_topic(former).await;
+                self.delete_scratch_topic(former).await;
             }
             self.wait_ready(host).await;
             let is_removed = || async {
@@ -319,13 +324,13 @@ impl Operator {
             return false;
         }
         let command = create_unreplicated(SCRATCH, vec![vec![node]]);
-        self.actor.demand(self.client.propose_metadata(command)).await;
+        self.actor.call_ignoring_result(self.client.propose_metadata(command)).await;
         true
     }
 
     /// Waits until a replaced node has lost its vote and its other replicas. It must stay a member until its only copy is
     /// deleted.
-    async fn give_up_scratch_topic(&self, former: NodeId) {
+    async fn delete_scratch_topic(&self, former: NodeId) {
         let step = || async {
             let members = self.client.members().await.map_err(text)?;
             if members.members.iter().any(|member| member.node == former && member.part != Part::Learner) {
@@ -337,7 +342,7 @@ impl Operator {
             let has_only_copy =
                 matches!(&record.partitions[..], [partition] if partition.replicas == [former]);
             if members.removed.contains(&former) && has_only_copy {
-                self.violates(format!("node {former} was removed with the only copy of a partition"));
+                self.report_violation(format!("node {former} was removed with the only copy of a partition"));
             }
             if let Some(other) = metadata.partitions_of(former).find(|id| id.topic != topic) {
                 return Err(format!("node {former} still has a replica of {other}"));
@@ -355,7 +360,7 @@ impl Operator {
         let Some((partition, record)) = self.actor.pick(others) else { return };
         let target = record.replicas.iter().copied().skip(1).chain([node]).collect();
         self.actor
-            .demand(self.client.propose_metadata(Command::StartReassignment {
+            .call_ignoring_result(self.client.propose_metadata(Command::StartReassignment {
                 partition,
                 epoch: record.epoch,
                 target,
@@ -380,7 +385,9 @@ impl Operator {
         self.repeat("the join is listed", is_listed).await;
         let cancel = || async { self.client.cancel_join(node).await.map_err(text) };
         if !self.repeat("the join is cancelled", cancel).await.removed.contains(&node) {
-            self.violates(format!("node {node} can still become a member after its join was cancelled"));
+            self.report_violation(format!(
+                "node {node} can still become a member after its join was cancelled"
+            ));
         }
         self.repeat("the join is not listed", || async { is_listed().await.err().ok_or("it is".to_owned()) })
             .await;
@@ -414,8 +421,8 @@ impl Operator {
             self.drain(node).await;
         }
         // The node can leave by itself, with its own certificate.
-        let own = self.actor.open(Caller::Node(node));
-        let remover = if self.actor.one_in(2) { &own } else { &self.client };
+        let own_client = self.actor.open(Caller::Node(node));
+        let remover = if self.actor.one_in(2) { &own_client } else { &self.client };
         let remove = || async { remover.change_members(vec![Step::Remove(node)]).await.map_err(text) };
         let members = self.repeat("the node is removed", remove).await;
         self.hosts -= 1;
@@ -424,9 +431,9 @@ impl Operator {
         else {
             return;
         };
-        match own.entries(&address_of(other), LogIndex::new(1), 1).await {
-            Ok(_) => self.violates(format!("node {node} can read the log after its removal")),
-            Err(ClientError::Rejected(_)) => self.actor.reach(Mark::RemovedNodeRefused),
+        match own_client.entries(&address_of(other), LogIndex::new(1), 1).await {
+            Ok(_) => self.report_violation(format!("node {node} can read the log after its removal")),
+            Err(ClientError::Rejected(_)) => self.actor.hit(Mark::RemovedNodeRefused),
             Err(_) => {}
         }
     }
@@ -435,18 +442,18 @@ impl Operator {
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
         let step = || async {
             // As many nodes as replicas must remain, so no other node may drain.
-            let wrong = manager.with_metadata(|metadata| {
+            let mismarked = manager.with_metadata(|metadata| {
                 metadata
                     .nodes()
                     .find(|(other, record)| record.is_draining != (*other == node))
                     .map(|(other, _)| other)
             });
-            if let Some(other) = wrong {
+            if let Some(other) = mismarked {
                 manager.set_draining(other, other == node).await.map_err(text)?;
                 return Err(format!("node {other} was not marked"));
             }
-            let held = manager.with_metadata(|metadata| metadata.partitions_of(node).next());
-            held.map_or(Ok(()), |id| Err(format!("it has partition {id}")))
+            let partition = manager.with_metadata(|metadata| metadata.partitions_of(node).next());
+            partition.map_or(Ok(()), |id| Err(format!("it has partition {id}")))
         };
         self.repeat("the node is drained", step).await;
     }

@@ -26,73 +26,74 @@ impl Programs {
     pub(crate) fn of(
         scenario: &Scenario,
         app: &impl Application,
-        stage: &WorldHandle,
-        site: &Arc<dyn WorkloadEnvironment>,
+        world: &WorldHandle,
+        environment: &Arc<dyn WorkloadEnvironment>,
     ) -> Programs {
         let shape = &scenario.shape;
         let seed = scenario.root().child("programs", 0);
-        let actor = || stage.actor(site, seed);
+        let actor = || world.actor(environment, seed);
         let restricts = shape.restricts && tenants::are_served(app);
-        let mut all: Vec<BoxFuture<()>> = if restricts { of_access(scenario, actor) } else { Vec::new() };
+        let mut programs: Vec<BoxFuture<()>> =
+            if restricts { access_programs(scenario, actor) } else { Vec::new() };
         let restricted = || actor().with_client(restricts.then(tenants::programs));
         if shape.beat_interval > 0 {
-            all.extend(of_topics(shape, restricted));
+            programs.extend(topic_programs(shape, restricted));
         }
         if app.coordinates() {
             let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
-            all.extend(
+            programs.extend(
                 (0..shape.coordinators).map(|number| plan.program(restricted(), number, app.is_built_in())),
             );
             let plan = group::Plan::draw(&mut seed.stream("group", 0));
-            all.extend((0..shape.group_members).map(|_| plan.clone().program(restricted())));
+            programs.extend((0..shape.group_members).map(|_| plan.clone().program(restricted())));
         }
         let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
         let planned: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();
         if !planned.is_empty() {
-            all.push(Box::pin(procedures::follow(actor(), planned)));
+            programs.push(Box::pin(procedures::follow(actor(), planned)));
         }
         // Successors have IDs that an operator has chosen, which does not go together with tokens.
         let uses_tokens = shape.successors == 0 && shape.upgrade_at == 0 && scenario.world == WorldKind::Pure;
         for window in scenario.faults.iter().cloned() {
             if window.fault.kind().is_request() {
-                all.push(Box::pin(operator::request(actor(), window)));
+                programs.push(Box::pin(operator::request(actor(), window)));
             } else if window.fault == Fault::UnreadableState && app.coordinates() {
-                all.push(Box::pin(coordination::garble_state(actor(), window)));
+                programs.push(Box::pin(coordination::garble_state(actor(), window)));
             } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
-                all.push(Box::pin(coordination::probe_results(actor(), window)));
+                programs.push(Box::pin(coordination::probe_results(actor(), window)));
             } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
-                all.push(Box::pin(procedures::enroll_around(actor(), window)));
+                programs.push(Box::pin(procedures::enroll_around(actor(), window)));
             } else if window.fault == Fault::Poison && app.coordinates() {
-                all.push(Box::pin(coordination::send_poison(actor(), window)));
+                programs.push(Box::pin(coordination::send_poison(actor(), window)));
             }
         }
         if shape.is_monitored {
-            all.push(Box::pin(monitor::poll_health(actor())));
+            programs.push(Box::pin(monitor::poll_health(actor())));
         }
         if shape.trial.is_some() && app.coordinates() {
-            all.push(Box::pin(monitor::keep_lease(restricted())));
+            programs.push(Box::pin(monitor::keep_lease(restricted())));
         }
         if shape.has_long_session {
-            all.push(Box::pin(monitor::open_long_session(actor())));
+            programs.push(Box::pin(monitor::open_long_session(actor())));
         }
-        all.extend(of_databases(app, shape, actor));
+        programs.extend(database_programs(app, shape, actor));
         let is_built_in = app.is_built_in();
         let explorers = if shape.blunders { shape.explorers + 1 } else { shape.explorers };
         for _ in 0..explorers {
-            all.push(generator::program(actor(), Role::Explorer { is_built_in }));
+            programs.push(generator::program(actor(), Role::Explorer { is_built_in }));
         }
         if shape.adds_by_hand {
-            all.push(Box::pin(operator::add_newcomer(actor())));
+            programs.push(Box::pin(operator::add_joiner(actor())));
         }
         if backups::is_planned(scenario) {
-            all.push(Box::pin(backups::take(actor())));
+            programs.push(Box::pin(backups::take(actor())));
         } else if shape.backs_up && scenario.world == WorldKind::Pure {
             actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
         if shape.has_embedder && scenario.world == WorldKind::Pure && app.coordinates() {
-            all.push(Box::pin(embedder::redeploy(actor())));
+            programs.push(Box::pin(embedder::redeploy(actor())));
         }
-        Programs(all)
+        Programs(programs)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -106,29 +107,29 @@ impl Programs {
 }
 
 /// Returns the programs that change the access policy, and those that probe it.
-fn of_access(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let mut all = tenants::all(&actor);
-    all.push(Box::pin(suspensions::govern(actor())));
+fn access_programs(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut programs = tenants::all(&actor);
+    programs.push(Box::pin(suspensions::change_policies(actor())));
     if scenario.world == WorldKind::Turmoil {
-        all.push(Box::pin(suspensions::report_lapse(actor())));
+        programs.push(Box::pin(suspensions::report_lapse(actor())));
     }
     if scenario.shape.suspends_access && scenario.shape.trial.is_some() {
-        all.push(Box::pin(evictions::evict(actor())));
+        programs.push(Box::pin(evictions::evict(actor())));
     }
-    all
+    programs
 }
 
 /// Returns the administrators, and one process with the producers and two consumers.
-fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let mut all: Vec<_> =
+fn topic_programs(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut programs: Vec<_> =
         (0..generator::ADMINISTRATORS).map(|_| generator::program(actor(), Role::Administrator)).collect();
     let main = actor();
     let producers = records::Workload::new(&actor);
     let consumers = [actor(), actor()];
     if (1..NEVER).contains(&shape.upgrade_at) && main.one_in(2) {
-        all.push(Box::pin(operator::raise_level(actor())));
+        programs.push(Box::pin(operator::raise_level(actor())));
     }
-    all.push(Box::pin(async move {
+    programs.push(Box::pin(async move {
         let Some(manager) = records::open_manager(&main, &main.open(Caller::Client), Phase::Over).await
         else {
             return;
@@ -139,22 +140,22 @@ fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
         }
         tasks.join_all().await;
     }));
-    all
+    programs
 }
 
 /// Returns the clients that fill the disks of the databases, or send bursts to them.
-fn of_databases(app: &impl Application, shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let mut all: Vec<BoxFuture<()>> = Vec::new();
+fn database_programs(app: &impl Application, shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut programs: Vec<BoxFuture<()>> = Vec::new();
     if app.has_hoarders() {
         let hides_growth = shape.on_disk.is_some_and(|limits| limits.hides_growth);
         for _ in 0..hoarder::COUNT {
-            all.push(Box::pin(hoarder::fill_disks(actor(), hides_growth)));
+            programs.push(Box::pin(hoarder::fill_disks(actor(), hides_growth)));
         }
     }
     if let Some(at) = app.burst_at() {
         for _ in 0..hoarder::COUNT {
-            all.push(Box::pin(hoarder::send_burst(actor(), at)));
+            programs.push(Box::pin(hoarder::send_burst(actor(), at)));
         }
     }
-    all
+    programs
 }

@@ -34,20 +34,21 @@ impl Workload {
 
     pub(super) fn spawn(self, manager: &Arc<PartitionManager>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        for (place, actor) in self.0.into_iter().enumerate() {
+        for (index, actor) in self.0.into_iter().enumerate() {
             let acks = match actor.pick([Acks::All, Acks::Leader, Acks::None]) {
-                Some(acks) if place == 0 => acks,
+                Some(acks) if index == 0 => acks,
                 Some(_) | None => Acks::All,
             };
-            let is_hasty = place == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
+            let has_short_timeout =
+                index == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
             let timeout = if actor.shape().has_defaults {
                 ProducerSettings::default().timeout
-            } else if is_hasty {
+            } else if has_short_timeout {
                 actor.millis(2, 30)
             } else {
                 actor.timeout()
             };
-            if place == 1 && actor.shape().distance > 0 {
+            if index == 1 && actor.shape().distance > 0 {
                 tasks.spawn(produce_steadily(actor, Arc::clone(manager)));
                 continue;
             }
@@ -93,9 +94,9 @@ pub(super) fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(Strin
 
 /// Writes a few records at a time: to one partition, by key, or round-robin.
 async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeout: Duration) {
-    let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
+    let linger = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
-    let settings = ProducerSettings { acks, timeout, patience, batch_bytes, batch_records: 3 };
+    let settings = ProducerSettings { acks, timeout, patience: linger, batch_bytes, batch_records: 3 };
     let mut producers = SortedMap::new();
     let mut sent = 0;
     let mut pending = JoinSet::new();
@@ -168,7 +169,7 @@ impl LastCommitted {
         if let Some((last_number, last_offset)) = last
             && (last_number < number) != (last_offset < offset)
         {
-            actor.tell(ClientResponse::Reordered(partition));
+            actor.report_response(ClientResponse::Reordered(partition));
         }
     }
 }
@@ -189,19 +190,19 @@ pub(super) async fn send(
                 let written = producer
                     .send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record])))
                     .await;
-                written.inspect(|_| actor.reach(Mark::OpaqueWritten))
+                written.inspect(|_| actor.hit(Mark::OpaqueWritten))
             }
             Some(partition) => producer.send_to(partition, record).await,
             None => producer.send(record).await,
         }
     };
     let began = actor.moment().now;
-    let clock = Instant::now();
+    let started = Instant::now();
     let sending = async {
         match sending.await {
             // The single attempt has failed, which only a change of the leader excuses.
             Err(error @ ProduceFailure::Unknown(_))
-                if acks != Acks::All && clock.elapsed() < actor.timeout() =>
+                if acks != Acks::All && started.elapsed() < actor.timeout() =>
             {
                 Ok(Err(error))
             }
@@ -216,13 +217,13 @@ pub(super) async fn send(
         }
         Ok(Ok(written)) => match written.offset {
             Some(offset) if acks == Acks::All => {
-                actor.tell(ClientResponse::Record { partition: written.partition, offset, value });
+                actor.report_response(ClientResponse::Record { partition: written.partition, offset, value });
                 return Some((written.partition, offset));
             }
-            Some(_) | None => actor.reach(Mark::WrittenWithoutAll),
+            Some(_) | None => actor.hit(Mark::WrittenWithoutAll),
         },
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
-        Err(_) => actor.tell(ClientResponse::Unwritten(value)),
+        Err(_) => actor.report_response(ClientResponse::Unwritten(value)),
     }
     None
 }
@@ -232,12 +233,17 @@ pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[C
     if let Some([before, after]) =
         records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
     {
-        let what = format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
-        actor.violate(Rule::Records, what);
+        let description =
+            format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
+        actor.violate(Rule::Records, description);
     }
     for Consumed { offset, record, .. } in
         records.first().into_iter().chain(actor.pick(records)).chain(records.last())
     {
-        actor.tell(ClientResponse::Record { partition, offset: *offset, value: record.value.clone() });
+        actor.report_response(ClientResponse::Record {
+            partition,
+            offset: *offset,
+            value: record.value.clone(),
+        });
     }
 }

@@ -130,14 +130,14 @@ impl WorkloadEvent {
         marks: &mut Coverage,
     ) -> Option<(u64, HostCommand)> {
         match self {
-            WorkloadEvent::Observed(observation) => checkers.observed(observation),
-            WorkloadEvent::Told(told) => checkers.heard(told),
-            WorkloadEvent::Delivered(delivery) => checkers.delivered(delivery),
-            WorkloadEvent::Violated(rule, what) => checkers.broken(rule, what),
+            WorkloadEvent::Observed(observation) => checkers.on_observation(observation),
+            WorkloadEvent::Told(response) => checkers.on_client_response(response),
+            WorkloadEvent::Delivered(delivery) => checkers.on_delivery(delivery),
+            WorkloadEvent::Violated(rule, description) => checkers.broken(rule, description),
             WorkloadEvent::Called(report) => checkers.called(report),
-            WorkloadEvent::Claimed(claim) => checkers.claimed(claim),
-            WorkloadEvent::Suspends(begins) => checkers.suspends(begins),
-            WorkloadEvent::Health { began, health } => checkers.reports_health(began, *health),
+            WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
+            WorkloadEvent::Suspends(begins) => checkers.on_suspension(begins),
+            WorkloadEvent::Health { began, health } => checkers.on_health_report(began, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::Effect(id, kind) => {
                 if kind.is_procedure() {
@@ -146,9 +146,9 @@ impl WorkloadEvent {
                 effects.count(id, kind);
             }
             WorkloadEvent::Reached(mark) => marks.note(mark),
-            WorkloadEvent::Removes(nodes) => checkers.wants_removed(&nodes),
-            WorkloadEvent::Enrolled(node) => checkers.enrolls(node),
-            WorkloadEvent::BackupBegins => checkers.backup_begins(),
+            WorkloadEvent::Removes(nodes) => checkers.on_removal_request(&nodes),
+            WorkloadEvent::Enrolled(node) => checkers.on_enroll(node),
+            WorkloadEvent::BackupBegins => checkers.on_backup_start(),
             WorkloadEvent::BackupGrows(bytes) => checkers.backup_bytes = bytes,
             WorkloadEvent::BackedUp(..) => {}
             WorkloadEvent::Order(host, order) => return Some((host, order)),
@@ -185,7 +185,7 @@ struct Shared {
 struct State {
     moment: Moment,
     phase: Phase,
-    acts: Vec<WorkloadEvent>,
+    events: Vec<WorkloadEvent>,
     /// Hosts whose nodes have stopped on the operator's order.
     stopped: BTreeSet<u64>,
     /// What the operator is waiting for, until all procedures are done.
@@ -212,16 +212,16 @@ impl WorldHandle {
     }
 
     /// Creates the actor of a program.
-    pub(crate) fn actor(&self, site: &Arc<dyn WorkloadEnvironment>, seed: Seed) -> Actor {
+    pub(crate) fn actor(&self, environment: &Arc<dyn WorkloadEnvironment>, seed: Seed) -> Actor {
         let mut state = lock(&self.0.state);
         let number = to_u64(state.streams.len());
-        let choices = Arc::new(Mutex::new(seed.stream("program", number)));
-        state.streams.push(Arc::clone(&choices));
+        let rng = Arc::new(Mutex::new(seed.stream("program", number)));
+        state.streams.push(Arc::clone(&rng));
         Actor {
-            stage: self.clone(),
-            site: Arc::clone(site),
+            world: self.clone(),
+            environment: Arc::clone(environment),
             number,
-            choices,
+            rng,
             client: None,
             node: None,
             has_crashed: Arc::default(),
@@ -230,8 +230,8 @@ impl WorldHandle {
 
     /// Replaces the random streams of all programs.
     pub(crate) fn redraw(&self, seed: Seed) {
-        for (number, choices) in (0..).zip(&lock(&self.0.state).streams) {
-            *lock(choices) = seed.stream("program", number);
+        for (number, rng) in (0..).zip(&lock(&self.0.state).streams) {
+            *lock(rng) = seed.stream("program", number);
         }
     }
 
@@ -252,7 +252,7 @@ impl WorldHandle {
 
     /// Returns what the programs have reported since the last call.
     pub(crate) fn take_acts(&self) -> Vec<WorkloadEvent> {
-        core::mem::take(&mut lock(&self.0.state).acts)
+        core::mem::take(&mut lock(&self.0.state).events)
     }
 
     /// Records that a node has stopped on the operator's order.
@@ -271,7 +271,7 @@ impl WorldHandle {
     }
 
     /// Waits until the run has reached a phase.
-    pub(crate) async fn reaches(&self, phase: Phase) {
+    pub(crate) async fn wait_for_phase(&self, phase: Phase) {
         self.wait_for(|state| state.phase >= phase).await;
     }
 
@@ -289,11 +289,11 @@ impl WorldHandle {
 /// One program's access to the world. Its clones share its random stream.
 #[derive(Clone)]
 pub(crate) struct Actor {
-    stage: WorldHandle,
-    site: Arc<dyn WorkloadEnvironment>,
+    world: WorldHandle,
+    environment: Arc<dyn WorkloadEnvironment>,
     /// Number of the program, unique in the run.
     pub(crate) number: u64,
-    choices: Arc<Mutex<Stream>>,
+    rng: Arc<Mutex<Stream>>,
     pub(super) client: Option<Holder>,
     /// The node whose own client the program uses.
     pub(crate) node: Option<u64>,
@@ -304,15 +304,15 @@ pub(crate) struct Actor {
 impl Actor {
     /// Returns the shape with which the run began.
     pub(crate) fn shape(&self) -> &Shape {
-        self.stage.planned()
+        self.world.planned()
     }
 
     pub(crate) fn draw<T>(&self, draw: impl FnOnce(&mut Stream) -> T) -> T {
-        draw(&mut lock(&self.choices))
+        draw(&mut lock(&self.rng))
     }
 
     pub(crate) fn below(&self, bound: u64) -> u64 {
-        self.draw(|choices| choices.below(bound))
+        self.draw(|rng| rng.below(bound))
     }
 
     /// Returns `true` in one of so many cases.
@@ -333,8 +333,8 @@ impl Actor {
     }
 
     /// Draws a duration from a range of milliseconds.
-    pub(crate) fn millis(&self, least: u64, most: u64) -> Duration {
-        Duration::from_millis(self.draw(|choices| choices.between(least, most)))
+    pub(crate) fn millis(&self, min: u64, max: u64) -> Duration {
+        Duration::from_millis(self.draw(|rng| rng.between(min, max)))
     }
 
     /// Returns the timeout of the program's calls.
@@ -350,7 +350,7 @@ impl Actor {
     }
 
     pub(crate) fn open_as(&self, holder: Holder) -> Client {
-        self.site.client_of(None, holder, self.timeout(), Seed::new(self.draw(Stream::draw)))
+        self.environment.client_of(None, holder, self.timeout(), Seed::new(self.draw(Stream::draw)))
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
@@ -370,7 +370,7 @@ impl Actor {
 
     /// Opens a client that knows only one address.
     pub(crate) fn open_at(&self, address: PeerName) -> Client {
-        self.site.client_of(
+        self.environment.client_of(
             Some(address),
             self.client.unwrap_or_else(|| Caller::Client.into()),
             self.timeout(),
@@ -380,11 +380,11 @@ impl Actor {
 
     /// Performs the token exchange for a new node.
     pub(crate) fn join(&self, config: JoinConfig) -> BoxFuture<Result<Welcome, JoinError>> {
-        self.site.join(config, Seed::new(self.draw(Stream::draw)))
+        self.environment.join(config, Seed::new(self.draw(Stream::draw)))
     }
 
     pub(crate) fn moment(&self) -> Moment {
-        lock(&self.stage.0.state).moment
+        lock(&self.world.0.state).moment
     }
 
     /// Returns the simulated time in milliseconds.
@@ -393,7 +393,7 @@ impl Actor {
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        self.stage.phase()
+        self.world.phase()
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -401,7 +401,7 @@ impl Actor {
     }
 
     /// Checks that the work is not over, and that this traffic does not pause.
-    pub(crate) fn works_on(&self, traffic: Traffic) -> bool {
+    pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
         !self.is_over() && self.shape().rests_until(traffic, self.millis_elapsed()).is_none()
     }
 
@@ -410,14 +410,14 @@ impl Actor {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = self.stage.reaches(phase) => None,
+            () = self.world.wait_for_phase(phase) => None,
         }
     }
 
     /// Pauses for a time from a range of milliseconds, but not beyond the end of the work.
-    pub(crate) async fn pause(&self, least: u64, most: u64) {
+    pub(crate) async fn pause(&self, min: u64, max: u64) {
         let pace = self.shape().pace_at(self.millis_elapsed());
-        self.before(Phase::Over, sleep(self.millis(least * pace, most * pace))).await;
+        self.before(Phase::Over, sleep(self.millis(min * pace, max * pace))).await;
     }
 
     /// Waits until a time in milliseconds.
@@ -432,8 +432,8 @@ impl Actor {
         }
     }
 
-    pub(crate) fn report(&self, act: WorkloadEvent) {
-        lock(&self.stage.0.state).acts.push(act);
+    pub(crate) fn report(&self, event: WorkloadEvent) {
+        lock(&self.world.0.state).events.push(event);
     }
 
     pub(crate) fn observe(&self, observation: Observation) {
@@ -441,15 +441,15 @@ impl Actor {
     }
 
     /// Reports what a producer or consumer was told.
-    pub(super) fn tell(&self, response: ClientResponse) {
+    pub(super) fn report_response(&self, response: ClientResponse) {
         self.report(WorkloadEvent::Told(response));
     }
 
-    pub(super) fn violate(&self, rule: Rule, what: String) {
-        self.report(WorkloadEvent::Violated(rule, what));
+    pub(super) fn violate(&self, rule: Rule, description: String) {
+        self.report(WorkloadEvent::Violated(rule, description));
     }
 
-    pub(crate) fn reach(&self, mark: Mark) {
+    pub(crate) fn hit(&self, mark: Mark) {
         self.report(WorkloadEvent::Reached(mark));
     }
 
@@ -460,29 +460,29 @@ impl Actor {
     /// Shuts the node of a host down, and waits until it has stopped.
     pub(crate) async fn stop(&self, host: u64) {
         self.report(WorkloadEvent::Order(host, HostCommand::Stop));
-        self.stage.wait_for(|state| state.stopped.remove(&host)).await;
+        self.world.wait_for(|state| state.stopped.remove(&host)).await;
     }
 
     /// Records what the operator is waiting for; `None` when all procedures are done.
-    pub(crate) fn awaits(&self, what: Option<String>) {
-        let mut state = lock(&self.stage.0.state);
-        state.operator = what;
+    pub(crate) fn set_operator_goal(&self, goal: Option<String>) {
+        let mut state = lock(&self.world.0.state);
+        state.operator = goal;
         state.has_operator_begun = true;
     }
 
     /// Checks whether an operator follows a procedure at some time of the run.
     pub(crate) fn has_procedure(&self) -> bool {
-        self.stage.0.has_procedure
+        self.world.0.has_procedure
     }
 
     /// Checks whether an operator has begun a procedure.
     pub(crate) fn has_operator_begun(&self) -> bool {
-        lock(&self.stage.0.state).has_operator_begun
+        lock(&self.world.0.state).has_operator_begun
     }
 }
 
 /// Draws the lifetime of a session. In a trial, it is long enough for a failover.
-pub(super) fn draw_lifetime(actor: &Actor) -> Duration {
+pub(super) fn random_lifetime(actor: &Actor) -> Duration {
     if actor.shape().trial.is_some() {
         return actor.timeout();
     }

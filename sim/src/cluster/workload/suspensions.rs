@@ -16,7 +16,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 
 /// Restricts the programs as soon as the cluster can. If the run has suspensions, it stays until the cluster has settled.
-pub(super) async fn govern(actor: Actor) {
+pub(super) async fn change_policies(actor: Actor) {
     let operator = actor.open(Caller::Operator);
     actor.before(Phase::Over, restore(&actor, &operator)).await;
     let last_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
@@ -29,7 +29,7 @@ pub(super) async fn govern(actor: Actor) {
             if suspends {
                 actor.report(WorkloadEvent::Suspends(true));
                 if actor.call(suspend(&actor, &operator)).await.is_ok() {
-                    actor.reach(Mark::AccessSuspended);
+                    actor.hit(Mark::AccessSuspended);
                 }
                 sleep(actor.millis(1, 2500)).await;
             }
@@ -72,7 +72,7 @@ async fn restore(actor: &Actor, operator: &Client) {
     let needed = grants_of_programs();
     let attempt = || async {
         let policy = operator.policy().await?;
-        if policy.revocations().any(|it| *it == Revocation::Name(name)) {
+        if policy.revocations().any(|revocation| *revocation == Revocation::Name(name)) {
             operator.reinstate(Revocation::Name(name)).await?;
         }
         if policy.grants_of(&name) != Some(&needed) {

@@ -1,6 +1,6 @@
 //! An operator who keeps changing the access policy, and clients with names who try everything meanwhile.
 //!
-//! The [checker](crate::cluster::checkers) judges which of their requests may succeed. Their writes to topics are invalid or
+//! The [checker](crate::cluster::checkers) decides which of their requests may succeed. Their writes to topics are invalid or
 //! change nothing, so the other programs are not disturbed while no policy is in effect.
 
 use core::time::Duration;
@@ -49,12 +49,13 @@ pub(super) fn are_served(app: &impl Application) -> bool {
 
 /// Returns the programs of the operator, of the tenants, and of the removed nodes.
 pub(super) fn all(actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let tenant = |own| -> BoxFuture<()> { Box::pin(Tenant::new(actor(), own).run()) };
-    let others: [BoxFuture<()>; 2] = [Box::pin(govern(actor())), Box::pin(haunt(actor()))];
+    let tenant = |index| -> BoxFuture<()> { Box::pin(Tenant::new(actor(), index).run()) };
+    let others: [BoxFuture<()>; 2] =
+        [Box::pin(change_policies(actor())), Box::pin(act_as_removed_nodes(actor()))];
     (0..tenants().len()).map(tenant).chain(others).collect()
 }
 
-async fn govern(actor: Actor) {
+async fn change_policies(actor: Actor) {
     let operator = actor.open(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
@@ -67,20 +68,20 @@ async fn govern(actor: Actor) {
                 0 => operator.unrestrict(tenant.principal).await,
                 1 | 2 => operator.revoke(revocation).await,
                 3..7 => operator.reinstate(revocation).await,
-                7 => operator.grant(tenant.principal, draw_grants(&actor)).await,
-                8 => operator.withdraw(tenant.principal, draw_grants(&actor)).await,
-                _ => operator.restrict(tenant.principal, draw_grants(&actor)).await,
+                7 => operator.grant(tenant.principal, random_grants(&actor)).await,
+                8 => operator.withdraw(tenant.principal, random_grants(&actor)).await,
+                _ => operator.restrict(tenant.principal, random_grants(&actor)).await,
             }
         };
         if let Some(Ok(())) = actor.before(Phase::Over, change).await {
-            actor.reach(Mark::PolicyChanged);
+            actor.hit(Mark::PolicyChanged);
         }
         actor.pause(10, 400).await;
         actor.rest(Traffic::Log).await;
     }
 }
 
-fn draw_grants(actor: &Actor) -> Vec<Grant> {
+fn random_grants(actor: &Actor) -> Vec<Grant> {
     let mut grants = Vec::new();
     for resource in [Resource::Key, Resource::Lock, Resource::Group, Resource::Topic] {
         let prefixes =
@@ -96,7 +97,7 @@ fn draw_grants(actor: &Actor) -> Vec<Grant> {
 }
 
 /// Sends requests with the certificates of removed nodes.
-async fn haunt(actor: Actor) {
+async fn act_as_removed_nodes(actor: Actor) {
     let client = actor.open(Caller::Client);
     while actor.phase() < Phase::Healed {
         actor.pause(500, 2000).await;
@@ -110,14 +111,14 @@ async fn haunt(actor: Actor) {
             Request::Query { query: KEYS[0].key.into() },
             Request::Entries { from: LogIndex::new(2), limit: 1 },
         ];
-        let ghost = actor.open(Caller::Node(removed));
+        let removed_client = actor.open(Caller::Node(removed));
         let request = actor.pick(requests).expect("there are two");
         if let Some(Ok(Reply::Rejected(Rejection::Denied(_)))) =
-            actor.before(Phase::Over, ghost.request(&address, request)).await
+            actor.before(Phase::Over, removed_client.request(&address, request)).await
         {
-            actor.reach(Mark::RemovedNodeDenied);
+            actor.hit(Mark::RemovedNodeDenied);
         }
-        ghost.close();
+        removed_client.close();
     }
 }
 
@@ -127,15 +128,15 @@ struct Tenant {
     /// The client of a tenant with another name.
     rival: Client,
     /// A client without restrictions, which finds the nodes and the partitions.
-    scout: Client,
+    admin_client: Client,
     session: Option<LogIndex>,
     number: u64,
 }
 
 impl Tenant {
-    fn new(actor: Actor, own: usize) -> Tenant {
-        let holder = tenants()[own];
-        let scout = actor.open(Caller::Client);
+    fn new(actor: Actor, index: usize) -> Tenant {
+        let holder = tenants()[index];
+        let admin_client = actor.open(Caller::Client);
         let rival = tenants()
             .into_iter()
             .find(|other| other.principal != holder.principal)
@@ -143,7 +144,7 @@ impl Tenant {
         Tenant {
             client: actor.open_as(holder),
             rival: actor.open_as(rival),
-            scout,
+            admin_client,
             actor,
             session: None,
             number: 0,
@@ -153,7 +154,8 @@ impl Tenant {
     async fn run(mut self) {
         let actor = self.actor.clone();
         while actor.phase() < Phase::Healed {
-            let Some(Ok(members)) = actor.before(Phase::Over, self.scout.members_of_any_node()).await else {
+            let Some(Ok(members)) = actor.before(Phase::Over, self.admin_client.members_of_any_node()).await
+            else {
                 actor.pause(50, 200).await;
                 continue;
             };
@@ -164,7 +166,7 @@ impl Tenant {
                 if let Some(Some(Reply::Rejected(Rejection::Denied(_)))) =
                     actor.before(Phase::Over, self.attempt(address)).await
                 {
-                    actor.reach(Mark::PermissionDenied);
+                    actor.hit(Mark::PermissionDenied);
                 }
                 actor.pause(1, 80).await;
             }
@@ -247,11 +249,11 @@ impl Tenant {
 
     /// Reads or waits for records, or tries to change a topic.
     async fn use_topic(&self) -> Option<Reply> {
-        let (_, metadata) = self.scout.metadata().await.ok()?;
+        let (_, metadata) = self.admin_client.metadata().await.ok()?;
         let (partition, record) = self.actor.pick(metadata.all_partitions())?;
         let address = &metadata.node(record.leader?)?.address;
         let ask = |ask| Request::Ask { partition, epoch: None, ask };
-        let question = match self.actor.below(5) {
+        let partition_request = match self.actor.below(5) {
             0 => {
                 let topic = partition.topic;
                 let version = u32::MAX;
@@ -281,7 +283,8 @@ impl Tenant {
             }
             2 => Question::Delete(Offset::new(0)),
             _ => {
-                let offsets = self.scout.request(address, ask(PartitionRequest::Offsets)).await.ok()?;
+                let offsets =
+                    self.admin_client.request(address, ask(PartitionRequest::Offsets)).await.ok()?;
                 let Reply::Told(Ok(Answer::Offsets { end, .. })) = offsets else { return None };
                 Question::Plain(PartitionRequest::Consume(Consume {
                     from: end,
@@ -292,11 +295,16 @@ impl Tenant {
             }
         };
         let request = if self.actor.has_access_control()
-            && (self.actor.one_in(2) || matches!(question, Question::Delete(_)))
+            && (self.actor.one_in(2) || matches!(partition_request, Question::Delete(_)))
         {
-            Request::exchange_of(self.actor.below(u64::MAX), partition, record.leader_epoch, question)
+            Request::exchange_of(
+                self.actor.below(u64::MAX),
+                partition,
+                record.leader_epoch,
+                partition_request,
+            )
         } else {
-            ask(question.plain())
+            ask(partition_request.plain())
         };
         self.client.request(address, request).await.ok()
     }

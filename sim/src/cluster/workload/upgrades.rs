@@ -6,7 +6,7 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::{NEVER, Shape};
 
 /// Time for which an operator puts the earlier release back, in milliseconds.
-const BACK: u64 = 3000;
+const ROLLBACK_MILLIS: u64 = 3000;
 
 /// The releases of the user's program on each node.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +27,7 @@ impl Upgrades {
     /// Plans the upgrades to all `releases`, while there are faults. Each release reaches the nodes in a random order, and may be
     /// rolled back on one of them for a while. Plans nothing if an operator upgrades the nodes.
     pub fn draw(seed: Seed, shape: &Shape, releases: u16) -> Upgrades {
-        let mut choices = seed.stream("releases", 0);
+        let mut rng = seed.stream("releases", 0);
         if shape.upgrade_at == NEVER {
             return Upgrades::default();
         }
@@ -39,14 +39,13 @@ impl Upgrades {
         let part = (until / (u64::from(releases) + 1)).max(1);
         for release in 2..=releases {
             let begins = part * u64::from(release - 1);
-            let times =
-                (1..=shape.nodes).map(|node| (begins + choices.below(part), node)).collect::<Vec<_>>();
+            let times = (1..=shape.nodes).map(|node| (begins + rng.below(part), node)).collect::<Vec<_>>();
             steps.extend(times.iter().map(|(at, node)| Deployment { at: *at, node: *node, release }));
-            let rolls_back = choices.chance(1, 3) && !is_graceful;
+            let rolls_back = rng.chance(1, 3) && !is_graceful;
             if rolls_back && let Some(&(at, node)) = times.first() {
-                let back = at + choices.below(part);
-                steps.push(Deployment { at: back, node, release: release - 1 });
-                steps.push(Deployment { at: back + BACK, node, release });
+                let rollback_at = at + rng.below(part);
+                steps.push(Deployment { at: rollback_at, node, release: release - 1 });
+                steps.push(Deployment { at: rollback_at + ROLLBACK_MILLIS, node, release });
             }
         }
         steps.sort_unstable();
@@ -60,15 +59,15 @@ impl Upgrades {
 
     /// Returns the release that a node runs if it starts at this time, in milliseconds.
     pub fn release(&self, node: u64, at: u64) -> u16 {
-        self.until(node, at).last().unwrap_or(1)
+        self.releases_until(node, at).last().unwrap_or(1)
     }
 
     /// Checks whether a node has ever run a later release than at this time.
     pub fn went_back(&self, node: u64, at: u64) -> bool {
-        self.until(node, at).max() > Some(self.release(node, at))
+        self.releases_until(node, at).max() > Some(self.release(node, at))
     }
 
-    fn until(&self, node: u64, at: u64) -> impl Iterator<Item = u16> {
+    fn releases_until(&self, node: u64, at: u64) -> impl Iterator<Item = u16> {
         let of_node = self.steps.iter().filter(move |step| step.node == node && step.at <= at);
         of_node.map(|step| step.release)
     }

@@ -18,7 +18,7 @@ use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{Proposal, Ticket, caller_in, command_in};
 use rivven_cluster::sorted_map::SortedMap;
 
-use self::model::{Model, RequiredPermission, needs_of_command, needs_of_query};
+use self::model::{PolicyModel, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::names::{PROGRAMS, TOPIC, grants_of_programs};
 use crate::cluster::observe::questions::questions;
@@ -31,21 +31,21 @@ pub struct Permissions {
     /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
     requested: Vec<Change>,
     /// Last committed index.
-    known: LogIndex,
+    committed_index: LogIndex,
     /// Callers of the committed entries that have opened sessions.
     owners: SortedMap<LogIndex, Principal>,
     /// Callers of the other committed entries of tenants.
     callers: SortedMap<LogIndex, Principal>,
     /// Successes at indexes that are not known to be committed yet.
-    claims: SortedMap<LogIndex, Vec<PendingRequest>>,
+    unconfirmed: SortedMap<LogIndex, Vec<PendingRequest>>,
     nodes: SortedMap<u64, Process>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
-    pub(super) is_blind: bool,
+    pub(super) has_missed_entry: bool,
 }
 
 #[derive(Clone, Default)]
 struct PolicyVersion {
-    model: Model,
+    model: PolicyModel,
     /// Number of the requested changes that are settled by then.
     settled: usize,
 }
@@ -56,7 +56,7 @@ struct Process {
     commit: LogIndex,
     applied: LogIndex,
     removed: BTreeSet<NodeId>,
-    asked: SortedMap<RequestId, PendingRequest>,
+    pending: SortedMap<RequestId, PendingRequest>,
     /// Why the node had to refuse each open request, by caller, mailbox and tag. A later exchange may bring its response.
     forbidden: SortedMap<(Principal, u64, u64), String>,
 }
@@ -71,55 +71,60 @@ struct PendingRequest {
     /// The session of an exchange.
     mailbox: Option<u64>,
     /// Whether it is a proposal, or a query of the state machine.
-    is_in_order: bool,
+    is_ordered: bool,
     is_proposal: bool,
     /// Why the node had to refuse it when it arrived.
-    objection: Option<String>,
+    denial_reason: Option<String>,
     /// Index that the node had applied then.
     applied: LogIndex,
 }
 
 impl Permissions {
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.nodes.remove(&node);
     }
 
-    pub fn settled(&mut self, node: u64, commit: LogIndex, applied: LogIndex) {
+    pub fn on_drained(&mut self, node: u64, commit: LogIndex, applied: LogIndex) {
         let process = self.nodes.entry(node).or_default();
         process.commit = commit;
         process.applied = applied;
     }
 
     /// Continues with the policy in the log of the only survivor.
-    pub fn continues_alone(&mut self, durable: &Durable) {
+    pub fn on_recovery(&mut self, durable: &Durable) {
         let at = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
         let mut model = self.policy_at(at).model;
         for change in durable.entries.iter().filter_map(|entry| Change::in_entry(entry.command()?)) {
             model.apply(&change);
         }
         // A backup may be from before an earlier recovery, so the history stays.
-        self.known = self.known.next();
-        self.history.insert(self.known, PolicyVersion { model, settled: self.requested.len() });
+        self.committed_index = self.committed_index.next();
+        self.history.insert(self.committed_index, PolicyVersion { model, settled: self.requested.len() });
         self.owners = Default::default();
-        self.claims = Default::default();
+        self.unconfirmed = Default::default();
     }
 
     fn policy_at(&self, index: LogIndex) -> PolicyVersion {
-        self.history.range(..=index).next_back().map(|(_, found)| found.clone()).unwrap_or_default()
+        self.history.range(..=index).next_back().map(|(_, version)| version.clone()).unwrap_or_default()
     }
 
     /// Returns why a node that knows this commit index has to refuse a request.
-    fn objection(&self, commit: LogIndex, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
-        let PolicyVersion { mut model, settled } = self.policy_at(commit.min(self.known));
+    fn denial_reason(
+        &self,
+        commit: LogIndex,
+        sender: &Sender,
+        needs: &[RequiredPermission],
+    ) -> Option<String> {
+        let PolicyVersion { mut model, settled } = self.policy_at(commit.min(self.committed_index));
         for change in self.requested[settled..].iter() {
-            model.widen(change);
+            model.apply_permissively(change);
         }
-        model.objection(sender, needs)
+        model.denial_reason(sender, needs)
     }
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
     fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
-        let PolicyVersion { mut model, settled } = self.policy_at(applied.min(self.known));
+        let PolicyVersion { mut model, settled } = self.policy_at(applied.min(self.committed_index));
         let needed = grants_of_programs();
         model.suspends(programs, &needed)
             || self.requested[settled..].iter().any(|change| {
@@ -130,15 +135,18 @@ impl Permissions {
 
     /// Returns whether an output denies records to the programs, and a suspension in the node's log can explain it.
     ///
-    /// Call it before [`Self::output`], which forgets the request.
+    /// Call it before [`Self::on_output`], which forgets the request.
     pub(super) fn denies_records_by_suspension(&self, node: u64, output: &Output) -> bool {
         let Output::Reply { id, reply } = output else { return false };
-        let Some(asked) = self.nodes.get(&node).and_then(|process| process.asked.get(id)) else {
+        let Some(pending) = self.nodes.get(&node).and_then(|process| process.pending.get(id)) else {
             return false;
         };
-        asked.sender.principal.name() == Some(PROGRAMS)
-            && results(reply).iter().flatten().any(|it| matches!(it, Err(PartitionRequestError::Denied(_))))
-            && self.may_be_suspended(asked.applied, &asked.sender.principal)
+        pending.sender.principal.name() == Some(PROGRAMS)
+            && results(reply)
+                .iter()
+                .flatten()
+                .any(|result| matches!(result, Err(PartitionRequestError::Denied(_))))
+            && self.may_be_suspended(pending.applied, &pending.sender.principal)
     }
 
     /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
@@ -154,150 +162,158 @@ impl Permissions {
             && self.policy_at(index).model.restricts(&caller)
     }
 
-    pub fn input(&mut self, node: u64, input: &Input) {
+    pub fn on_input(&mut self, node: u64, input: &Input) {
         let Input::Request { id, from, request } = input else { return };
         let process = self.nodes.entry(node).or_default();
         if let Some(sender) = input.announced_sender() {
             return process.sender = Some(sender);
         }
-        let sender =
-            process.sender.filter(|it| it.principal.role() == *from).unwrap_or_else(|| (*from).into());
+        let sender = process
+            .sender
+            .filter(|announced| announced.principal.role() == *from)
+            .unwrap_or_else(|| (*from).into());
         let commit = process.commit;
-        let is_repeated = process.asked.contains_key(id);
+        let is_repeated = process.pending.contains_key(id);
         let is_removed =
             matches!(from, Caller::Node(other) if other.value() != node && process.removed.contains(other));
         self.requested.extend(Change::in_request(request));
         if is_repeated || (sender.principal.name().is_none() && !is_removed) {
             return;
         }
-        let mut asked = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
-        let needs = if asked.is_in_order || asked.mailbox.is_some() { &[][..] } else { &asked.needs };
-        asked.objection = if !is_removed {
-            self.objection(commit, &sender, needs)
+        let mut pending = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
+        let needs = if pending.is_ordered || pending.mailbox.is_some() { &[][..] } else { &pending.needs };
+        pending.denial_reason = if !is_removed {
+            self.denial_reason(commit, &sender, needs)
         } else if is_open_to_removed_nodes(request) {
             None
         } else {
             Some(format!("{} is removed", sender.principal))
         };
-        if let Some(mailbox) = asked.mailbox {
-            for ((tag, ..), need) in questions(request).into_iter().zip(&asked.needs) {
-                let objection = self.objection(commit, &sender, core::slice::from_ref(need));
+        if let Some(mailbox) = pending.mailbox {
+            for ((tag, ..), need) in questions(request).into_iter().zip(&pending.needs) {
+                let denial_reason = self.denial_reason(commit, &sender, core::slice::from_ref(need));
                 let forbidden = &mut self.nodes.entry(node).or_default().forbidden;
-                match objection {
-                    Some(why) => forbidden.insert((sender.principal, mailbox, tag), why),
+                match denial_reason {
+                    Some(reason) => forbidden.insert((sender.principal, mailbox, tag), reason),
                     None => forbidden.remove(&(sender.principal, mailbox, tag)),
                 };
             }
         }
-        self.nodes.entry(node).or_default().asked.insert(*id, asked);
+        self.nodes.entry(node).or_default().pending.insert(*id, pending);
     }
 
-    pub fn output(&mut self, node: u64, output: &Output) -> Verdict {
+    pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
         let process = self.nodes.entry(node).or_default();
         if let Output::Event(Event::Membership(members)) = output {
-            process.removed = members.removed().iter().copied().filter(|it| !members.contains(*it)).collect();
+            process.removed =
+                members.removed().iter().copied().filter(|member| !members.contains(*member)).collect();
         }
         let Output::Reply { id, reply } = output else { return Ok(()) };
         let commit = process.commit;
-        let Some(asked) = process.asked.remove(id) else { return Ok(()) };
+        let Some(pending) = process.pending.remove(id) else { return Ok(()) };
         let mut exchange_objection = None;
-        if let Some(mailbox) = asked.mailbox
+        if let Some(mailbox) = pending.mailbox
             && let Some(exchanged) = reply.exchanged()
         {
             for (tag, result) in &exchanged.answers {
-                let objection = process.forbidden.remove(&(asked.sender.principal, mailbox, *tag));
-                if exchange_objection.is_none() && has_passed(result) {
-                    exchange_objection = objection;
+                let denial_reason = process.forbidden.remove(&(pending.sender.principal, mailbox, *tag));
+                if exchange_objection.is_none() && is_permitted(result) {
+                    exchange_objection = denial_reason;
                 }
             }
         }
-        let fail =
-            |why: String| broken(Rule::Access, format!("node {node} answers {reply:?}, although {why}"));
+        let fail = |reason: String| {
+            broken(Rule::Access, format!("node {node} answers {reply:?}, although {reason}"))
+        };
         // The programs also send what is malformed, and what only a later release understands.
         let is_denied =
-            matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"));
-        let is_workload_denied = is_denied && asked.sender.principal.name() == Some(PROGRAMS);
+            matches!(reply, Reply::Rejected(Rejection::Denied(reason)) if !reason.contains("cannot decode"));
+        let is_workload_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS);
         let ends_ownerless_session =
-            asked.ends_session && asked.session.is_some_and(|id| !self.owners.contains_key(&id));
+            pending.ends_session && pending.session.is_some_and(|id| !self.owners.contains_key(&id));
         if is_workload_denied
             && !ends_ownerless_session
-            && !self.may_be_suspended(asked.applied, &asked.sender.principal)
+            && !self.may_be_suspended(pending.applied, &pending.sender.principal)
         {
             return fail("the client has the permission".to_owned());
         }
-        if self.is_blind || !is_success(reply) {
+        if self.has_missed_entry || !is_success(reply) {
             return Ok(());
         }
         if has_records(reply)
-            && let Some(why) = self.objection(commit, &asked.sender, &[READS])
+            && let Some(reason) = self.denial_reason(commit, &pending.sender, &[READS])
         {
-            return fail(why);
+            return fail(reason);
         }
-        if let Some(why) = exchange_objection.or_else(|| asked.objection.clone()) {
-            return fail(why);
+        if let Some(reason) = exchange_objection.or_else(|| pending.denial_reason.clone()) {
+            return fail(reason);
         }
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
-        } else if asked.is_in_order
+        } else if pending.is_ordered
             && let Reply::Answer { applied, .. } = reply
         {
             *applied
         } else {
             return Ok(());
         };
-        self.claims.entry(index).or_default().push(asked);
-        self.judge_claims()
+        self.unconfirmed.entry(index).or_default().push(pending);
+        self.check_claims()
     }
 
     /// Checks the next committed entry.
-    pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
-        self.known = self.known.max(index);
-        self.is_blind |= content.is_none() && index > BIRTH.index;
-        if self.is_blind {
+    pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
+        self.committed_index = self.committed_index.max(index);
+        self.has_missed_entry |= content.is_none() && index > BIRTH.index;
+        if self.has_missed_entry {
             return Ok(());
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
             let PolicyVersion { mut model, settled } = self.policy_at(index);
-            let place = self.requested[settled..].iter().position(|requested| *requested == change);
+            let position = self.requested[settled..].iter().position(|requested| *requested == change);
             model.apply(&change);
             // A later copy of the same request may still follow.
-            self.history.insert(index, PolicyVersion { model, settled: settled + place.unwrap_or_default() });
+            self.history
+                .insert(index, PolicyVersion { model, settled: settled + position.unwrap_or_default() });
         }
         match (caller_in(entry), command_in(entry)) {
             (Some(caller), None) => _ = self.owners.insert(index, caller),
             (Some(caller), Some((_, command))) if caller.name().is_some_and(|name| name != PROGRAMS) => {
                 self.callers.insert(index, caller);
-                if let Some(why) = self
+                if let Some(reason) = self
                     .policy_at(index)
                     .model
-                    .objection(&Sender::new(caller, None), &needs_of_command(command))
+                    .denial_reason(&Sender::new(caller, None), &needs_of_command(command))
                 {
                     return broken(
                         Rule::Access,
-                        format!("the command at index {index} is committed, although {why}"),
+                        format!("the command at index {index} is committed, although {reason}"),
                     );
                 }
             }
             (Some(_) | None, _) => {}
         }
-        self.judge_claims()
+        self.check_claims()
     }
 
-    fn judge_claims(&mut self) -> Verdict {
-        while let Some((index, all)) = self.claims.pop_first_if(|index, _| *index <= self.known) {
+    fn check_claims(&mut self) -> Verdict {
+        while let Some((index, requests)) =
+            self.unconfirmed.pop_first_if(|index, _| *index <= self.committed_index)
+        {
             let model = self.policy_at(index).model;
-            for PendingRequest { sender, needs, session, is_proposal, .. } in all {
+            for PendingRequest { sender, needs, session, is_proposal, .. } in requests {
                 let owner = session.and_then(|session| self.owners.get(&session));
                 let caller = if is_proposal { self.callers.get(&index) } else { None };
-                let other = owner.or(caller).filter(|principal| **principal != sender.principal);
-                let of_other = other.map(|other| format!("the entry or its session belongs to {other}"));
-                if let Some(why) = model.objection(&sender, &needs).or(of_other) {
-                    let what = format!(
-                        "a request of {} succeeds at index {index}, although {why}",
+                let other_principal = owner.or(caller).filter(|principal| **principal != sender.principal);
+                let ownership_error = other_principal
+                    .map(|other_principal| format!("the entry or its session belongs to {other_principal}"));
+                if let Some(reason) = model.denial_reason(&sender, &needs).or(ownership_error) {
+                    let description = format!(
+                        "a request of {} succeeds at index {index}, although {reason}",
                         sender.principal
                     );
-                    return broken(Rule::Access, what);
+                    return broken(Rule::Access, description);
                 }
             }
         }
@@ -312,11 +328,11 @@ const APPENDS: RequiredPermission = (Access::Write, Resource::Produce, TOPIC);
 
 impl PendingRequest {
     fn of(sender: Sender, request: &Request) -> PendingRequest {
-        let need_of = |question: &Question| {
-            if matches!(question, Question::Delete(_)) {
+        let need_of = |partition_request: &Question| {
+            if matches!(partition_request, Question::Delete(_)) {
                 WRITES
-            } else if matches!(question, Question::Admits(..))
-                || matches!(question.plain(), PartitionRequest::Produce(_))
+            } else if matches!(partition_request, Question::Admits(..))
+                || matches!(partition_request.plain(), PartitionRequest::Produce(_))
             {
                 APPENDS
             } else {
@@ -325,7 +341,7 @@ impl PendingRequest {
         };
         let mut session = None;
         let is_proposal = matches!(request, Request::Propose(_));
-        let (needs, is_in_order) = if let Request::Propose(proposal) = request {
+        let (needs, is_ordered) = if let Request::Propose(proposal) = request {
             if let Proposal::Once { ticket, .. } = proposal {
                 session = Some(ticket.session);
             }
@@ -337,7 +353,10 @@ impl PendingRequest {
             };
             (needs, true)
         } else if request.is_of_records() {
-            (questions(request).iter().map(|(.., it)| need_of(it)).collect(), false)
+            (
+                questions(request).iter().map(|(.., partition_request)| need_of(partition_request)).collect(),
+                false,
+            )
         } else if let Request::Query { query } | Request::QueryStale { query } = request {
             let needs = needs_of_query(query);
             let is_of_state = !needs.is_empty();
@@ -351,9 +370,9 @@ impl PendingRequest {
             session,
             ends_session: matches!(request, Request::Propose(Proposal::Once { ticket, .. }) if ticket.number == Ticket::END),
             mailbox: request.exchange().map(|exchange| exchange.session),
-            is_in_order,
+            is_ordered,
             is_proposal,
-            objection: None,
+            denial_reason: None,
             applied: LogIndex::default(),
         }
     }
@@ -376,7 +395,7 @@ fn results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> 
 /// Returns whether a request has passed the checks. Tenants write only what is invalid, so that they change no topic.
 fn is_success(reply: &Reply) -> bool {
     match (results(reply), reply) {
-        (Some(results), _) => results.iter().any(has_passed),
+        (Some(results), _) => results.iter().any(is_permitted),
         (None, Reply::Ordered { answer, .. }) => {
             !matches!(**answer, Err(Refusal::TopicUnknown(_) | Refusal::TooManyPartitions(_)))
         }
@@ -384,7 +403,7 @@ fn is_success(reply: &Reply) -> bool {
     }
 }
 
-fn has_passed(result: &Result<Answer, PartitionRequestError>) -> bool {
+fn is_permitted(result: &Result<Answer, PartitionRequestError>) -> bool {
     matches!(result, Ok(_) | Err(PartitionRequestError::Malformed(_)))
 }
 
@@ -392,5 +411,5 @@ fn has_records(reply: &Reply) -> bool {
     results(reply)
         .iter()
         .flatten()
-        .any(|it| matches!(it, Ok(Answer::Consumed { batches, .. }) if !batches.is_empty()))
+        .any(|result| matches!(result, Ok(Answer::Consumed { batches, .. }) if !batches.is_empty()))
 }

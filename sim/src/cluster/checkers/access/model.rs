@@ -16,31 +16,31 @@ pub(super) type RequiredPermission = (Access, Resource, &'static str);
 
 /// The restrictions and revocations at one position of the log.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Model {
+pub(super) struct PolicyModel {
     grants: SortedMap<Principal, Vec<Grant>>,
     revoked: BTreeSet<Revocation>,
 }
 
-impl Model {
+impl PolicyModel {
     pub(super) fn apply(&mut self, change: &Change) {
         match change.clone() {
             Change::Restrict(client, grants) => _ = self.grants.insert(client, grants),
             Change::Revoke(revocation) => _ = self.revoked.insert(revocation),
             Change::Withdraw(client, grants) => {
-                if let Some(own) = self.grants.get_mut(&client) {
-                    own.retain(|grant| !grants.contains(grant));
+                if let Some(client_grants) = self.grants.get_mut(&client) {
+                    client_grants.retain(|grant| !grants.contains(grant));
                 }
             }
-            Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.widen(change),
+            Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.apply_permissively(change),
         }
     }
 
     /// Applies only what a change allows, for one that may or may not be in effect.
-    pub(super) fn widen(&mut self, change: &Change) {
+    pub(super) fn apply_permissively(&mut self, change: &Change) {
         match change {
             Change::Restrict(client, grants) | Change::Grant(client, grants) => {
-                if let Some(own) = self.grants.get_mut(client) {
-                    own.extend(grants.iter().cloned());
+                if let Some(client_grants) = self.grants.get_mut(client) {
+                    client_grants.extend(grants.iter().cloned());
                 }
             }
             Change::Unrestrict(client) => _ = self.grants.remove(client),
@@ -56,13 +56,19 @@ impl Model {
     /// Returns whether a client is revoked, or lacks one of these grants.
     pub(super) fn suspends(&self, client: &Principal, needed: &[Grant]) -> bool {
         self.revoked.contains(&Revocation::Name(*client))
-            || self.grants.get(client).is_some_and(|own| needed.iter().any(|grant| !own.contains(grant)))
+            || self
+                .grants
+                .get(client)
+                .is_some_and(|client_grants| needed.iter().any(|grant| !client_grants.contains(grant)))
     }
 
     /// Returns why a sender may not make a request with these needs.
-    pub(super) fn objection(&self, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
-        let own = [Some(Revocation::Name(sender.principal)), sender.certificate.map(Revocation::Certificate)];
-        if let Some(revocation) = own.into_iter().flatten().find(|it| self.revoked.contains(it)) {
+    pub(super) fn denial_reason(&self, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
+        let revocations =
+            [Some(Revocation::Name(sender.principal)), sender.certificate.map(Revocation::Certificate)];
+        if let Some(revocation) =
+            revocations.into_iter().flatten().find(|candidate| self.revoked.contains(candidate))
+        {
             return Some(format!("{revocation} is revoked"));
         }
         let grants = self.grants.get(&sender.principal)?;
@@ -81,14 +87,16 @@ impl Model {
                 grant.resource == *resource
                     || (grant.resource, *resource) == (Resource::Topic, Resource::Produce)
             };
-            grants.iter().any(|it| covers(it) && ((is_of_kind(it) && matches(it)) || is_system(it)))
+            grants.iter().any(|candidate| {
+                covers(candidate) && ((is_of_kind(candidate) && matches(candidate)) || is_system(candidate))
+            })
         };
         let missing = needs.iter().find(|need| !is_granted(need))?;
         Some(format!("{} lacks {missing:?}", sender.principal))
     }
 }
 
-fn touched(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
+fn required_permissions(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
     // Only a range that begins among the system keys includes them.
     let is_system = !range.contains(b"") && !range.contains(b"r");
     let keys = KEYS.iter().filter(move |known| {
@@ -116,7 +124,7 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
             }));
         }
     }
-    ranges.iter().flat_map(|(access, range)| touched(*access, range)).collect()
+    ranges.iter().flat_map(|(access, range)| required_permissions(*access, range)).collect()
 }
 
 pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
@@ -132,5 +140,5 @@ pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
         Some(Ok(Query::Version(key))) => Range::key(key),
         Some(_) => return Vec::new(),
     };
-    touched(Access::Read, &range).collect()
+    required_permissions(Access::Read, &range).collect()
 }

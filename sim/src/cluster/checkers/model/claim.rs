@@ -12,7 +12,7 @@ type Predicate = dyn Fn(&State) -> Option<bool> + Send + Sync;
 pub(crate) struct Claim {
     pub(crate) when: When,
     /// The call and its result, for a violation.
-    pub(crate) what: String,
+    pub(crate) description: String,
     pub(crate) holds: Arc<Predicate>,
 }
 

@@ -41,7 +41,7 @@ pub(super) struct Model {
     /// Index after which the branch begins. No earlier branch has reached it.
     base: LogIndex,
     /// Last index that was read.
-    read: LogIndex,
+    read_index: LogIndex,
     time: Duration,
     tokens: Option<Arc<Enrollment>>,
     states: SortedMap<LogIndex, State>,
@@ -65,7 +65,7 @@ impl Model {
         Model {
             program,
             base,
-            read: base,
+            read_index: base,
             time: Duration::ZERO,
             tokens,
             states: SortedMap::new(),
@@ -74,20 +74,20 @@ impl Model {
     }
 
     /// Begins the branch of a survivor.
-    pub(super) fn continues_alone(&mut self, base: LogIndex) {
+    pub(super) fn on_recovery(&mut self, base: LogIndex) {
         *self = Model::new(self.program, base);
     }
 
     /// Derives the state after an entry, and checks the library's result if that is a command about topics.
-    pub(super) fn committed(&mut self, entry: Entry, replayed: &Replayed<'_>) -> Verdict {
+    pub(super) fn on_commit(&mut self, entry: Entry, replayed: &Replayed<'_>) -> Verdict {
         let index = entry.at.index;
-        if index <= self.read {
+        if index <= self.read_index {
             return Ok(());
         }
-        if index != self.read.next() {
+        if index != self.read_index.next() {
             self.tokens = None;
         }
-        self.read = index;
+        self.read_index = index;
         if let Some(command) = entry.command() {
             self.time = self.time.max(time_in(command).unwrap_or_default().elapsed());
             if let Some(tokens) = &mut self.tokens
@@ -112,13 +112,13 @@ impl Model {
         self.claims.push((claim, last));
     }
 
-    /// Judges all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
-    pub(super) fn judge(&mut self, commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
+    /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
+    pub(super) fn check(&mut self, commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
         // The rows that a survivor has adopted do not follow from its log.
         if commands.adopted.is_none() {
             self.add_accounts(commands);
         }
-        self.claims.iter().map(|(claim, last)| self.judge_claim(claim, *last)).collect()
+        self.claims.iter().map(|(claim, last)| self.check_claim(claim, *last)).collect()
     }
 
     fn add_accounts(&mut self, commands: &StateMachineSafety) {
@@ -135,13 +135,13 @@ impl Model {
         }
     }
 
-    fn judge_claim(&self, Claim { when, what, holds }: &Claim, last: LogIndex) -> Option<Verdict> {
+    fn check_claim(&self, Claim { when, description, holds }: &Claim, last: LogIndex) -> Option<Verdict> {
         let since = |from: LogIndex| (from.max(BIRTH.index.next()).min(last), last);
         let (from, until) = match *when {
             When::At(index) if index > last => {
                 return Some(broken(
                     Rule::Model,
-                    format!("{what} for index {index}, but all logs end at {last}"),
+                    format!("{description} for index {index}, but all logs end at {last}"),
                 ));
             }
             When::At(index) => (index, index),
@@ -154,7 +154,10 @@ impl Model {
                 else {
                     return self.states.values().any(|state| holds(state).is_some()).then_some(Ok(()));
                 };
-                return Some(broken(Rule::Model, format!("{what}, but has taken effect at index {index}")));
+                return Some(broken(
+                    Rule::Model,
+                    format!("{description}, but has taken effect at index {index}"),
+                ));
             }
         };
         let mut refuted = 0;
@@ -168,7 +171,10 @@ impl Model {
         if refuted <= until.value() - from.value() {
             return None;
         }
-        Some(broken(Rule::Model, format!("{what}, which no state from index {from} to {until} explains")))
+        Some(broken(
+            Rule::Model,
+            format!("{description}, which no state from index {from} to {until} explains"),
+        ))
     }
 }
 
@@ -177,7 +183,7 @@ mod tests {
     use super::super::log_matching::tests::entry;
     use super::*;
 
-    /// Judges the claim that a state has index 3, in a log with the entries 2 to 5 and 7.
+    /// Checks the claim that a state has index 3, in a log with the entries 2 to 5 and 7.
     fn is_accepted(when: When, last: u64) -> Option<bool> {
         is_accepted_after(BIRTH.index, when, last)
     }
@@ -189,11 +195,11 @@ mod tests {
         let replayed =
             Replayed { cluster, ordered: None, members: &Membership::default(), coordination: None };
         for index in [2, 3, 4, 5, 7] {
-            model.committed(entry(index, 2, ""), &replayed).unwrap();
+            model.on_commit(entry(index, 2, ""), &replayed).unwrap();
         }
         let holds = Arc::new(|state: &State| Some(state.entry.at.index == LogIndex::new(3)));
-        model.claim(Claim { when, what: String::new(), holds }, LogIndex::new(last));
-        model.judge(&StateMachineSafety::default()).remove(0).map(|verdict| verdict.is_ok())
+        model.claim(Claim { when, description: String::new(), holds }, LogIndex::new(last));
+        model.check(&StateMachineSafety::default()).remove(0).map(|verdict| verdict.is_ok())
     }
 
     #[test]

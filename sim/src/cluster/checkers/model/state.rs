@@ -92,10 +92,10 @@ impl State {
             self.members = Arc::new(members.clone());
         }
         let coordination = coordination.filter(|coordination| coordination.is_complete());
-        self.sessions = coordination.map(|it| share(self.sessions.take(), it.sessions()));
+        self.sessions = coordination.map(|part| reuse_if_equal(self.sessions.take(), part.sessions()));
         let transactions = coordination.map(Coordination::transactions);
-        self.keys = transactions.map(|it| share(self.keys.take(), it.keys().iter()));
-        self.has_history = transactions.is_some_and(|it| it.first().is_some());
+        self.keys = transactions.map(|part| reuse_if_equal(self.keys.take(), part.keys().iter()));
+        self.has_history = transactions.is_some_and(|part| part.first().is_some());
     }
 
     pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
@@ -113,7 +113,7 @@ impl State {
 }
 
 /// Returns a map with these entries, which is the previous one if they have not changed.
-fn share<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
+fn reuse_if_equal<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
     previous: Option<Arc<SortedMap<K, V>>>,
     entries: impl Iterator<Item = (&'a K, &'a V)> + Clone,
 ) -> Arc<SortedMap<K, V>> {

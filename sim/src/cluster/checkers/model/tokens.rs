@@ -75,7 +75,7 @@ impl Enrollment {
     /// Applies a change. Returns whether the tables had capacity for it.
     pub(crate) fn apply(&mut self, now: Duration, change: Change) -> bool {
         self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
-        self.admissions.retain(|_, open| now < open.expires);
+        self.admissions.retain(|_, admission| now < admission.expires);
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
         let valid = self.tokens.values().filter(|token| is_valid(token)).count();
         match change {
@@ -89,18 +89,18 @@ impl Enrollment {
             }
             Change::Admit(node, newcomer) => {
                 if Some(node) > self.last
-                    && self.admissions.values().all(|open| open.newcomer.key != newcomer.key)
+                    && self.admissions.values().all(|admission| admission.newcomer.key != newcomer.key)
                     && let Some(token) = self.tokens.get_mut(&newcomer.token).filter(|token| is_valid(token))
                 {
                     token.uses_left -= 1;
                     token.admitted.push(node);
-                    let open = Admission {
+                    let admission = Admission {
                         newcomer,
                         authority: token.authority,
                         certificate: None,
                         expires: now + DAY,
                     };
-                    self.admissions.insert(node, open);
+                    self.admissions.insert(node, admission);
                     self.last = Some(node);
                 }
             }
@@ -110,21 +110,22 @@ impl Enrollment {
                 {
                     token.is_revoked = true;
                     token.expires = now;
-                    self.admissions
-                        .retain(|_, open| open.certificate.is_some() || open.newcomer.token != *key);
+                    self.admissions.retain(|_, admission| {
+                        admission.certificate.is_some() || admission.newcomer.token != *key
+                    });
                 }
             }
             Change::Certify(node, certificate) => {
-                if let Some(open) = self.admissions.get_mut(&node) {
-                    open.certificate.get_or_insert(certificate);
+                if let Some(admission) = self.admissions.get_mut(&node) {
+                    admission.certificate.get_or_insert(certificate);
                 }
             }
             Change::Amend(node, newcomer) => {
-                if let Some(open) = self.admissions.get_mut(&node)
-                    && (open.newcomer != newcomer || open.expires - now < DAY / 2)
+                if let Some(admission) = self.admissions.get_mut(&node)
+                    && (admission.newcomer != newcomer || admission.expires - now < DAY / 2)
                 {
-                    open.newcomer = newcomer;
-                    open.expires = now + DAY;
+                    admission.newcomer = newcomer;
+                    admission.expires = now + DAY;
                 }
             }
             Change::Close(node) => drop(self.admissions.remove(&node)),

@@ -29,10 +29,10 @@ pub(crate) struct Topic {
 
 impl Topics {
     pub(crate) fn of(metadata: &Metadata) -> Topics {
-        let topic = |it: &metadata::Topic| Topic {
-            spec: it.spec.clone(),
-            version: it.version,
-            partitions: it.partitions.len(),
+        let topic = |record: &metadata::Topic| Topic {
+            spec: record.spec.clone(),
+            version: record.version,
+            partitions: record.partitions.len(),
         };
         Topics(metadata.topics().map(|(id, record)| (id, topic(record))).collect())
     }
@@ -54,11 +54,11 @@ impl Topics {
     pub(super) fn follow(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         let Ordered { at, command, answer, .. } = ordered;
         if let Err(refusal) = answer
-            && !self.justifies(command, refusal, metadata)
+            && !self.is_valid_refusal(command, refusal, metadata)
         {
-            let what =
+            let description =
                 format!("{command:?} at {} gives {refusal:?}, which is not true of {self:?}", at.index);
-            return broken(Rule::Model, what);
+            return broken(Rule::Model, description);
         }
         let expected = match command {
             Command::CreateTopic { spec, assignments } => {
@@ -97,14 +97,16 @@ impl Topics {
     pub(super) fn factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
         let mut topics = metadata.topics();
         let (id, found) =
-            topics.find(|(id, it)| self.get(*id).is_some_and(|own| own.version != it.version))?;
+            topics.find(|(id, record)| self.get(*id).is_some_and(|known| known.version != record.version))?;
         Some((id, found.spec.replicas))
     }
 
     /// Applies such a change, and checks that it is valid, and that nothing else has changed.
     pub(super) fn follow_factor(&mut self, id: TopicId, replicas: u16, metadata: &Metadata) -> Verdict {
-        let outcome =
-            self.0.get_mut(&id).and_then(|it| it.configure(TopicSpec { replicas, ..it.spec.clone() }));
+        let outcome = self
+            .0
+            .get_mut(&id)
+            .and_then(|topic| topic.configure(TopicSpec { replicas, ..topic.spec.clone() }));
         let found = Topics::of(metadata);
         if outcome == Some(Outcome::Changed) && metadata.feature_level() >= FACTOR_CHANGES && found == *self {
             return Ok(());
@@ -114,11 +116,11 @@ impl Topics {
 
     /// Checks that the reason of a refusal is true. If several are, the manual does not say which one is returned.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
-    fn justifies(&self, command: &Command, refusal: &Refusal, metadata: &Metadata) -> bool {
+    fn is_valid_refusal(&self, command: &Command, refusal: &Refusal, metadata: &Metadata) -> bool {
         match command {
             Command::CreateTopic { spec, assignments } => match refusal {
                 Refusal::TopicName(name) => *name == spec.name && !is_valid_name(name),
-                Refusal::TopicExists(id) => self.named(&spec.name).is_some_and(|(own, _)| own == *id),
+                Refusal::TopicExists(id) => self.named(&spec.name).is_some_and(|(known, _)| known == *id),
                 Refusal::MinInSync { .. } => is_wrong_minimum(refusal, spec.min_in_sync, spec),
                 _ => is_wrong_placement(refusal, spec, assignments, metadata),
             },
@@ -137,7 +139,7 @@ impl Topics {
                         *current == topic.version && current != version
                     }
                     (Some(topic), _) => {
-                        min_in_sync.is_some_and(|it| is_wrong_minimum(refusal, it, &topic.spec))
+                        min_in_sync.is_some_and(|minimum| is_wrong_minimum(refusal, minimum, &topic.spec))
                     }
                 }
             }
@@ -193,18 +195,23 @@ fn is_valid(spec: &TopicSpec) -> bool {
 fn is_valid_name(name: &str) -> bool {
     name.len() < 250
         && !["", ".", ".."].contains(&name)
-        && name.chars().all(|it| matches!(it, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
+        && name
+            .chars()
+            .all(|character| matches!(character, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
 }
 
 /// Checks that a node is registered, and from level 7 that it is not draining.
-fn stays(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_some_and(|it| !it.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS)
+fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
+    metadata
+        .node(node)
+        .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS)
 }
 
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
-    let is_active = |node: &&NodeId| metadata.node(**node).is_some_and(|it| it.state == NodeState::Active);
+    let is_active =
+        |node: &&NodeId| metadata.node(**node).is_some_and(|record| record.state == NodeState::Active);
     let fits = |nodes: &Vec<NodeId>| {
-        let staying = BTreeSet::from_iter(nodes.iter().filter(|node| stays(metadata, **node)));
+        let staying = BTreeSet::from_iter(nodes.iter().filter(|node| accepts_replicas(metadata, **node)));
         let needed =
             if metadata.feature_level() >= INACTIVE_REPLICAS { nodes.len() / 2 + 1 } else { nodes.len() };
         nodes.len() == usize::from(spec.replicas)
@@ -238,9 +245,9 @@ fn is_wrong_placement(
         Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
         Refusal::NodeIsNotActive(node) => {
             is_listed(node)
-                && metadata
-                    .node(*node)
-                    .is_some_and(|it| it.state != NodeState::Active || !stays(metadata, *node))
+                && metadata.node(*node).is_some_and(|record| {
+                    record.state != NodeState::Active || !accepts_replicas(metadata, *node)
+                })
         }
         _ => false,
     }
@@ -258,7 +265,7 @@ mod tests {
         let topic = place(&metadata).topic;
         let current = u32::try_from(metadata.partitions()).unwrap();
         let command = Command::AddPartitions { topic, from: 0, assignments: Vec::new() };
-        let is_true = |refusal| topics.justifies(&command, &refusal, &metadata);
+        let is_true = |refusal| topics.is_valid_refusal(&command, &refusal, &metadata);
         assert!(is_true(Refusal::NoPartitions));
         assert!(is_true(Refusal::PartitionCountStale { current }));
         assert!(!is_true(Refusal::PartitionCountStale { current: current + 1 }));

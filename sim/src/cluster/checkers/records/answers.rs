@@ -8,7 +8,7 @@ use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::Replicas;
 
-use super::{ClientResponse, Records, Verdict, violation, who_commits};
+use super::{ClientResponse, Records, Verdict, committing_leader, violation};
 use crate::cluster::app::formats::records_in;
 
 impl ClientResponse {
@@ -31,8 +31,8 @@ impl ClientResponse {
 
 impl Records {
     /// Records an answer of `node`, which is checked when the node has returned all its outputs.
-    pub fn told(&mut self, node: u64, told: ClientResponse) {
-        self.told.push((node, told));
+    pub fn queue_response(&mut self, node: u64, response: ClientResponse) {
+        self.queued_responses.push((node, response));
     }
 
     /// Returns the epoch in which `node` leads a partition, if it does.
@@ -43,7 +43,7 @@ impl Records {
     /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
     ///
     /// An answer can wait in a mailbox until the node leads in a later epoch, so `asked_in` takes precedence over the present one.
-    pub fn judge_end(
+    pub fn check_end(
         &self,
         node: u64,
         id: PartitionId,
@@ -54,7 +54,7 @@ impl Records {
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let epoch = asked_in.as_ref().unwrap_or(epoch);
         match committed.batches.range(end..).find(|(_, (_, since))| since < epoch) {
-            Some((first, _)) if !self.is_given_up(id) => violation(format!(
+            Some((first, _)) if !self.is_unchecked(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
             )),
             Some(_) | None => Ok(()),
@@ -63,32 +63,35 @@ impl Records {
 
     /// Checks an answer that arrived over the network. If no leader is known to have committed its records, it is
     /// checked again at the end of the run.
-    pub fn heard(&mut self, told: ClientResponse) {
-        if let ClientResponse::Unwritten(value) = told {
+    pub fn on_client_response(&mut self, response: ClientResponse) {
+        if let ClientResponse::Unwritten(value) = response {
             self.unwritten.insert(value);
-        } else if let ClientResponse::MayDelete { partition, before } = told {
+        } else if let ClientResponse::MayDelete { partition, before } = response {
             let deletable = self.deletable.entry(partition).or_default();
             *deletable = before.max(*deletable);
-        } else if self.check_response(0, &told).is_err() {
-            self.unproved.push(told);
+        } else if self.check_response(0, &response).is_err() {
+            self.unconfirmed_responses.push(response);
         }
     }
 
     /// Checks the answers of `node` since its last check.
-    pub(super) fn judge_answers(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
-        let own: Vec<(u64, ClientResponse)> = self.told.extract_if(.., |(of, _)| *of == node).collect();
-        for (_, told) in own {
-            match told.partition().filter(|id| metadata.partition(*id).is_some()) {
+    pub(super) fn check_answers(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
+        let own_responses: Vec<(u64, ClientResponse)> =
+            self.queued_responses.extract_if(.., |(owner, _)| *owner == node).collect();
+        for (_, response) in own_responses {
+            match response.partition().filter(|id| metadata.partition(*id).is_some()) {
                 // The node has not learned of an unclean election.
-                Some(id) if self.baselines.contains_key(&id) && !self.checked.contains_key(&(node, id)) => {}
+                Some(id)
+                    if self.baselines.contains_key(&id) && !self.checked_states.contains_key(&(node, id)) => {
+                }
                 Some(id) if replicas.replica(id).is_some() => {
-                    self.check_response(node, &told)?;
-                    if let ClientResponse::Deleted { start, .. } = told {
+                    self.check_response(node, &response)?;
+                    if let ClientResponse::Deleted { start, .. } = response {
                         let starts = self.starts.entry(id).or_default();
                         starts.acknowledged = start.max(starts.acknowledged);
                     }
                 }
-                Some(_) => self.unproved.push(told),
+                Some(_) => self.unconfirmed_responses.push(response),
                 None => {}
             }
         }
@@ -99,52 +102,70 @@ impl Records {
     ///
     /// A leader may have crashed before its last commit was checked. While its partition cannot commit, it is therefore enough that
     /// each replica that may be elected has the records.
-    pub(super) fn unproved(&mut self, metadata: &Metadata, members: &BTreeSet<u64>) -> Option<String> {
-        let mut unproved = None;
-        for told in core::mem::take(&mut self.unproved) {
-            let Some(id) = told.partition().filter(|id| !self.has_lost.contains(id)) else { continue };
+    pub(super) fn unconfirmed_response(
+        &mut self,
+        metadata: &Metadata,
+        members: &BTreeSet<u64>,
+    ) -> Option<String> {
+        let mut unconfirmed = None;
+        for response in core::mem::take(&mut self.unconfirmed_responses) {
+            let Some(id) = response.partition().filter(|id| !self.lost_in_recovery.contains(id)) else {
+                continue;
+            };
             let Some(record) = metadata.partition(id) else { continue };
-            let Err(violation) = self.check_response(0, &told) else { continue };
-            if self.baselines.get(&id).is_some_and(|epoch| self.end_if_written(id, &told, *epoch).is_some()) {
+            let Err(violation) = self.check_response(0, &response) else { continue };
+            if self
+                .baselines
+                .get(&id)
+                .is_some_and(|epoch| self.end_if_written(id, &response, *epoch).is_some())
+            {
                 // The answer may be older than an unclean election.
                 continue;
             }
-            let is_held = self.end_if_written(id, &told, LeaderEpoch::new(u64::MAX)).is_some_and(|end| {
+            let is_held = self.end_if_written(id, &response, LeaderEpoch::new(u64::MAX)).is_some_and(|end| {
                 let lacks = |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
                 !record.in_sync.iter().chain(&record.eligible).any(lacks)
             });
-            if !is_held || who_commits(metadata, members, id, record).is_some() {
-                unproved.get_or_insert(violation.to_string());
+            if !is_held || committing_leader(metadata, members, id, record).is_some() {
+                unconfirmed.get_or_insert(violation.to_string());
             }
-            self.unproved.push(told);
+            self.unconfirmed_responses.push(response);
         }
-        unproved
+        unconfirmed
     }
 
     /// Returns the offset after the records of an answer, if a leader before this epoch has written them.
-    fn end_if_written(&self, id: PartitionId, told: &ClientResponse, before: LeaderEpoch) -> Option<Offset> {
+    fn end_if_written(
+        &self,
+        id: PartitionId,
+        response: &ClientResponse,
+        before: LeaderEpoch,
+    ) -> Option<Offset> {
         let earlier = self
             .written
             .range((id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), before));
         let mut earlier =
             earlier.filter(|((.., epoch), _)| *epoch < before).map(|((_, first, _), bytes)| (*first, bytes));
-        if let ClientResponse::Record { offset, value, .. } = told {
-            let has_it = |(first, bytes): (Offset, &Bytes)| {
+        if let ClientResponse::Record { offset, value, .. } = response {
+            let contains_record = |(first, bytes): (Offset, &Bytes)| {
                 let count = u32::try_from(offset.value().checked_sub(first.value())? + 1).ok()?;
                 records_in(bytes, count)?.pop().filter(|record| record.value == value)
             };
-            earlier.find_map(has_it).map(|_| offset.next())
-        } else if let ClientResponse::Read { batches, .. } = told {
-            batches.last().filter(|last| earlier.any(|it| it == (last.first, &last.records))).map(Batch::end)
-        } else if let ClientResponse::Acknowledged { first, .. } = told {
-            earlier.any(|(own, _)| own == *first).then(|| first.next())
+            earlier.find_map(contains_record).map(|_| offset.next())
+        } else if let ClientResponse::Read { batches, .. } = response {
+            batches
+                .last()
+                .filter(|last| earlier.any(|entry| entry == (last.first, &last.records)))
+                .map(Batch::end)
+        } else if let ClientResponse::Acknowledged { first, .. } = response {
+            earlier.any(|(written_first, _)| written_first == *first).then(|| first.next())
         } else {
             None
         }
     }
 
     /// Checks that no record is committed of which its producer has reported that it was not written.
-    pub fn judge_unwritten(&self) -> Verdict {
+    pub fn check_unwritten(&self) -> Verdict {
         for (id, committed) in &self.committed {
             if let Some(offset) = self.unwritten.iter().find_map(|value| committed.values.get(value)) {
                 return violation(format!("the record at {offset} of {id} was reported as not written"));
@@ -153,13 +174,13 @@ impl Records {
         Ok(())
     }
 
-    pub(super) fn check_response(&mut self, node: u64, told: &ClientResponse) -> Verdict {
-        let Some(id) = told.partition().filter(|id| !self.is_given_up(*id)) else { return Ok(()) };
+    pub(super) fn check_response(&mut self, node: u64, response: &ClientResponse) -> Verdict {
+        let Some(id) = response.partition().filter(|id| !self.is_unchecked(*id)) else { return Ok(()) };
         let may_have_lost = self.may_have_lost(id);
         let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
-        match told {
-            // An end is judged when it is reported, because more is committed later.
+        match response {
+            // An end is checked when it is reported, because more is committed later.
             ClientResponse::Unwritten(_) | ClientResponse::End { .. } | ClientResponse::MayDelete { .. } => {
                 Ok(())
             }
@@ -192,7 +213,7 @@ impl Records {
                 violation(format!("records of one producer have changed their order in {id}"))
             }
             ClientResponse::Acknowledged { first, stamp, .. } => match committed.batches.get(first) {
-                Some((place, _)) if place.stamp == Some(*stamp) => Ok(()),
+                Some((meta, _)) if meta.stamp == Some(*stamp) => Ok(()),
                 found => violation(format!(
                     "node {node} has acknowledged {stamp:?} at {first} of {id}, where {found:?} is committed"
                 )),
@@ -204,12 +225,12 @@ impl Records {
                 )),
             },
             ClientResponse::Read { from, batches, .. } => {
-                judge_row(id, *from, batches)?;
+                check_contiguous(id, *from, batches)?;
                 let is_committed = |batch: &&Batch| {
                     let written = self.written.get(&(id, batch.first, batch.epoch));
-                    let place = committed.batches.get(&batch.first);
-                    let is_same = place.is_some_and(|(place, _)| {
-                        (place.epoch, place.count, place.stamp) == (batch.epoch, batch.count, batch.stamp)
+                    let meta = committed.batches.get(&batch.first);
+                    let is_same = meta.is_some_and(|(meta, _)| {
+                        (meta.epoch, meta.count, meta.stamp) == (batch.epoch, batch.count, batch.stamp)
                     });
                     is_same && written == Some(&batch.records)
                 };
@@ -227,16 +248,16 @@ impl Records {
 
     /// Returns the value of the committed record at an offset.
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
-        let (first, (place, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let written = self.written.get(&(id, *first, place.epoch))?;
-        let records = records_in(written, place.count)?;
+        let (first, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
+        let written = self.written.get(&(id, *first, meta.epoch))?;
+        let records = records_in(written, meta.count)?;
         let at = usize::try_from(offset.value() - first.value()).ok()?;
         records.get(at).map(|record| record.value.clone())
     }
 }
 
 /// Checks that a consumer receives all records from the offset that it asked for, without a gap.
-fn judge_row(id: PartitionId, from: Offset, batches: &[Batch]) -> Verdict {
+fn check_contiguous(id: PartitionId, from: Offset, batches: &[Batch]) -> Verdict {
     let mut next = from;
     for batch in batches {
         let follows = batch.first == next || (next == from && batch.first < from && batch.end() > from);

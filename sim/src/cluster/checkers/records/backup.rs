@@ -9,20 +9,24 @@ use crate::cluster::checkers::{Rule, Verdict, broken};
 
 impl Records {
     /// Records that a backup begins while the log is committed up to `index`.
-    pub fn backup_begins(&mut self, index: LogIndex) {
-        self.owed = CommittedAtStart {
+    pub fn on_backup_start(&mut self, index: LogIndex) {
+        self.backup_baseline = CommittedAtStart {
             index,
             ends: self.committed.iter().map(|(id, committed)| (*id, committed.end)).collect(),
         };
     }
 
     /// Checks the last backup. `newest` is the latest metadata of the cluster.
-    pub fn restored(&self, restored: &Restored, newest: Option<&Metadata>) -> Verdict {
-        let violation = |what: String| broken(Rule::Survivor, format!("a backup of the cluster {what}"));
-        if restored.last < self.owed.index {
-            return violation(format!("ends at index {}, before {}", restored.last, self.owed.index));
+    pub fn check_backup(&self, restored: &Restored, newest: Option<&Metadata>) -> Verdict {
+        let violation =
+            |description: String| broken(Rule::Survivor, format!("a backup of the cluster {description}"));
+        if restored.last < self.backup_baseline.index {
+            return violation(format!(
+                "ends at index {}, before {}",
+                restored.last, self.backup_baseline.index
+            ));
         }
-        for (id, end) in &self.owed.ends {
+        for (id, end) in &self.backup_baseline.ends {
             if restored.gaps.contains(id) || self.unclean.contains(id) {
                 continue;
             }
@@ -47,7 +51,7 @@ impl Records {
                 let is_written = self.written.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
                 let committed =
                     self.committed.get(id).and_then(|committed| committed.batches.get(&batch.first));
-                !is_written || committed.is_some_and(|(place, _)| place.epoch != batch.epoch)
+                !is_written || committed.is_some_and(|(meta, _)| meta.epoch != batch.epoch)
             });
             if let Some(batch) = other {
                 return violation(format!("has other records at offset {} of {id}", batch.first));

@@ -42,15 +42,15 @@ mod retries;
 mod starts;
 
 /// Seconds for which a leader ignores that its wall clock is wrong.
-const PROVES_AFTER: u64 = 90;
+const CLOCK_TRUST_SECONDS: u64 = 90;
 
 /// Bounds for the start of each replica of a partition that is in sync or eligible.
 #[derive(Clone, Copy, Debug, Default)]
-struct Starts {
+struct StartBounds {
     /// Highest start that was acknowledged to a client.
     acknowledged: Offset,
     /// Highest start that any leader has had.
-    ordered: Offset,
+    leader_start: Offset,
 }
 
 /// The records of all partitions, as the checker knows them.
@@ -66,11 +66,11 @@ pub struct Records {
     written: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
     /// Time at which each batch was appended, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
-    founded: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
+    appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
-    sent: SortedMap<(PartitionId, ProducerId, u64), Duration>,
+    sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// The same for batches without a producer ID, by their records.
-    sent_unstamped: SortedMap<(PartitionId, Bytes), Duration>,
+    sent_at_by_records: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time of the latest write of each node.
     wrote_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
@@ -79,14 +79,14 @@ pub struct Records {
     now: Option<Duration>,
     are_clocks_uneven: bool,
     /// Latest time that the wall clock has shown to the process of each node.
-    readings: SortedMap<u64, WallSeconds>,
+    wall_clocks: SortedMap<u64, WallSeconds>,
     committed: SortedMap<PartitionId, Committed>,
     /// The last high watermark that each leader has sent to a follower, if it has given up the replica unchecked.
-    announced: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
+    sent_watermarks: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
     /// Highest offset up to which each node has ever written each partition.
-    reached: SortedMap<(PartitionId, u64), Offset>,
+    written_until: SortedMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
-    judged: SortedMap<(u64, PartitionId), Offset>,
+    checked_until: SortedMap<(u64, PartitionId), Offset>,
     /// Batches that each node has dropped from the start of its logs since its last check.
     dropped: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
     /// Retention of the topics.
@@ -94,7 +94,7 @@ pub struct Records {
     /// Leader epoch in which each node was the leader at its last check.
     leads: SortedMap<(u64, PartitionId), LeaderEpoch>,
     /// State of each replica at its last check. One that has not changed since needs no other.
-    checked: SortedMap<(u64, PartitionId), ReplicaState>,
+    checked_states: SortedMap<(u64, PartitionId), ReplicaState>,
     /// Partitions of which the metadata has reported a possible loss.
     unclean: BTreeSet<PartitionId>,
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
@@ -105,31 +105,31 @@ pub struct Records {
     has_old_release: bool,
     /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
     /// still report them.
-    has_lost: BTreeSet<PartitionId>,
+    lost_in_recovery: BTreeSet<PartitionId>,
     /// Partitions that have lost a disk since all replicas were last in sync.
-    lost: BTreeSet<PartitionId>,
+    lost_disks: BTreeSet<PartitionId>,
     /// Replicas that have ever lost their disks.
-    ever_lost: BTreeSet<(PartitionId, u64)>,
+    wiped_replicas: BTreeSet<(PartitionId, u64)>,
     /// Lowest `min_in_sync` that each partition ever had.
-    minimum: SortedMap<PartitionId, usize>,
+    lowest_min_in_sync: SortedMap<PartitionId, usize>,
     /// Answers to producers and consumers, from nodes that were not checked since.
-    told: Vec<(u64, ClientResponse)>,
+    queued_responses: Vec<(u64, ClientResponse)>,
     /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
-    unproved: Vec<ClientResponse>,
+    unconfirmed_responses: Vec<ClientResponse>,
     /// Values that producers have reported as not written.
     unwritten: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
-    trimmed: SortedMap<PartitionId, Offset>,
+    deleted_until: SortedMap<PartitionId, Offset>,
     /// The range in which the start of each replica that may be elected must lie.
-    starts: SortedMap<PartitionId, Starts>,
+    starts: SortedMap<PartitionId, StartBounds>,
     /// Producer IDs whose batches fence earlier ones.
     fencing: BTreeSet<ProducerId>,
     /// Highest offset up to which a client has read each partition, and then asked to delete it.
     deletable: SortedMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
-    placed: SortedMap<(u64, PartitionId), Vec<NodeId>>,
+    move_targets: SortedMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
-    owed: restored::CommittedAtStart,
+    backup_baseline: restored::CommittedAtStart,
 }
 
 /// What the checks of a replica depend on, apart from its log.
@@ -234,11 +234,11 @@ struct Committed {
     batches: SortedMap<Offset, (BatchMeta, LeaderEpoch)>,
     /// Timestamp of each batch as a consumer sees it: zero if it has none.
     times: SortedMap<Offset, WallSeconds>,
-    stamps: SortedMap<(ProducerId, u64), Offset>,
+    sequences: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: SortedMap<Bytes, Offset>,
     /// Number of the last record of each producer, whatever outcome that producer has seen.
-    numbers: SortedMap<u64, u64>,
+    last_record_numbers: SortedMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -248,21 +248,21 @@ struct BatchMeta {
     stamp: Option<Stamp>,
 }
 
-fn violation(what: String) -> Verdict {
-    broken(Rule::Records, what)
+fn violation(description: String) -> Verdict {
+    broken(Rule::Records, description)
 }
 
 impl Records {
     /// Sets the simulated time.
-    pub fn note_time(&mut self, now: Duration) {
+    pub fn set_time(&mut self, now: Duration) {
         self.now = (!self.are_clocks_uneven).then_some(now);
     }
 
-    /// Stops judging ages: a node's monotonic clock has jumped or drifted. Returns whether there are records.
-    pub fn clocks_are_uneven(&mut self) -> bool {
+    /// Stops checking ages: a node's monotonic clock has jumped or drifted. Returns whether there are records.
+    pub fn stop_checking_ages(&mut self) -> bool {
         self.are_clocks_uneven = true;
         self.now = None;
-        self.founded.clear();
+        self.appended_at.clear();
         !self.committed.is_empty()
     }
 
@@ -278,24 +278,24 @@ impl Records {
 
     /// Returns the highest offset before which any node has deleted the records of a partition.
     fn deleted_before(&self, id: PartitionId) -> Offset {
-        self.trimmed.get(&id).copied().unwrap_or_default()
+        self.deleted_until.get(&id).copied().unwrap_or_default()
     }
 
     /// Records that a process of `node` started with this durable state.
-    pub fn started(&mut self, node: u64, durable: &Durable) {
+    pub fn on_start(&mut self, node: u64, durable: &Durable) {
         self.logs.insert(node, durable.logs.clone().without_tombstones());
-        self.judged.retain(|(of, _), _| *of != node);
-        self.checked.retain(|(of, _), _| *of != node);
-        self.leads.retain(|(of, _), _| *of != node);
-        self.placed.retain(|(of, _), _| *of != node);
-        self.dropped.retain(|(of, _), _| *of != node);
-        self.told.retain(|(of, _)| *of != node);
-        self.retained.started(node);
-        self.readings.remove(&node);
+        self.checked_until.retain(|(owner, _), _| *owner != node);
+        self.checked_states.retain(|(owner, _), _| *owner != node);
+        self.leads.retain(|(owner, _), _| *owner != node);
+        self.move_targets.retain(|(owner, _), _| *owner != node);
+        self.dropped.retain(|(owner, _), _| *owner != node);
+        self.queued_responses.retain(|(owner, _)| *owner != node);
+        self.retained.on_start(node);
+        self.wall_clocks.remove(&node);
     }
 
     /// Records an input of any node.
-    pub fn input(&mut self, input: &Input) {
+    pub fn on_input(&mut self, input: &Input) {
         if let Input::Written(_) = input {
             self.completed_at = self.now;
         }
@@ -306,9 +306,11 @@ impl Records {
             {
                 match produce.stamp {
                     Some(stamp) => {
-                        self.sent.entry((partition, stamp.producer, stamp.sequence)).or_insert(now)
+                        self.sent_at.entry((partition, stamp.producer, stamp.sequence)).or_insert(now)
                     }
-                    None => self.sent_unstamped.entry((partition, produce.records.clone())).or_insert(now),
+                    None => {
+                        self.sent_at_by_records.entry((partition, produce.records.clone())).or_insert(now)
+                    }
                 };
             }
             if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
@@ -319,22 +321,22 @@ impl Records {
 
     /// Records the answers of a leader to a fetch. It may give up a replica in the step in which it commits, and then
     /// only these show its high watermark.
-    pub fn delivers(&mut self, node: u64, deliveries: &[Delivery]) {
+    pub fn on_fetch_response(&mut self, node: u64, deliveries: &[Delivery]) {
         for Delivery { partition, fetched, .. } in deliveries {
             if let Answer::Matches { high_watermark, .. } = fetched.answer {
-                self.announced.insert((*partition, node), (fetched.fetch.leader_epoch, high_watermark));
+                self.sent_watermarks.insert((*partition, node), (fetched.fetch.leader_epoch, high_watermark));
             }
         }
     }
 
     /// Records a reading of the wall clock.
-    pub fn reads_clock(&mut self, node: u64, wall: WallSeconds) {
-        let latest = self.readings.entry(node).or_default();
+    pub fn record_wall_clock(&mut self, node: u64, wall: WallSeconds) {
+        let latest = self.wall_clocks.entry(node).or_default();
         *latest = wall.max(*latest);
     }
 
     /// Records changes of the metadata that are committed, even if no node has applied them yet.
-    pub fn ordered(&mut self, deltas: &[Delta]) {
+    pub fn record_losses(&mut self, deltas: &[Delta]) {
         for delta in deltas {
             if let Delta::MayHaveLost(partition) = delta {
                 self.unclean.insert(*partition);
@@ -343,36 +345,36 @@ impl Records {
     }
 
     /// Records changes of the metadata on `node`.
-    pub fn changed(&mut self, node: u64, deltas: &[Delta]) {
-        self.ordered(deltas);
+    pub fn on_metadata_change(&mut self, node: u64, deltas: &[Delta]) {
+        self.record_losses(deltas);
         for delta in deltas {
             if let Delta::Topic(topic) = delta {
-                self.retained.changed(node, *topic);
+                self.retained.on_topic_change(node, *topic);
             }
         }
     }
 
     /// Checks a batch that `node` writes.
-    pub fn write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
+    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let mut verdict = Ok(());
-        self.retained.written(node);
+        self.retained.on_write(node);
         for change in batch.logs.iter().filter(|change| change.partition.tombstones_of().is_none()) {
-            verdict = verdict.and_then(|()| self.judge_change(node, change));
+            verdict = verdict.and_then(|()| self.check_change(node, change));
             self.keep_dropped(node, change);
             self.logs.entry(node).or_default().note(change);
-            self.checked.remove(&(node, change.partition));
-            let judged = self.judged.entry((node, change.partition)).or_default();
+            self.checked_states.remove(&(node, change.partition));
+            let checked_until = self.checked_until.entry((node, change.partition)).or_default();
             match change.what {
-                What::Truncate(to) | What::Restart(to) => *judged = (*judged).min(to),
-                What::Remove => *judged = Offset::default(),
+                What::Truncate(to) | What::Restart(to) => *checked_until = (*checked_until).min(to),
+                What::Remove => *checked_until = Offset::default(),
                 What::Trim(start) => {
-                    let trimmed = self.trimmed.entry(change.partition).or_default();
+                    let trimmed = self.deleted_until.entry(change.partition).or_default();
                     *trimmed = start.max(*trimmed);
                 }
                 What::Append(_) | What::Committed(_) => {}
             }
             let end = self.log_end(node, change.partition);
-            let reached = self.reached.entry((change.partition, node)).or_default();
+            let reached = self.written_until.entry((change.partition, node)).or_default();
             *reached = end.max(*reached);
         }
         if let Some(now) = self.now {
@@ -395,56 +397,58 @@ impl Records {
 
     /// Returns whether `written` is far too early and the node has no later record: then a new node with a wrong clock
     /// has written it. This is a known issue: see `docs/known-issues.md#topics`.
-    fn is_by_new_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
-        let is_early = u64::from(written.0) + PROVES_AFTER < WALL + now.as_secs();
+    fn is_from_wrong_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
+        let is_early = u64::from(written.0) + CLOCK_TRUST_SECONDS < WALL + now.as_secs();
         let is_later = |batch: &Entry<()>| batch.time > written && batch.time != WallSeconds::UNKNOWN;
         let mut logs = self.logs.get(&node).into_iter().flat_map(Logs::iter);
         is_early && !logs.any(|(_, log)| log.batches().any(is_later))
     }
 
-    /// Stops judging the age of the last batches of a partition that have no timestamp. They take that of the next batch,
+    /// Stops checking the age of the last batches of a partition that have no timestamp. They take that of the next batch,
     /// which is wrong.
-    fn forget_births_without_a_time(&mut self, node: u64, id: PartitionId) {
+    fn forget_untimed_appends(&mut self, node: u64, id: PartitionId) {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
         let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
         let last = log.batches().filter(has_time).map(|batch| batch.first).max();
         for batch in log.batches().filter(|batch| Some(batch.first) > last) {
-            self.founded.insert((id, batch.first, batch.epoch), None);
+            self.appended_at.insert((id, batch.first, batch.epoch), None);
         }
     }
 
     /// Checks log matching: batches of the same leader epoch at the same offset are equal.
-    fn judge_change(&mut self, node: u64, change: &Change) -> Verdict {
+    fn check_change(&mut self, node: u64, change: &Change) -> Verdict {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
         if let Some(now) = self.now {
-            let is_by_new_clock = self.is_by_new_clock(node, batch.time, now);
-            if is_by_new_clock {
-                self.forget_births_without_a_time(node, id);
+            let is_from_wrong_clock = self.is_from_wrong_clock(node, batch.time, now);
+            if is_from_wrong_clock {
+                self.forget_untimed_appends(node, id);
             }
             let leads = self.leads.get(&(node, id)) == Some(&batch.epoch);
             let is_beyond =
-                |read: &WallSeconds| read.plus(now + Duration::from_secs(PROVES_AFTER)) < batch.time;
-            if leads && batch.time != WallSeconds::UNKNOWN && self.readings.get(&node).is_some_and(is_beyond)
+                |read: &WallSeconds| read.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time;
+            if leads
+                && batch.time != WallSeconds::UNKNOWN
+                && self.wall_clocks.get(&node).is_some_and(is_beyond)
             {
                 return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
             }
             // A batch that had to wait for the previous write is as old as its request, but no older than that write.
             let sent = match batch.stamp {
-                Some(stamp) => self.sent.get(&(id, stamp.producer, stamp.sequence)),
-                None => self.sent_unstamped.get(&(id, batch.records.clone())),
+                Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
+                None => self.sent_at_by_records.get(&(id, batch.records.clone())),
             };
-            let founded = match sent {
-                _ if is_by_new_clock => None,
+            let appended_at = match sent {
+                _ if is_from_wrong_clock => None,
                 Some(sent) if self.completed_at == self.now => {
                     Some(*sent).max(self.wrote_at.get(&node).copied())
                 }
                 Some(_) | None => Some(now),
             };
-            let noted = self.founded.entry((id, batch.first, batch.epoch)).or_insert(founded);
-            if leads && is_by_new_clock {
+            let recorded = self.appended_at.entry((id, batch.first, batch.epoch)).or_insert(appended_at);
+            if leads && is_from_wrong_clock {
                 // A follower that has later records may write the batch before its leader.
-                *noted = None;
+                *recorded = None;
             }
         }
         let written = self.written.entry((id, batch.first, batch.epoch));
@@ -466,92 +470,93 @@ impl Records {
     }
 
     /// Checks the replicas of `node` and its answers since the last check.
-    pub fn settled(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
-        self.retained.note(node, metadata);
+    pub fn on_drained(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
+        self.retained.record_changed_topics(node, metadata);
         for (id, replica) in replicas.iter() {
-            self.announced.remove(&(id, node));
+            self.sent_watermarks.remove(&(id, node));
             let view = replica.view();
             let log = replica.log();
-            let now = ReplicaState {
+            let state = ReplicaState {
                 leads: replica.leads(),
                 high_watermark: replica.high_watermark(),
                 durable: log.durable,
                 start: log.start,
                 min_in_sync: view.min_in_sync,
             };
-            self.note_start(node, id, replica);
-            if !self.follows_baseline(node, id, replica) || !self.has_changed(node, id, now) {
+            self.record_start(node, id, replica);
+            if !self.follows_baseline(node, id, replica) || !self.update_state(node, id, state) {
                 continue;
             }
-            self.judge_leader(node, id, now.leads)?;
-            if let Some(epoch) = now.leads {
-                self.judge_retries(node, id, epoch, replicas)?;
+            self.check_leader(node, id, state.leads)?;
+            if let Some(epoch) = state.leads {
+                self.check_retries(node, id, epoch, replicas)?;
             }
             let topic = metadata.topic(id.topic);
             if let Some(topic) = topic {
-                self.retained.knows(id.topic, topic.version, topic.spec.retention);
+                self.retained.record_retention(id.topic, topic.version, topic.spec.retention);
             }
             let version = topic.map_or(u32::MAX, |topic| topic.version);
-            self.judge_drop(node, id, version, replica)?;
-            self.judge_log(node, id, now)?;
+            self.check_drop(node, id, version, replica)?;
+            self.check_log(node, id, state)?;
         }
-        self.retained.settled(node, metadata);
-        self.judge_answers(node, replicas, metadata)
+        self.retained.on_drained(node, metadata);
+        self.check_answers(node, replicas, metadata)
     }
 
     /// Checks the replicas of a node of an earlier release, which shows only these states. Its answers are checked at the end
     /// of the run.
-    pub fn shown(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
+    pub fn check_old_release(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
         self.has_old_release = true;
-        for (id, now) in replicas {
-            if self.has_changed(node, *id, *now) {
-                self.judge_leader(node, *id, now.leads)?;
-                self.judge_log(node, *id, *now)?;
+        for (id, state) in replicas {
+            if self.update_state(node, *id, *state) {
+                self.check_leader(node, *id, state.leads)?;
+                self.check_log(node, *id, *state)?;
             }
         }
-        let own = self.told.extract_if(.., |(of, _)| *of == node);
-        self.unproved.extend(own.map(|(_, told)| told));
+        let own_responses = self.queued_responses.extract_if(.., |(owner, _)| *owner == node);
+        self.unconfirmed_responses.extend(own_responses.map(|(_, response)| response));
         Ok(())
     }
 
     /// Records the state of a replica. Returns whether it has to be checked.
-    fn has_changed(&mut self, node: u64, id: PartitionId, now: ReplicaState) -> bool {
-        let previous = self.checked.insert((node, id), now);
-        if previous == Some(now) || self.is_given_up(id) {
+    fn update_state(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> bool {
+        let previous = self.checked_states.insert((node, id), state);
+        if previous == Some(state) || self.is_unchecked(id) {
             return false;
         }
-        let minimum = self.minimum.entry(id).or_insert(now.min_in_sync);
-        *minimum = (*minimum).min(now.min_in_sync);
+        let minimum = self.lowest_min_in_sync.entry(id).or_insert(state.min_in_sync);
+        *minimum = (*minimum).min(state.min_in_sync);
         true
     }
 
     /// Checks that a new leader has all records that were committed in earlier epochs, except those that were
     /// trimmed. Records of its own epoch or later ones are not required: a node may learn that it is the leader after
     /// it was replaced.
-    fn judge_leader(&mut self, node: u64, id: PartitionId, leads: Option<LeaderEpoch>) -> Verdict {
+    fn check_leader(&mut self, node: u64, id: PartitionId, leads: Option<LeaderEpoch>) -> Verdict {
         let Some(epoch) = leads else { return Ok(()) };
         if self.leads.get(&(node, id)) == Some(&epoch) {
             return Ok(());
         }
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let (has, start) = self.log(node, id).map(|log| (places(log), log.start())).unwrap_or_default();
-        let lacks = |(first, (place, since)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            let is_kept = first.plus(place.count.into()) > start;
-            *since < epoch && is_kept && has.get(first) != Some(place)
+        let (batches_in_log, start) =
+            self.log(node, id).map(|log| (batch_metadata(log), log.start())).unwrap_or_default();
+        let lacks = |(first, (meta, since)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
+            let is_kept = first.plus(meta.count.into()) > start;
+            *since < epoch && is_kept && batches_in_log.get(first) != Some(meta)
         };
         match committed.batches.iter().find(lacks) {
             None => Ok(()),
-            Some((first, (place, _))) => violation(format!(
-                "node {node} leads {id} in epoch {epoch}, and has {:?} at {first}, where {place:?} is committed",
-                has.get(first)
+            Some((first, (meta, _))) => violation(format!(
+                "node {node} leads {id} in epoch {epoch}, and has {:?} at {first}, where {meta:?} is committed",
+                batches_in_log.get(first)
             )),
         }
     }
 
     /// Checks that a leader drops only records that the retention of its topic allows. A node that became or ceased
-    /// to be the leader in this step is not judged, since it may have dropped the records as a follower, on the order
+    /// to be the leader in this step is not checked, since it may have dropped the records as a follower, on the order
     /// of its leader.
-    fn judge_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
+    fn check_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
         let leads = replica.leads().is_some() && self.leads.contains_key(&(node, id));
         if !leads {
             return Ok(());
@@ -562,7 +567,7 @@ impl Records {
         if dropped.is_empty() {
             return Ok(());
         }
-        let sent = |stamp: Stamp| self.sent.get(&(id, stamp.producer, stamp.sequence));
+        let sent = |stamp: Stamp| self.sent_at.get(&(id, stamp.producer, stamp.sequence));
         if let Some(now) = self.now
             && let Some(sent) = dropped.iter().filter_map(|batch| sent(batch.stamp?)).max()
             && now < *sent + self.retries_within
@@ -571,8 +576,8 @@ impl Records {
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
             ));
         }
-        let founded = |batch: &&Entry<()>| *self.founded.get(&(id, batch.first, batch.epoch))?;
-        let youngest = dropped.iter().filter_map(founded).max();
+        let appended_at = |batch: &&Entry<()>| *self.appended_at.get(&(id, batch.first, batch.epoch))?;
+        let youngest = dropped.iter().filter_map(appended_at).max();
         let age = self.now.zip(youngest).map(|(now, youngest)| now.saturating_sub(youngest));
         let Some(log) = self.log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
@@ -589,55 +594,55 @@ impl Records {
 
     /// Checks the records below the high watermark of `node`. The leader's watermark defines what is committed, and
     /// all other replicas must agree.
-    fn judge_log(&mut self, node: u64, id: PartitionId, now: ReplicaState) -> Verdict {
-        let before = match now.leads {
+    fn check_log(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> Verdict {
+        let before = match state.leads {
             Some(epoch) => self.leads.insert((node, id), epoch),
             None => self.leads.remove(&(node, id)),
         };
         let dropped = self.dropped.remove(&(node, id)).unwrap_or_default();
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         // A former leader may have committed records before it learned that it was replaced.
-        let leads = now.leads.max(before);
+        let leads = state.leads.max(before);
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
-        let end = now.high_watermark.min(now.durable).min(log.end());
-        let from = self.judged.get(&(node, id)).copied().unwrap_or_default();
+        let end = state.high_watermark.min(state.durable).min(log.end());
+        let from = self.checked_until.get(&(node, id)).copied().unwrap_or_default();
         if end <= from {
             return Ok(());
         }
         // The log of a follower may restart beyond the records that its disk still holds.
-        let from = if leads.is_some() { from } else { from.max(now.start) };
+        let from = if leads.is_some() { from } else { from.max(state.start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
-            let place = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
-            let mut announced = self.announced.range((id, 0)..=(id, u64::MAX)).map(|(_, it)| it);
-            let announced = announced.find(|(epoch, end)| batch.epoch <= *epoch && batch.end() <= *end);
+            let meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+            let mut watermark = self.sent_watermarks.range((id, 0)..=(id, u64::MAX)).map(|(_, entry)| entry);
+            let watermark = watermark.find(|(epoch, end)| batch.epoch <= *epoch && batch.end() <= *end);
             match committed.batches.get(&batch.first) {
-                Some((before, _)) if *before == place => {}
+                Some((before, _)) if *before == meta => {}
                 Some((before, _)) => {
                     return violation(format!(
-                        "at {} of {id}, {before:?} was committed, and at node {node} {place:?} is",
+                        "at {} of {id}, {before:?} was committed, and at node {node} {meta:?} is",
                         batch.first
                     ));
                 }
                 // The batch was committed earlier and is trimmed on the node that committed it first.
                 None if batch.first < committed.end => {}
-                None => match leads.or(announced.map(|(epoch, _)| *epoch)) {
+                None => match leads.or(watermark.map(|(epoch, _)| *epoch)) {
                     Some(epoch) => {
                         let copies = self
-                            .reached
+                            .written_until
                             .range((id, 0)..=(id, u64::MAX))
                             .filter(|(_, end)| **end >= batch.end())
                             .count();
-                        if self.minimum.get(&id).is_some_and(|minimum| copies < *minimum)
-                            && !self.has_lost.contains(&id)
+                        if self.lowest_min_in_sync.get(&id).is_some_and(|minimum| copies < *minimum)
+                            && !self.lost_in_recovery.contains(&id)
                         {
                             return violation(format!(
                                 "node {node} commits {} of {id} with only {copies} copies",
                                 batch.first
                             ));
                         }
-                        committed.add(id, batch.first, place, epoch)?;
+                        committed.add(id, batch.first, meta, epoch)?;
                         let time = if batch.time == WallSeconds::UNKNOWN {
                             WallSeconds::default()
                         } else {
@@ -647,8 +652,8 @@ impl Records {
                         let written = self.written.get(&(id, batch.first, batch.epoch));
                         if !self.has_equal_values {
                             let is_ordered =
-                                place.stamp.is_some_and(|it| self.fencing.contains(&it.producer));
-                            committed.add_values(id, batch.first, place.count, written, is_ordered)?;
+                                meta.stamp.is_some_and(|entry| self.fencing.contains(&entry.producer));
+                            committed.add_values(id, batch.first, meta.count, written, is_ordered)?;
                         }
                     }
                     None => {
@@ -660,27 +665,29 @@ impl Records {
                 },
             }
         }
-        self.judged.insert((node, id), end);
+        self.checked_until.insert((node, id), end);
         Ok(())
     }
 
     /// Returns a description of what is missing at the end of the run. Every replica in sync must have all records of
     /// its leader, and all of them must be committed.
     pub fn unsettled(&mut self, metadata: &Metadata, members: &BTreeSet<u64>) -> Option<String> {
-        if let Some(unproved) = self.unproved(metadata, members) {
-            return Some(unproved);
+        if let Some(unconfirmed) = self.unconfirmed_response(metadata, members) {
+            return Some(unconfirmed);
         }
         for (id, record) in metadata.all_partitions() {
             let ends = |node: &NodeId| self.log_end(node.value(), id);
-            let Some(leader) = who_commits(metadata, members, id, record) else { continue };
+            let Some(leader) = committing_leader(metadata, members, id, record) else { continue };
             if let Some(node) = record.in_sync.iter().find(|node| ends(node) != ends(&leader)) {
-                let has = ends(node);
-                let all = ends(&leader);
-                return Some(format!("node {node} has {id} up to {has}, its leader {leader} up to {all}"));
+                let replica_end = ends(node);
+                let leader_end = ends(&leader);
+                return Some(format!(
+                    "node {node} has {id} up to {replica_end}, its leader {leader} up to {leader_end}"
+                ));
             }
-            let judged = self.judged.get(&(leader.value(), id)).copied().unwrap_or_default();
-            if judged < ends(&leader) && !self.is_given_up(id) {
-                return Some(format!("of {id} {judged} are committed, and {} written", ends(&leader)));
+            let checked_until = self.checked_until.get(&(leader.value(), id)).copied().unwrap_or_default();
+            if checked_until < ends(&leader) && !self.is_unchecked(id) {
+                return Some(format!("of {id} {checked_until} are committed, and {} written", ends(&leader)));
             }
         }
         None
@@ -705,16 +712,16 @@ impl Records {
 
     /// Returns an exemption for each partition whose baseline may have moved, and each replica that has lost its disk.
     pub fn exemptions(&self) -> Vec<Exemption> {
-        let lost = self.unclean.union(&self.has_lost).map(|_| Exemption::RecordsMayBeLost);
-        lost.chain(self.ever_lost.iter().map(|_| Exemption::UncheckedCopy)).collect()
+        let lost = self.unclean.union(&self.lost_in_recovery).map(|_| Exemption::RecordsMayBeLost);
+        lost.chain(self.wiped_replicas.iter().map(|_| Exemption::UncheckedCopy)).collect()
     }
 
     /// Checks whether a partition may have lost committed records, as the manual allows.
     pub fn may_have_lost(&self, id: PartitionId) -> bool {
-        self.unclean.contains(&id) || self.has_lost.contains(&id)
+        self.unclean.contains(&id) || self.lost_in_recovery.contains(&id)
     }
 
-    fn is_given_up(&self, id: PartitionId) -> bool {
+    fn is_unchecked(&self, id: PartitionId) -> bool {
         self.has_old_release && self.unclean.contains(&id)
     }
 
@@ -725,7 +732,7 @@ impl Records {
         members: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        let leader = who_commits(metadata, members, id, metadata.partition(id)?);
+        let leader = committing_leader(metadata, members, id, metadata.partition(id)?);
         if leader.is_none() || self.may_have_lost(id) {
             return None;
         }
@@ -733,13 +740,13 @@ impl Records {
     }
 
     /// Returns the offsets and values in the leader's log that no node has deleted, for a partition that may have lost records.
-    pub fn left_after_loss(
+    pub fn records_after_loss(
         &self,
         metadata: &Metadata,
         members: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Vec<(Offset, Bytes)>> {
-        let leader = who_commits(metadata, members, id, metadata.partition(id)?)?;
+        let leader = committing_leader(metadata, members, id, metadata.partition(id)?)?;
         if !self.may_have_lost(id) {
             return None;
         }
@@ -756,27 +763,27 @@ impl Records {
 impl Committed {
     /// Forgets the first committed batch that is missing in `log`, and all batches after it. Returns `true` if none
     /// is missing.
-    fn keep_what_is_in(&mut self, log: &Log<()>) -> bool {
-        let has = places(log);
-        let lacks = |(first, (place, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            first.plus(place.count.into()) > log.start() && has.get(first) != Some(place)
+    fn truncate_to(&mut self, log: &Log<()>) -> bool {
+        let batches_in_log = batch_metadata(log);
+        let lacks = |(first, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
+            first.plus(meta.count.into()) > log.start() && batches_in_log.get(first) != Some(meta)
         };
         let Some(end) = self.batches.iter().find(lacks).map(|(first, _)| *first) else { return true };
         self.batches.split_off(&end);
         self.times.split_off(&end);
-        self.stamps.retain(|_, first| *first < end);
+        self.sequences.retain(|_, first| *first < end);
         self.values.retain(|_, offset| *offset < end);
-        self.numbers.clear();
+        self.last_record_numbers.clear();
         self.end = end;
         false
     }
 
     /// Adds a committed batch. No batch of a producer may be committed twice.
-    fn add(&mut self, id: PartitionId, first: Offset, place: BatchMeta, epoch: LeaderEpoch) -> Verdict {
-        self.end = self.end.max(first.plus(place.count.into()));
-        self.batches.insert(first, (place, epoch));
-        let Some(stamp) = place.stamp else { return Ok(()) };
-        match self.stamps.insert((stamp.producer, stamp.sequence), first) {
+    fn add(&mut self, id: PartitionId, first: Offset, meta: BatchMeta, epoch: LeaderEpoch) -> Verdict {
+        self.end = self.end.max(first.plus(meta.count.into()));
+        self.batches.insert(first, (meta, epoch));
+        let Some(stamp) = meta.stamp else { return Ok(()) };
+        match self.sequences.insert((stamp.producer, stamp.sequence), first) {
             None => Ok(()),
             Some(before) => violation(format!("{stamp:?} is committed at {before} and at {first} of {id}")),
         }
@@ -792,10 +799,10 @@ impl Committed {
         written: Option<&Bytes>,
         is_ordered: bool,
     ) -> Verdict {
-        let all = written.and_then(|written| records_in(written, count)).unwrap_or_default();
-        for (record, place) in all.into_iter().zip(0..) {
+        let records = written.and_then(|written| records_in(written, count)).unwrap_or_default();
+        for (record, position) in records.into_iter().zip(0..) {
             let value = record.value;
-            let offset = first.plus(place);
+            let offset = first.plus(position);
             if let Some(before) = self.values.insert(value.clone(), offset) {
                 return violation(format!("{value:?} is committed at {before} and at {offset} of {id}"));
             }
@@ -803,7 +810,7 @@ impl Committed {
                 continue;
             }
             let Some((producer, number)) = origin_of(&value) else { continue };
-            let previous = self.numbers.insert(producer, number);
+            let previous = self.last_record_numbers.insert(producer, number);
             if let Some(later) = previous
                 && number < later
             {
@@ -817,21 +824,21 @@ impl Committed {
 }
 
 /// Returns the leader of a partition if it can commit: all replicas in sync are running, and they are enough.
-fn who_commits(
+fn committing_leader(
     metadata: &Metadata,
     members: &BTreeSet<u64>,
     id: PartitionId,
     record: &Partition,
 ) -> Option<NodeId> {
     let minimum = record.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
-    let is_there = |node: &NodeId| members.contains(&node.value());
-    let are_enough = record.in_sync.len() >= minimum && record.in_sync.iter().all(is_there);
-    if are_enough { record.leader.filter(is_there) } else { None }
+    let is_running = |node: &NodeId| members.contains(&node.value());
+    let are_enough = record.in_sync.len() >= minimum && record.in_sync.iter().all(is_running);
+    if are_enough { record.leader.filter(is_running) } else { None }
 }
 
-fn places(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
-    let place = |batch: &Entry<()>| BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
-    log.batches().map(|batch| (batch.first, place(batch))).collect()
+fn batch_metadata(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
+    let meta = |batch: &Entry<()>| BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+    log.batches().map(|batch| (batch.first, meta(batch))).collect()
 }
 
 #[cfg(test)]
@@ -856,34 +863,34 @@ mod tests {
     #[test]
     fn two_batches_from_one_leader_at_the_same_offset_are_a_violation() {
         let mut records = Records::default();
-        assert_eq!(records.write(1, &append(0, 1, b"a")), Ok(()));
-        assert_eq!(records.write(2, &append(0, 1, b"a")), Ok(()));
-        assert_eq!(records.write(2, &append(1, 1, b"b")), Ok(()));
-        assert!(records.write(1, &append(1, 1, b"c")).is_err());
-        assert!(records.write(1, &append(7, 1, b"d")).is_err(), "a gap");
+        assert_eq!(records.on_write(1, &append(0, 1, b"a")), Ok(()));
+        assert_eq!(records.on_write(2, &append(0, 1, b"a")), Ok(()));
+        assert_eq!(records.on_write(2, &append(1, 1, b"b")), Ok(()));
+        assert!(records.on_write(1, &append(1, 1, b"c")).is_err());
+        assert!(records.on_write(1, &append(7, 1, b"d")).is_err(), "a gap");
     }
 
     #[test]
     fn batch_committed_twice_is_a_violation() {
         let stamp = Some(Stamp { producer: ProducerId::new(7), sequence: 0 });
-        let place = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp };
+        let meta = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp };
         let mut committed = Committed::default();
-        assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
-        assert!(committed.add(PARTITION, Offset::new(1), place, place.epoch).is_err());
+        assert_eq!(committed.add(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
+        assert!(committed.add(PARTITION, Offset::new(1), meta, meta.epoch).is_err());
     }
 
     #[test]
     fn acknowledging_an_uncommitted_batch_is_a_violation() {
         let mut records = Records::default();
         let stamp = Stamp { producer: ProducerId::new(7), sequence: 0 };
-        let told = ClientResponse::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };
-        assert!(records.check_response(1, &told).is_err());
-        let place = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
+        let response = ClientResponse::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };
+        assert!(records.check_response(1, &response).is_err());
+        let meta = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
         let committed = records.committed.entry(PARTITION).or_default();
-        assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
-        assert_eq!(records.check_response(1, &told), Ok(()));
-        records.changed(1, &[Delta::MayHaveLost(PARTITION)]);
+        assert_eq!(committed.add(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
+        assert_eq!(records.check_response(1, &response), Ok(()));
+        records.on_metadata_change(1, &[Delta::MayHaveLost(PARTITION)]);
         records.committed.clear();
-        assert!(records.check_response(1, &told).is_err(), "a possible loss excuses no later answer");
+        assert!(records.check_response(1, &response).is_err(), "a possible loss excuses no later answer");
     }
 }

@@ -9,16 +9,16 @@ use super::{Records, Rule, Verdict, broken};
 
 impl Records {
     /// Checks that each replica that is in sync or eligible has all committed records and deletions, unless its disk was lost.
-    pub fn judge_candidates(&self, newest: &Metadata) -> Verdict {
-        let is_judged = |id: &PartitionId| !self.is_given_up(*id) && !self.has_lost.contains(id);
-        for (id, committed) in self.committed.iter().filter(|(id, _)| is_judged(id)) {
+    pub fn check_candidates(&self, newest: &Metadata) -> Verdict {
+        let is_checked = |id: &PartitionId| !self.is_unchecked(*id) && !self.lost_in_recovery.contains(id);
+        for (id, committed) in self.committed.iter().filter(|(id, _)| is_checked(id)) {
             let Some(record) = newest.partition(*id).filter(|record| !record.is_recovering) else { continue };
             // The winner of an unclean election may lead before the checker has seen that entry.
             if self.baselines.get(id).is_some_and(|baseline| record.leader_epoch < *baseline) {
                 continue;
             }
             for node in record.in_sync.iter().chain(&record.eligible) {
-                if self.ever_lost.contains(&(*id, node.value())) {
+                if self.wiped_replicas.contains(&(*id, node.value())) {
                     continue;
                 }
                 let Some(logs) = self.logs.get(&node.value()) else { continue };
@@ -28,10 +28,10 @@ impl Records {
                 } else {
                     self.wrong_start(*id, start)
                 };
-                if let Some(what) = problem {
+                if let Some(description) = problem {
                     return broken(
                         Rule::CompleteCopies,
-                        format!("the log of {id} at node {node} {what}: {record:?}"),
+                        format!("the log of {id} at node {node} {description}: {record:?}"),
                     );
                 }
             }
@@ -41,22 +41,23 @@ impl Records {
 
     /// Checks the partitions that `node` leads and whose reassignments have ended since its last check. If the
     /// `newest` metadata has moved or deleted one since, its replicas may be gone.
-    pub fn judge_moves(&mut self, node: u64, metadata: &Metadata, newest: &Metadata) -> Verdict {
-        let Some(own) = NodeId::new(node) else { return Ok(()) };
-        for id in metadata.partitions_of(own) {
+    pub fn check_moves(&mut self, node: u64, metadata: &Metadata, newest: &Metadata) -> Verdict {
+        let Some(node_id) = NodeId::new(node) else { return Ok(()) };
+        for id in metadata.partitions_of(node_id) {
             let Some(record) = metadata.partition(id) else { continue };
             let Some(topic) = metadata.topic(id.topic) else { continue };
             if let Some(moving) = &record.reassignment {
-                self.placed.entry((node, id)).or_default().clone_from(&moving.target);
+                self.move_targets.entry((node, id)).or_default().clone_from(&moving.target);
                 continue;
             }
-            let has_arrived = self.placed.remove(&(node, id)).is_some_and(|target| target == record.replicas);
+            let has_arrived =
+                self.move_targets.remove(&(node, id)).is_some_and(|target| target == record.replicas);
             let is_current = || newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch);
-            if !has_arrived || !is_current() || record.leader != Some(own) {
+            if !has_arrived || !is_current() || record.leader != Some(node_id) {
                 continue;
             }
             let may_lack_copies =
-                self.is_given_up(id) || self.has_lost.contains(&id) || self.lost.contains(&id);
+                self.is_unchecked(id) || self.lost_in_recovery.contains(&id) || self.lost_disks.contains(&id);
             // The winner of an unclean election may lead before the checker has seen that entry.
             if record.is_recovering || may_lack_copies {
                 continue;
@@ -70,11 +71,12 @@ impl Records {
                 .map(|(first, _)| *first);
             let is_complete =
                 |replica: &&NodeId| end.is_none_or(|end| self.log_end(replica.value(), id) > end);
-            let lowest = self.minimum.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
+            let lowest = self.lowest_min_in_sync.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
             let complete = record.replicas.iter().filter(is_complete).count();
             if complete < lowest.min(record.replicas.len()) {
-                let what = format!("the move of {id} has ended with {complete} complete copies: {record:?}");
-                return broken(Rule::CompleteCopies, what);
+                let description =
+                    format!("the move of {id} has ended with {complete} complete copies: {record:?}");
+                return broken(Rule::CompleteCopies, description);
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use super::{Records, Verdict, violation};
 
 impl Records {
     /// Checks that a new leader remembers the batches of earlier epochs that their producers may still retry.
-    pub(super) fn judge_retries(
+    pub(super) fn check_retries(
         &self,
         node: u64,
         id: PartitionId,
@@ -24,7 +24,7 @@ impl Records {
         let Some(now) = self.now else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let may_be_retried = |stamp: &Stamp| {
-            let sent = self.sent.get(&(id, stamp.producer, stamp.sequence));
+            let sent = self.sent_at.get(&(id, stamp.producer, stamp.sequence));
             sent.is_some_and(|sent| now < *sent + self.retries_within)
         };
         for (first, (batch, _)) in committed.batches.iter().filter(|(_, (_, since))| *since < epoch) {

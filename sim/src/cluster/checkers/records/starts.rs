@@ -4,39 +4,39 @@ use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::partition::replicas::Replicas;
 
-use super::{Records, Starts};
+use super::{Records, StartBounds};
 
 impl Records {
     /// Records the starts of the replicas that lead, or have led until this step. They report a start before they have written it.
-    pub fn note_starts(&mut self, node: u64, replicas: &Replicas) {
+    pub fn record_starts(&mut self, node: u64, replicas: &Replicas) {
         for (id, replica) in replicas.iter().filter(|(_, replica)| replica.log().start > Offset::default()) {
-            self.note_start(node, id, replica);
+            self.record_start(node, id, replica);
         }
     }
 
-    pub(super) fn note_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
-        let led = replica.leads().or(self.leads.get(&(node, id)).copied());
+    pub(super) fn record_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
+        let leader_epoch = replica.leads().or(self.leads.get(&(node, id)).copied());
         let start = replica.log().start;
-        if led.is_none() {
+        if leader_epoch.is_none() {
             return;
         }
-        let trimmed = self.trimmed.entry(id).or_default();
+        let trimmed = self.deleted_until.entry(id).or_default();
         *trimmed = start.max(*trimmed);
-        if self.baselines.get(&id).is_none_or(|baseline| led >= Some(*baseline)) {
+        if self.baselines.get(&id).is_none_or(|baseline| leader_epoch >= Some(*baseline)) {
             let starts = self.starts.entry(id).or_default();
-            starts.ordered = start.max(starts.ordered);
+            starts.leader_start = start.max(starts.leader_start);
         }
     }
 
     /// Describes what is wrong with the start of a replica that may be elected.
     pub(super) fn wrong_start(&self, id: PartitionId, start: Offset) -> Option<String> {
-        let Starts { acknowledged, ordered } = self.starts.get(&id).copied().unwrap_or_default();
+        let StartBounds { acknowledged, leader_start } = self.starts.get(&id).copied().unwrap_or_default();
         if self.has_old_release {
             None
         } else if start < acknowledged {
             Some(format!("starts at {start}, although the deletion before {acknowledged} is acknowledged"))
-        } else if ordered < start {
-            Some(format!("starts at {start}, although no leader has deleted beyond {ordered}"))
+        } else if leader_start < start {
+            Some(format!("starts at {start}, although no leader has deleted beyond {leader_start}"))
         } else {
             None
         }

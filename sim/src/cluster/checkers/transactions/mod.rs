@@ -1,7 +1,7 @@
 //! Herlihy and Wing 1990: transactions are linearizable, with the log as the linearization.
 //!
 //! The checker applies the transactions in the log to a [`model`]. It compares the model's results with those that the
-//! state machines returned and the clients received. Reads and real time are judged by [`Rule::Model`], on the same keys.
+//! state machines returned and the clients received. Reads and real time are checked by [`Rule::Model`], on the same keys.
 
 mod model;
 
@@ -86,8 +86,8 @@ impl Transactions {
     }
 
     /// Deletes the keys of a session that ends at an index.
-    pub fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
-        self.model.session_ended(at, session);
+    pub fn on_session_end(&mut self, at: LogIndex, session: LogIndex) {
+        self.model.on_session_end(at, session);
     }
 
     /// Keeps the keys, but expects no answer to the transactions so far.
@@ -106,7 +106,7 @@ impl Transactions {
     }
 
     /// Records the answer that a client got to a transaction.
-    pub fn transacted(&mut self, done: Transacted) {
+    pub fn record_client_answer(&mut self, done: Transacted) {
         self.transacted.push(done);
     }
 
@@ -116,13 +116,13 @@ impl Transactions {
     }
 
     /// Returns the number of transactions whose conditions did not hold.
-    pub fn unmet(&self) -> usize {
+    pub fn unmet_count(&self) -> usize {
         self.answers.values().flatten().filter(|done| !done.is_met).count()
     }
 
-    /// Checks all answers. The log was read up to `read`, and some state machine has applied it up to `applied`.
-    pub fn judge(&self, read: LogIndex, applied: LogIndex) -> Verdict {
-        self.judge_answers(read, applied)?;
+    /// Checks all answers. The log was read up to `read_index`, and some state machine has applied it up to `applied`.
+    pub fn check(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
+        self.check_answers(read_index, applied)?;
         if let Some(indexes) = self.executions.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
@@ -132,8 +132,8 @@ impl Transactions {
         Ok(())
     }
 
-    fn judge_answers(&self, read: LogIndex, applied: LogIndex) -> Verdict {
-        for (at, answer) in self.machine_answers.range(..=read) {
+    fn check_answers(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
+        for (at, answer) in self.machine_answers.range(..=read_index) {
             let is_unknown = is_answer_of_first_release(answer);
             let answer = decode_answer::<Transacted>(answer).ok();
             let expected = self.answers.get(at);
@@ -143,23 +143,23 @@ impl Transactions {
                 (found, expected) => found.as_ref() == expected,
             };
             if !is_right {
-                let what = format!(
+                let description = format!(
                     "the transaction at index {at} was answered {answer:?}, the log says {expected:?}"
                 );
-                return broken(Rule::Transactions, what);
+                return broken(Rule::Transactions, description);
             }
         }
-        let mut all = self.answers.range(..=read.min(applied));
-        if let Some((at, _)) = all.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
+        let mut expected_answers = self.answers.range(..=read_index.min(applied));
+        if let Some((at, _)) = expected_answers.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
             return broken(Rule::Transactions, format!("the transaction at index {at} was not executed"));
         }
-        for done in self.transacted.iter().filter(|done| done.at <= read) {
+        for done in self.transacted.iter().filter(|done| done.at <= read_index) {
             let expected = self.answers.get(&done.at);
             if !expected
                 .is_some_and(|expected| expected.as_ref().is_ok_and(|expected| agrees(done, expected)))
             {
-                let what = format!("a client was answered {done:?}, the log says {expected:?}");
-                return broken(Rule::Transactions, what);
+                let description = format!("a client was answered {done:?}, the log says {expected:?}");
+                return broken(Rule::Transactions, description);
             }
         }
         Ok(())
@@ -180,15 +180,18 @@ mod tests {
 
     /// Some transactions, from index 3 on. The last one has a condition that does not hold.
     fn some() -> Vec<Transaction> {
-        let read = || Operation::Scan(Scan::of(Range::prefix("a")));
+        let read_index = || Operation::Scan(Scan::of(Range::prefix("a")));
         vec![
-            Transaction::new().then(Operation::put("a1", "1")).then(Operation::hold("a2", "2")).then(read()),
+            Transaction::new()
+                .then(Operation::put("a1", "1"))
+                .then(Operation::hold("a2", "2"))
+                .then(read_index()),
             Transaction::new().when("a1", Test::ModifiedAt(index(3))).then(Operation::put("a1", "3")),
             Transaction::new()
                 .when("a1", Test::CreatedAt(index(3)))
                 .then(Operation::delete("a1"))
-                .then(read()),
-            Transaction::new().when("a2", Test::Absent).otherwise(read()),
+                .then(read_index()),
+            Transaction::new().when("a2", Test::Absent).otherwise(read_index()),
         ]
     }
 
@@ -210,22 +213,22 @@ mod tests {
     #[test]
     fn key_value_result_that_does_not_follow_from_the_log_is_a_violation() {
         let checker = played(|_| {});
-        assert_eq!(checker.judge(index(6), index(6)), Ok(()));
-        assert_eq!(checker.unmet(), 1);
-        assert!(played(|sent| sent.conditions.clear()).judge(index(6), index(6)).is_err());
+        assert_eq!(checker.check(index(6), index(6)), Ok(()));
+        assert_eq!(checker.unmet_count(), 1);
+        assert!(played(|sent| sent.conditions.clear()).check(index(6), index(6)).is_err());
         let mut checker = played(|_| {});
         checker.execute(Applied { at: index(7), session: None, level: TRANSACTIONS }, Transaction::new());
-        assert_eq!(checker.judge(index(7), index(6)), Ok(()), "no node has come that far");
-        assert!(checker.judge(index(7), index(7)).is_err(), "it was not executed");
+        assert_eq!(checker.check(index(7), index(6)), Ok(()), "no node has come that far");
+        assert!(checker.check(index(7), index(7)).is_err(), "it was not executed");
     }
 
     #[test]
     fn wrong_response_to_a_client_is_a_violation() {
         let mut checker = played(|_| {});
         let done = checker.answers[&index(4)].clone().unwrap();
-        checker.transacted(done.clone());
-        assert_eq!(checker.judge(index(6), index(6)), Ok(()));
-        checker.transacted(Transacted { is_met: false, ..done });
-        assert!(checker.judge(index(6), index(6)).is_err());
+        checker.record_client_answer(done.clone());
+        assert_eq!(checker.check(index(6), index(6)), Ok(()));
+        checker.record_client_answer(Transacted { is_met: false, ..done });
+        assert!(checker.check(index(6), index(6)).is_err());
     }
 }

@@ -75,7 +75,7 @@ impl Model {
     }
 
     /// Deletes the keys of a session that ends at an index.
-    pub(crate) fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
+    pub(crate) fn on_session_end(&mut self, at: LogIndex, session: LogIndex) {
         let held: Vec<Bytes> = self.held_by(session).cloned().collect();
         for key in held {
             self.set(at, key, None);

@@ -1,4 +1,4 @@
-//! (Ours) Passes what the clients have observed to the checkers, and judges their history at the end.
+//! (Ours) Passes what the clients have observed to the checkers, and checks their history at the end.
 
 use rivven_cluster::primitives::saturating_u64;
 
@@ -14,14 +14,14 @@ use crate::kit::linearizability::Undecided;
 use crate::kit::rule::Rule;
 
 /// One run in this many also searches for a linearization of each register.
-const SAMPLE: u64 = 8;
+const LINEARIZABILITY_SAMPLING: u64 = 8;
 
 impl Checkers {
     /// Records what a client of the coordination workload has learned.
-    pub fn observed(&mut self, observation: Observation) {
+    pub fn on_observation(&mut self, observation: Observation) {
         let verdict = match &observation {
-            Observation::Watched(watched) => self.after_loss.watched(watched),
-            Observation::Executed { session, at } => self.after_loss.executed(*session, *at),
+            Observation::Watched(watched) => self.after_loss.check_watch(watched),
+            Observation::Executed { session, at } => self.after_loss.check_session(*session, *at),
             Observation::Transacted(_)
             | Observation::Compacted { .. }
             | Observation::Relies { .. }
@@ -29,7 +29,7 @@ impl Checkers {
         };
         self.note(verdict);
         if let Some(coordination) = &mut self.coordination {
-            coordination.observed(observation);
+            coordination.on_observation(observation);
         }
     }
 
@@ -45,44 +45,47 @@ impl Checkers {
         let done = history.counts().done;
         self.count_all(Rule::Acknowledged, done);
         self.count_all(Rule::Oracle, done);
-        self.note(acknowledged::judge(history, &self.commands));
-        self.note(oracle::judge(app, history, &self.commands));
-        self.judge_liveness(shape, history);
-        self.judge_claims();
+        self.note(acknowledged::check(history, &self.commands));
+        self.note(oracle::check(app, history, &self.commands));
+        self.check_liveness(shape, history);
+        self.check_claims();
         self.count_at_end();
-        self.note(self.records.judge_unwritten());
+        self.note(self.records.check_unwritten());
         let mut is_excused = |lifetime, at| {
-            let is_distorted = self.clocks.distort(lifetime, at);
+            let is_distorted = self.clocks.may_distort(lifetime, at);
             if is_distorted {
                 self.tally.exempt(Exemption::UnevenClocks);
             }
             is_distorted
         };
-        let verdicts = self.coordination.as_ref().map(|it| it.judge(shape, &mut is_excused));
+        let verdicts =
+            self.coordination.as_ref().map(|coordination| coordination.check(shape, &mut is_excused));
         for verdict in verdicts.into_iter().flatten() {
             self.note(verdict);
         }
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
-        self.note(self.groups.judge_revocations(changes, &self.records));
+        self.note(self.groups.check_revocations(changes, &self.records));
         for (mark, count) in self.coordination.iter().flat_map(Coordination::marks) {
             marks.note_all(mark, count);
         }
-        if !seed.is_multiple_of(SAMPLE) {
+        if !seed.is_multiple_of(LINEARIZABILITY_SAMPLING) {
             return Ok(());
         }
         let verdict = match self.lost_at.map(|at| saturating_u64(at.as_nanos())) {
             None => linearizable(app, history)?,
-            Some(loss) => linearizable_around(app, history, loss, |it| self.commands.has_executed(it))?,
+            Some(loss) => {
+                linearizable_around(app, history, loss, |operation| self.commands.has_executed(operation))?
+            }
         };
         self.count_all(Rule::Linearizability, done);
         self.note(verdict);
         Ok(())
     }
 
-    /// Counts what only the end of a run judges, or leaves out.
+    /// Counts what only the end of a run checks, or leaves out.
     fn count_at_end(&mut self) {
         if let Some(coordination) = &self.coordination {
-            match coordination.judged() {
+            match coordination.checked_counts() {
                 Some(counts) => {
                     for (rule, cases) in counts {
                         self.count_all(rule, cases);
@@ -91,7 +94,7 @@ impl Checkers {
                 None => self.exempt(Exemption::IncompleteLog),
             }
         }
-        if self.access.is_blind {
+        if self.access.has_missed_entry {
             self.exempt(Exemption::IncompleteLog);
         }
         for exemption in self.records.exemptions() {

@@ -10,44 +10,44 @@ use crate::kit::rule::Rule;
 impl Checkers {
     /// Records that the disk of `node` was emptied. The node starts again from nothing.
     pub fn disk_emptied(&mut self, node: u64) {
-        self.databases.may_lack_state(node);
-        self.forgetful.insert(node);
-        self.last_at_wipe = self.last;
-        self.set_aside.remove(&node);
-        if !self.clusters.is_elsewhere(node) {
+        self.databases.allow_missing_state(node);
+        self.wiped.insert(node);
+        self.last_index_at_wipe = self.last;
+        self.quarantined.remove(&node);
+        if !self.clusters.is_foreign(node) {
             self.suspects.remove(&node);
         }
-        self.committed.emptied(node);
-        self.promises.emptied(node);
-        self.stored.emptied(node);
-        self.records.emptied(node);
+        self.committed.on_disk_wiped(node);
+        self.promises.on_disk_wiped(node);
+        self.stored.on_disk_wiped(node);
+        self.records.on_disk_wiped(node);
     }
 
     /// Checks whether the disk of `node` was ever emptied.
     pub fn was_emptied(&self, node: u64) -> bool {
-        self.forgetful.contains(&node)
+        self.wiped.contains(&node)
     }
 
     /// Checks whether an entry was committed that no log had when the last disk was emptied.
     pub fn has_committed_since_wipe(&self) -> bool {
-        self.commit > self.last_at_wipe
+        self.commit > self.last_index_at_wipe
     }
 
     /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
     /// happen on a sound disk.
     pub fn starts_after_quarantine(&mut self, node: u64) {
-        if !self.suspects.contains(&node) && !self.begins_again.contains(&node) {
-            let (rule, what) = if self.decayed.contains(&node) {
+        if !self.suspects.contains(&node) && !self.awaiting_first_write.contains(&node) {
+            let (rule, description) = if self.decayed.contains(&node) {
                 (Rule::Repair, "quarantines its store, although only records are damaged")
             } else {
                 (Rule::Invariant, "takes a sound disk for a damaged one")
             };
-            self.broken(rule, format!("node {node} {what}"));
+            self.broken(rule, format!("node {node} {description}"));
         }
         self.decayed.remove(&node);
         self.disk_emptied(node);
-        self.begins_again.insert(node);
-        self.set_aside.insert(node);
+        self.awaiting_first_write.insert(node);
+        self.quarantined.insert(node);
         self.started(node, &Durable::default());
     }
 
@@ -87,13 +87,13 @@ impl Checkers {
     /// Records one more damage of the disk of `node`.
     pub fn damaged(&mut self, node: u64) {
         self.suspect(node);
-        self.stored.damaged(node);
+        self.stored.on_damage(node);
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
     pub fn roll_back(&mut self, node: u64) {
         self.suspect(node);
-        self.stored.replaced(node);
+        self.stored.on_disk_reverted(node);
         self.forgive(Exemption::RevertedDisk);
     }
 
@@ -104,58 +104,58 @@ impl Checkers {
 
     /// Checks the size of the data directory of an idle node.
     pub(crate) fn measure_log(&mut self, node: u64, usage: LogUsage) {
-        self.judge(Rule::Resources, resources::judge_directory(node, usage));
+        self.judge(Rule::Resources, resources::check_directory(node, usage));
     }
 
     /// Records that a process of `node` started with this durable state.
     pub fn started(&mut self, node: u64, durable: &Durable) {
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             return;
         }
         if self.latest_leader.node == node {
             self.cluster_time.forget_after(durable.hard_state.term);
         }
-        self.conservation.started(node);
-        self.access.started(node);
-        self.tokens.started(node);
-        self.steps.started(node);
-        self.machines.started(node);
-        self.compaction.started(node);
-        self.links.started(node);
-        self.cluster_time.started(node);
-        self.votes.started(node, durable.standing.cluster().is_some(), self.now);
-        self.read_indexes.started(node);
-        self.readiness.started(node);
+        self.conservation.on_start(node);
+        self.access.on_start(node);
+        self.tokens.on_start(node);
+        self.steps.on_start(node);
+        self.machines.on_start(node);
+        self.compaction.on_start(node);
+        self.links.on_start(node);
+        self.cluster_time.on_start(node);
+        self.votes.on_start(node, durable.standing.cluster().is_some(), self.now);
+        self.read_indexes.on_start(node);
+        self.readiness.on_start(node);
         let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);
         if is_sound && let Some(damage) = durable.logs.damage() {
             self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
         }
-        self.copies.written(&durable.entries);
+        self.copies.on_written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
-        let kept = self.promises.started(node, durable);
-        let verdict = self.stored.started(node, durable, kept.is_ok());
+        let durability = self.promises.on_start(node, durable);
+        let verdict = self.stored.on_start(node, durable, durability.is_ok());
         self.count_if(Rule::Stored, durable.snapshot.is_some());
-        match kept {
+        match durability {
             // The store could not detect this: its newest blocks were misdirected or damaged.
             Err(_) if self.suspects.contains(&node) && !is_forgotten => {
                 self.note(verdict);
                 self.forgive(Exemption::RevertedDisk);
             }
-            kept => self.note(kept),
+            durability => self.note(durability),
         }
-        self.formation.stands(node, &durable.standing);
-        let verdict = self.logs.started(node, durable);
+        self.formation.record_state(node, &durable.standing);
+        let verdict = self.logs.on_start(node, durable);
         self.note(verdict);
-        self.monotone.started(node);
-        self.append_only.started(node);
-        self.gossip.started(node);
-        self.metadata.started(node);
-        self.records.started(node, durable);
-        self.commands.started(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
+        self.monotone.on_start(node);
+        self.append_only.on_start(node);
+        self.gossip.on_start(node);
+        self.metadata.on_start(node);
+        self.records.on_start(node, durable);
+        self.commands.on_start(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
     }
 
-    pub(super) fn has_repaired(&mut self, node: u64) {
+    pub(super) fn on_repair(&mut self, node: u64) {
         self.count(Rule::Repair);
         if !self.suspects(node) && !self.decayed.contains(&node) {
             self.broken(Rule::Repair, format!("node {node} replaces data on a sound disk"));

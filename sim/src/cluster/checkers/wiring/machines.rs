@@ -16,37 +16,37 @@ use crate::kit::rule::Rule;
 impl Checkers {
     /// Checks the commands that `node` has applied.
     pub fn executed(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             return;
         }
         for command in executed {
-            let verdict = self.commands.applied(app, node, command);
+            let verdict = self.commands.on_apply(app, node, command);
             self.judge(Rule::StateMachineSafety, verdict);
             if let Some(coordination) = &mut self.coordination {
-                coordination.executed(command);
+                coordination.on_execute(command);
             }
         }
-        self.commands.settled(node);
+        self.commands.on_drained(node);
     }
 
     /// Checks the rules of the application on the state machine of `node`.
     pub fn holds<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             return;
         }
         self.count(Rule::Application);
-        if let Err(what) = app.check(machine) {
-            self.broken(Rule::Application, format!("on node {node}: {what}"));
+        if let Err(description) = app.check(machine) {
+            self.broken(Rule::Application, format!("on node {node}: {description}"));
         }
     }
 
     /// Checks the ended sessions that the state machine of `node` has learned of.
     pub fn sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
-        if !self.clusters.is_elsewhere(node)
+        if !self.clusters.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
             for end in ended.iter() {
-                coordination.session_ended(*end);
+                coordination.on_session_end(*end);
             }
         }
     }
@@ -69,8 +69,10 @@ impl Checkers {
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
         }
-        let own = &snapshot.state[..snapshot.state.len() - state.len()];
-        if cluster.metadata().feature_level() < SYSTEM_KEYS && !own.ends_with(&cluster.metadata_snapshot()) {
+        let cluster_part = &snapshot.state[..snapshot.state.len() - state.len()];
+        if cluster.metadata().feature_level() < SYSTEM_KEYS
+            && !cluster_part.ends_with(&cluster.metadata_snapshot())
+        {
             self.broken(
                 Rule::Features,
                 format!("node {node} saves a section after the metadata, which its feature level lacks"),
@@ -110,8 +112,8 @@ impl Checkers {
     /// Records the calls that a node has made to a state on disk, and a snapshot that has replaced some.
     pub(crate) fn changed<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
         let changes = machine.state_machine().take_changes();
-        if !self.clusters.is_elsewhere(node) {
-            self.databases.changed(node, &changes);
+        if !self.clusters.is_foreign(node) {
+            self.databases.record_calls(node, &changes);
         }
     }
 
@@ -119,14 +121,14 @@ impl Checkers {
     pub(crate) fn restored<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
         let recorded = machine.state_machine();
         if recorded.stored().is_some() && machine.pending_task().is_none() && recorded.take_restored() {
-            self.databases.may_lack_state(node);
-            self.commands.started(node, Some(machine.machine_status().applied));
+            self.databases.allow_missing_state(node);
+            self.commands.on_start(node, Some(machine.machine_status().applied));
         }
     }
 
     /// Records that the database of a node was replaced, or has failed.
     pub fn database_changed(&mut self, node: u64) {
-        self.databases.may_lack_state(node);
+        self.databases.allow_missing_state(node);
     }
 
     /// Records the rows of a survivor whose log does not lead to them. [`continues_alone`](Self::continues_alone) follows.
@@ -134,7 +136,7 @@ impl Checkers {
         let Some(rows) = rows else { return };
         let Some(until) = durable.continues_at() else { return };
         self.databases.adopt(app, &rows, until);
-        self.commands.adopts_rows(rows.index, until);
+        self.commands.adopt_rows(rows.index, until);
     }
 
     /// Checks that the journal of a node is no longer than its size and its readers allow.
@@ -143,7 +145,7 @@ impl Checkers {
             && !machine.lacks_state()
             && let Some(excess) = stored.excess_journal_bytes()
         {
-            let verdict = resources::judge_journal(node, excess, machine.health().state_bytes_sent);
+            let verdict = resources::check_journal(node, excess, machine.health().state_bytes_sent);
             self.judge(Rule::Resources, verdict);
         }
     }
@@ -152,7 +154,7 @@ impl Checkers {
     pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
         if self.divergence != InjectedDivergence::None {
             self.exempt(Exemption::UncheckedCopy);
-        } else if !self.has_forgiven && !self.clusters.is_elsewhere(node) {
+        } else if !self.has_forgiven && !self.clusters.is_foreign(node) {
             let verdict = self.databases.check(app, node, found);
             self.judge(Rule::Database, verdict);
         }

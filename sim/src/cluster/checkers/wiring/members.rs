@@ -36,14 +36,14 @@ impl Checkers {
     }
 
     /// Checks the ID that a joining node is given.
-    pub fn enrolls(&mut self, node: NodeId) {
+    pub fn on_enroll(&mut self, node: NodeId) {
         let is_new = self.enrolled.insert(node) && !self.promises.is_member(node.value());
-        let what = || broken(Rule::Survivor, format!("the ID {node} is given to a second node"));
-        self.judge(Rule::Survivor, if is_new { Ok(()) } else { what() });
+        let violation = || broken(Rule::Survivor, format!("the ID {node} is given to a second node"));
+        self.judge(Rule::Survivor, if is_new { Ok(()) } else { violation() });
     }
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
-    pub fn wants_removed(&mut self, nodes: &[u64]) {
+    pub fn on_removal_request(&mut self, nodes: &[u64]) {
         self.to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
     }
 
@@ -59,7 +59,7 @@ impl Checkers {
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
     pub(crate) fn founder_was_reachable(&mut self, node: u64) {
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             self.broken(
                 Rule::OneCluster,
                 format!("node {node} has founded a second cluster beside its first"),
@@ -72,45 +72,45 @@ impl Checkers {
         self.lost_at.is_some()
     }
 
-    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `held` is what the
+    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `survivor` is what the
     /// operator's command read, and `durable` is the state on the disk after it.
-    pub fn continues_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
+    pub fn continues_alone(&mut self, node: u64, survivor: &Held, durable: &Durable) {
         if let Some(snapshot) = &durable.snapshot {
             self.databases.forget_after(snapshot.at.index);
         }
-        self.judge_claims();
+        self.check_claims();
         if let Some(model) = &mut self.model {
-            model.continues_alone(durable.continues_at().unwrap_or_default());
+            model.on_recovery(durable.continues_at().unwrap_or_default());
         }
         self.exempt(Exemption::LostWrites);
         self.count(Rule::Survivor);
         self.health.members_changed = self.now;
-        self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.term));
+        self.note(self.tokens.check_recovery_term(node, durable.hard_state.term, self.latest_leader.term));
         self.controller = Controller::default();
-        let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
-        self.commands.continues_alone(shared, self.last);
-        self.metadata.continues_alone(shared);
-        self.records.continues_alone(node, &durable.logs);
-        self.committed.continues_alone(durable);
-        self.promises.continues_alone(node, durable);
-        self.stored.emptied(node);
-        self.sessions.continues_alone();
-        self.tokens.continues_alone();
-        self.copies.continues_alone();
-        self.access.continues_alone(&held.durable);
-        self.survivor.continues_alone(node, &held.holdings);
+        let shared = self.committed.common_prefix_end(&self.logs.prefixes_of(&survivor.durable));
+        self.commands.on_recovery(shared, self.last);
+        self.metadata.on_recovery(shared);
+        self.records.on_recovery(node, &durable.logs);
+        self.committed.on_recovery(durable);
+        self.promises.on_recovery(node, durable);
+        self.stored.on_disk_wiped(node);
+        self.sessions.on_recovery();
+        self.tokens.on_recovery();
+        self.copies.on_recovery();
+        self.access.on_recovery(&survivor.durable);
+        self.survivor.on_recovery(node, &survivor.holdings);
         if let Some(coordination) = &mut self.coordination {
-            coordination.continues_alone(
-                &held.durable,
+            coordination.on_recovery(
+                &survivor.durable,
                 self.last,
                 durable.continues_at().unwrap_or_default(),
             );
         }
         self.lost_at = Some(self.now);
         self.links.has_lost_nodes = true;
-        self.after_loss.continues_above(self.last);
-        self.groups.continues_alone();
-        self.cluster_time = self.cluster_time.emptied();
+        self.after_loss.on_recovery(self.last);
+        self.groups.on_recovery();
+        self.cluster_time = self.cluster_time.cleared();
         self.read_indexes = Default::default();
         self.readiness = Default::default();
         self.commit = Default::default();
@@ -121,13 +121,13 @@ impl Checkers {
 
     /// Records the feature level of the process that starts.
     pub fn understands(&mut self, node: u64, level: u16) {
-        self.features.started(node, level);
+        self.features.on_start(node, level);
     }
 
     /// Records that `node` halts or refuses to start because the cluster uses a feature level that it does not
     /// support.
     pub fn outdated(&mut self, node: u64) {
-        let verdict = self.features.outdated(node);
+        let verdict = self.features.check_outdated(node);
         self.note(verdict);
     }
 

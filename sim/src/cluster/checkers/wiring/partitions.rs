@@ -12,19 +12,19 @@ use crate::kit::rule::Rule;
 impl Checkers {
     /// Checks the metadata of `node`. Returns whether it has changed.
     pub fn knows(&mut self, node: u64, metadata: &Metadata) -> bool {
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             return false;
         }
-        let verdict = self.survivor.settled(node, metadata);
+        let verdict = self.survivor.on_drained(node, metadata);
         self.note(verdict);
-        let (verdict, is_new) = self.metadata.settled(node, metadata);
+        let (verdict, is_new) = self.metadata.on_drained(node, metadata);
         self.note(verdict);
         self.count_if(Rule::Metadata, is_new);
         if is_new
             && !self.ignored.contains(&Rule::Records)
             && let Some(newest) = newest_metadata(&self.copies, &self.metadata)
         {
-            self.note(self.records.judge_candidates(newest));
+            self.note(self.records.check_candidates(newest));
         }
         is_new
     }
@@ -36,10 +36,10 @@ impl Checkers {
 
     /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
     /// outputs.
-    pub fn told(&mut self, node: u64, told: ClientResponse) {
-        match told {
+    pub fn told(&mut self, node: u64, response: ClientResponse) {
+        match response {
             ClientResponse::End { partition, end, asked_in } if self.features.is_current(node) => {
-                self.note(self.records.judge_end(node, partition, end, asked_in));
+                self.note(self.records.check_end(node, partition, end, asked_in));
             }
             // Earlier releases report an end before they know it.
             ClientResponse::End { .. } => {}
@@ -52,25 +52,25 @@ impl Checkers {
             | ClientResponse::Deleted { .. }
             | ClientResponse::Skipped { .. }
             | ClientResponse::Diverged(_)
-            | ClientResponse::Reordered(_) => self.records.told(node, told),
+            | ClientResponse::Reordered(_) => self.records.queue_response(node, response),
         }
     }
 
     /// Checks what a producer or consumer received over the network.
-    pub fn heard(&mut self, told: ClientResponse) {
+    pub fn on_client_response(&mut self, response: ClientResponse) {
         self.count(Rule::Records);
-        self.records.heard(told);
+        self.records.on_client_response(response);
     }
 
     /// Checks a report of a member of the consumer group.
-    pub fn delivered(&mut self, delivery: Delivery) {
-        let verdict = self.groups.delivered(delivery, &self.records);
+    pub fn on_delivery(&mut self, delivery: Delivery) {
+        let verdict = self.groups.on_delivery(delivery, &self.records);
         self.judge(Rule::Groups, verdict);
     }
 
     /// Records that a backup of the running cluster begins.
-    pub fn backup_begins(&mut self) {
-        self.records.backup_begins(self.commit_index());
+    pub fn on_backup_start(&mut self) {
+        self.records.on_backup_start(self.commit_index());
     }
 
     /// Checks a node that was restored from that backup.
@@ -78,36 +78,36 @@ impl Checkers {
         self.claim_backup(restored);
         self.judge(
             Rule::Survivor,
-            self.records.restored(restored, newest_metadata(&self.copies, &self.metadata)),
+            self.records.check_backup(restored, newest_metadata(&self.copies, &self.metadata)),
         );
     }
 
     /// Checks the replicas of `node`, if it has any.
     pub fn replicates(&mut self, node: u64, replicas: Option<&Replicas>, metadata: &Metadata) {
-        if !self.clusters.is_elsewhere(node)
+        if !self.clusters.is_foreign(node)
             && let Some(replicas) = replicas
         {
-            let verdict = self.records.settled(node, replicas, metadata);
+            let verdict = self.records.on_drained(node, replicas, metadata);
             self.note(verdict);
             let newest = newest_metadata(&self.copies, &self.metadata).unwrap_or(metadata);
-            let verdict = self.records.judge_moves(node, metadata, newest);
+            let verdict = self.records.check_moves(node, metadata, newest);
             self.note(verdict);
         }
     }
 
     /// Records the deletions of `node`, in a step after which its replicas are not checked.
     pub fn deletes(&mut self, node: u64, replicas: Option<&Replicas>) {
-        if !self.clusters.is_elsewhere(node)
+        if !self.clusters.is_foreign(node)
             && let Some(replicas) = replicas
         {
-            self.records.note_starts(node, replicas);
+            self.records.record_starts(node, replicas);
         }
     }
 
     /// Checks the replicas of a node of an earlier release, which shows only these states.
     pub fn shows_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
-        if !self.clusters.is_elsewhere(node) {
-            let verdict = self.records.shown(node, replicas);
+        if !self.clusters.is_foreign(node) {
+            let verdict = self.records.check_old_release(node, replicas);
             self.note(verdict);
         }
     }

@@ -26,7 +26,7 @@ use crate::kit::faults::Fault;
 use crate::kit::rule::Rule;
 
 impl Checkers {
-    /// Creates the checkers for a cluster with this number of founders. They check all rules except `ignored`.
+    /// Creates the checkers for a cluster with this number of initial members. They check all rules except `ignored`.
     pub fn new(founders: u64, ignored: BTreeSet<Rule>) -> Checkers {
         Checkers { ignored, committed: Committed::new(founders), ..Checkers::default() }
     }
@@ -39,7 +39,7 @@ impl Checkers {
             ignored.insert(Rule::Records);
         }
         let mut checkers = Checkers::new(shape.founders(), ignored);
-        checkers.promise = promise_of(shape);
+        checkers.vote_promise = vote_promise_of(shape);
         checkers.clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
         checkers.recovery = Recovery::of(shape);
@@ -51,7 +51,7 @@ impl Checkers {
         }
         checkers.disruption = Disruption::new(shape);
         checkers.features = Features::of(scenario, app);
-        if shape.upgrade_at == 0 && !checkers.features.judges_first_level() {
+        if shape.upgrade_at == 0 && !checkers.features.checks_first_level() {
             checkers.exempt(Exemption::EarlyFault);
         }
         let limits = shape.limits();
@@ -77,7 +77,7 @@ impl Checkers {
     pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
         let mut checkers = Checkers {
             commands: StateMachineSafety::without_tickets(),
-            promise: promise_of(shape),
+            vote_promise: vote_promise_of(shape),
             disruption: Disruption::new(shape),
             ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
         };
@@ -87,6 +87,6 @@ impl Checkers {
 }
 
 /// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
-fn promise_of(shape: &Shape) -> Duration {
+fn vote_promise_of(shape: &Shape) -> Duration {
     Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()))
 }

@@ -10,27 +10,27 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Records the Raft state of `node` after each of its steps.
-    pub fn stepped(&mut self, node: u64, standing: Option<SoftState>, indexes: Option<Indexes>) {
-        if self.clusters.is_elsewhere(node) {
+    pub fn stepped(&mut self, node: u64, soft_state: Option<SoftState>, indexes: Option<Indexes>) {
+        if self.clusters.is_foreign(node) {
             return;
         }
-        let Some(standing) = standing else { return };
+        let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
         self.count(Rule::Invariant);
-        self.health.stepped(node, self.now);
+        self.health.on_step(node, self.now);
         self.last = self.last.max(indexes.last);
         if indexes.commit > self.commit {
             self.commit = indexes.commit;
-            self.readiness.committed(indexes.commit, self.now);
+            self.readiness.on_commit(indexes.commit, self.now);
         }
-        if standing.role == Role::Leader {
-            self.latest_leader = self.latest_leader.max(Leadership { term: standing.term, node });
+        if soft_state.role == Role::Leader {
+            self.latest_leader = self.latest_leader.max(Leadership { term: soft_state.term, node });
             if self.latest_leader.node != node {
-                self.readiness.misled(node, self.now);
+                self.readiness.record_deposed_leader(node, self.now);
             }
-            self.health.is_in_touch(node, self.now);
-            self.controller.leads(standing.term, indexes);
-            self.cluster_time.leads(standing.term, indexes.last, self.now);
+            self.health.record_contact(node, self.now);
+            self.controller.on_leader_step(soft_state.term, indexes);
+            self.cluster_time.on_leader_step(soft_state.term, indexes.last, self.now);
         }
     }
 
@@ -39,26 +39,26 @@ impl Checkers {
         &mut self,
         node: u64,
         outputs: u64,
-        standing: Option<SoftState>,
+        soft_state: Option<SoftState>,
         indexes: Option<Indexes>,
     ) {
-        if let Some(what) = self.difference.take() {
-            self.broken(Rule::StateMachineSafety, what);
+        if let Some(description) = self.pending_divergence.take() {
+            self.broken(Rule::StateMachineSafety, description);
         }
-        self.judge(Rule::Resources, resources::judge_outputs(node, outputs));
-        let Some(standing) = standing else { return };
+        self.judge(Rule::Resources, resources::check_outputs(node, outputs));
+        let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
-        if self.clusters.is_elsewhere(node) {
+        if self.clusters.is_foreign(node) {
             return;
         }
-        let verdict = self.monotone.settled(node, standing.term, indexes);
+        let verdict = self.monotone.on_drained(node, soft_state.term, indexes);
         self.judge(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
         let settled = indexes.commit.min(indexes.persisted);
-        let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
+        let verdict = self.committed.advance(node, settled, soft_state.term, &self.logs, &self.promises);
         self.note(verdict);
-        self.access.settled(node, indexes.commit, indexes.applied);
-        for at in self.committed.take_news() {
+        self.access.on_drained(node, indexes.commit, indexes.applied);
+        for at in self.committed.take_new_commits() {
             self.on_commit(at);
         }
     }
@@ -72,74 +72,74 @@ impl Checkers {
         if self.access.refuses_old_session(at.index, self.copies.content(at), self.feature_level()) {
             self.service.old_session_refused = Some(self.now);
         }
-        let verdict = self.access.committed(at.index, self.copies.content(at));
+        let verdict = self.access.on_commit(at.index, self.copies.content(at));
         self.note(verdict);
         if let Some(coordination) = &mut self.coordination {
             let content = self.copies.content(at);
             let level = self.copies.feature_level();
-            coordination.committed(at.index, content, level);
+            coordination.on_commit(at.index, content, level);
         }
-        let verdict = self.cluster_time.committed(at, self.copies.content(at), self.copies.feature_level());
-        let is_distorted = self.clocks.distort(self.now - self.cluster_time.measured_since, self.now);
-        self.note_unless(is_distorted, Exemption::UnevenClocks, verdict);
-        self.note(self.features.committed(
+        let verdict = self.cluster_time.on_commit(at, self.copies.content(at), self.copies.feature_level());
+        let is_distorted = self.clocks.may_distort(self.now - self.cluster_time.measured_since, self.now);
+        self.record_unless_excused(is_distorted, Exemption::UnevenClocks, verdict);
+        self.note(self.features.on_commit(
             self.copies.content(at),
             self.copies.feature_level(),
             self.copies.version(),
             self.now,
         ));
-        self.compaction.committed(at.index, self.copies.content(at));
+        self.compaction.on_commit(at.index, self.copies.content(at));
         let content = self.copies.content(at).cloned();
-        let verdict = self.copies.committed(at);
+        let verdict = self.copies.on_commit(at);
         self.note(verdict);
         if let Some(content) = content {
             self.advance_model(Entry { at, content });
         }
         if let Some((ordered, state)) = self.copies.take_ordered() {
-            self.records.ordered(&ordered.deltas);
+            self.records.record_losses(&ordered.deltas);
             let members = self.committed.members();
             self.controller.unsuitable.extend(members.removed().iter().map(|node| node.value()));
             self.controller.suspended = members.suspended().keys().copied().collect();
-            let verdict = self.controller.ordered(&ordered, state);
+            let verdict = self.controller.on_command(&ordered, state);
             self.judge(Rule::Efficiency, verdict);
-            self.placed(&ordered.deltas);
+            self.on_metadata_change(&ordered.deltas);
         }
         if let Some(metadata) = self.copies.metadata() {
-            self.health.note_factors(metadata, self.now);
+            self.health.record_factors(metadata, self.now);
         }
-        let verdict = self.procedures.judge_members(self.committed.members(), self.now);
+        let verdict = self.procedures.check_members(self.committed.members(), self.now);
         self.note(verdict);
     }
 
     /// Records committed changes of the metadata.
-    fn placed(&mut self, deltas: &[Delta]) {
+    fn on_metadata_change(&mut self, deltas: &[Delta]) {
         if !deltas.is_empty() {
-            self.health.placed = self.now;
-            self.service.placed(self.copies.metadata(), self.now);
+            self.health.placement_changed_at = self.now;
+            self.service.on_placement(self.copies.metadata(), self.now);
         }
         self.count_if(Rule::CompleteCopies, deltas.iter().any(|delta| matches!(delta, Delta::Partition(_))));
     }
 
     /// Checks the work of one step of `node`.
     pub fn works(&mut self, node: u64, effort: u64) {
-        self.note(resources::judge_effort(node, effort));
+        self.note(resources::check_effort(node, effort));
     }
 
     /// Checks the fencing token of a leader.
     pub fn shows_token(&mut self, node: u64, token: Term) {
-        if !self.clusters.is_elsewhere(node) {
-            let verdict = self.tokens.shows(node, token);
-            self.judge(Rule::FencingTokens, verdict.and(self.promises.leads(node, token)));
+        if !self.clusters.is_foreign(node) {
+            let verdict = self.tokens.check_token(node, token);
+            self.judge(Rule::FencingTokens, verdict.and(self.promises.check_token(node, token)));
         }
     }
 
     /// Checks that `node` was not elected while another node still has a lease for reads. `leases` has the nodes with one,
     /// and the terms of these leases.
     pub fn elected(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
-        if !self.clusters.is_elsewhere(node) {
+        if !self.clusters.is_foreign(node) {
             let of_this_cluster =
-                leases.iter().copied().filter(|(holder, _)| !self.clusters.is_elsewhere(*holder));
-            let verdict = read_leases::judge(node, term, &of_this_cluster.collect::<Vec<_>>());
+                leases.iter().copied().filter(|(holder, _)| !self.clusters.is_foreign(*holder));
+            let verdict = read_leases::check(node, term, &of_this_cluster.collect::<Vec<_>>());
             self.note(verdict);
         }
     }
@@ -147,7 +147,7 @@ impl Checkers {
     /// Checks the gossip state of `node`, if it gossips.
     pub fn gossips(&mut self, node: u64, swim: Option<&Swim>) {
         if let Some(swim) = swim {
-            let verdict = self.gossip.settled(node, swim);
+            let verdict = self.gossip.on_drained(node, swim);
             self.judge(Rule::Gossip, verdict);
         }
     }

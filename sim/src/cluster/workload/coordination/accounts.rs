@@ -18,7 +18,7 @@ use crate::cluster::app::formats::UNMODELLED;
 use crate::cluster::checkers::transactions::begins;
 use crate::cluster::checkers::{Observation, Rule, When};
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, random_lifetime};
 use crate::cluster::world::names::Names;
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
@@ -38,7 +38,7 @@ struct Accountant<'a> {
 }
 
 /// Works until its session expires. Sends no transaction before `transacts_at`, in milliseconds.
-pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at: u64) {
+pub(super) async fn run_accountant(actor: &Actor, client: &Client, name: u64, transacts_at: u64) {
     let keys = Keys::draw(actor, client);
     let mut accountant = Accountant {
         actor,
@@ -51,23 +51,23 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
     let mut values = (0..).map(|count| Bytes::from(format!("{name:x}.{count}")));
     let mut value = || values.next().unwrap_or_default();
     while actor.millis_elapsed() < transacts_at && !actor.is_over() {
-        accountant.write_plainly(value()).await;
+        accountant.write_without_transaction(value()).await;
         accountant.read().await;
         actor.pause(5, 150).await;
     }
     let Ok((_, metadata)) = actor.call(client.metadata()).await else { return };
     accountant.spares_recipes = metadata.feature_level() >= SYSTEM_KEYS && !accountant.keys.has_prefix();
-    let Ok(session) = actor.call(accountant.keys.client.open_session(draw_lifetime(actor))).await else {
+    let Ok(session) = actor.call(accountant.keys.client.open_session(random_lifetime(actor))).await else {
         return;
     };
-    while actor.works_on(Traffic::Log) {
+    while actor.is_active(Traffic::Log) {
         match actor.below(13) {
             12 => accountant.write_and_read_the_past(value()).await,
             0 | 1 => accountant.scan().await,
             2 | 3 => _ = accountant.read().await,
-            4 => accountant.write_plainly(value()).await,
-            5 if actor.one_in(8) => return actor.demand(session.end()).await,
-            5 => actor.demand(session.renew()).await,
+            4 => accountant.write_without_transaction(value()).await,
+            5 if actor.one_in(8) => return actor.call_ignoring_result(session.end()).await,
+            5 => actor.call_ignoring_result(session.renew()).await,
             _ => {
                 // Several commands of the session are in flight at once.
                 let transact = |value| accountant.transact(&session, value);
@@ -179,15 +179,15 @@ impl Accountant<'_> {
         if let Err(refusal @ ClientError::Refused(_)) = self.actor.call(client.transact(&transaction)).await
             && self.actor.call(client.get(UNMODELLED)).await == Ok(Some(value))
         {
-            let what = format!("a transaction has written a key, and then failed: {refusal}");
-            self.actor.violate(Rule::Transactions, what);
+            let description = format!("a transaction has written a key, and then failed: {refusal}");
+            self.actor.violate(Rule::Transactions, description);
         }
     }
 
     /// Reads a page of the accounts, as they are or as they were.
     async fn scan(&mut self) {
         let actor = self.actor;
-        let meanwhile = actor.meanwhile();
+        let window = actor.linearization_window();
         let reads_past = self.known_at > LogIndex::default() && actor.one_in(3);
         let at = reads_past.then_some(self.known_at);
         let limit = if actor.one_in(3) { 2 } else { 100 };
@@ -199,7 +199,7 @@ impl Accountant<'_> {
         let range = self.keys.range_in_store(self.keys.accounts());
         let read = (range, self.keys.page_in_store(page.clone()));
         if at.is_none() {
-            actor.claim(meanwhile, read.clone(), |(range, page), state| {
+            actor.claim(window, read.clone(), |(range, page), state| {
                 Some(begins(page, &state.entries(range)?))
             });
         }
@@ -213,7 +213,7 @@ impl Accountant<'_> {
     /// Sends one of the reads whose results have no index.
     async fn read(&self) -> Option<()> {
         let Accountant { actor, keys, .. } = self;
-        let meanwhile = actor.meanwhile();
+        let window = actor.linearization_window();
         let key = keys.account(actor);
         let stored = keys.key_in_store(&key);
         let range = keys.range_in_store(keys.accounts());
@@ -223,17 +223,15 @@ impl Accountant<'_> {
         match actor.below(4) {
             0 => {
                 let value = actor.call(keys.client.get(key)).await.ok()?;
-                actor.claim(meanwhile, value, move |value, state| state.has_value(&stored, value.as_ref()));
+                actor.claim(window, value, move |value, state| state.has_value(&stored, value.as_ref()));
             }
             1 => {
                 let version = actor.call(keys.client.version(key)).await.ok()?;
-                actor.claim(meanwhile, version, move |version, state| {
-                    Some(state.version(&stored)? == *version)
-                });
+                actor.claim(window, version, move |version, state| Some(state.version(&stored)? == *version));
             }
             2 => {
                 let count = actor.call(Client::count(&keys.client, keys.accounts())).await.ok()?;
-                actor.claim(meanwhile, count, move |count, state| {
+                actor.claim(window, count, move |count, state| {
                     Some(to_u64(state.entries(&range)?.len()) == *count)
                 });
             }
@@ -244,7 +242,7 @@ impl Accountant<'_> {
                 let has_pages = found.len() > Knob::ScanKeys.or(usize::MAX)
                     || Knob::ScanBytes.or(usize::MAX) < usize::MAX;
                 // Before the first transaction, the pages of one read may show different states.
-                actor.claim(meanwhile, found, move |found, state| {
+                actor.claim(window, found, move |found, state| {
                     Some(state.entries(&range)? == *found || (has_pages && !state.has_history))
                 });
             }
@@ -267,15 +265,17 @@ impl Accountant<'_> {
     }
 
     /// Sends one of the writes that need no transaction of the program. Later reads show their effects.
-    async fn write_plainly(&self, value: Bytes) {
+    async fn write_without_transaction(&self, value: Bytes) {
         let client = &self.keys.client;
         let key = self.keys.account(self.actor);
         let expected = self.known.get(&key).map(|entry| entry.value.clone());
         match self.actor.below(4) {
-            0 => self.actor.demand(client.compare_and_set(key, expected, value)).await,
+            0 => self.actor.call_ignoring_result(client.compare_and_set(key, expected, value)).await,
             // A deletion is a transaction.
-            1 if self.known_at > LogIndex::default() => self.actor.demand(client.delete(key)).await,
-            _ => self.actor.demand(client.put(key, value)).await,
+            1 if self.known_at > LogIndex::default() => {
+                self.actor.call_ignoring_result(client.delete(key)).await
+            }
+            _ => self.actor.call_ignoring_result(client.put(key, value)).await,
         }
     }
 }

@@ -37,7 +37,7 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
     let client = actor.open(Caller::Client);
     actor.wait_until(window.begins).await;
     while actor.millis_elapsed() < window.ends {
-        actor.demand(client.propose(probe())).await;
+        actor.call_ignoring_result(client.propose(probe())).await;
         sleep(INTERVAL).await;
     }
     // Only a command after the last wrong result has been compared can show that the node agrees again. This one also repairs
@@ -52,5 +52,5 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
 pub(in crate::cluster::workload) async fn send_poison(actor: Actor, window: Window) {
     let client = actor.open(Caller::Client);
     actor.wait_until(window.begins).await;
-    actor.demand(client.propose(poison())).await;
+    actor.call_ignoring_result(client.propose(poison())).await;
 }

@@ -14,43 +14,44 @@ const ACCOUNTS: u64 = 5;
 pub(super) struct Keys {
     pub(super) client: Client,
     /// The part of each key that the client adds, and the part that the program writes.
-    added: &'static str,
-    written: &'static str,
+    client_prefix: &'static str,
+    key_prefix: &'static str,
 }
 
 impl Keys {
     /// Gives the client a prefix in half of the cases.
     pub(super) fn draw(actor: &Actor, client: &Client) -> Keys {
-        let (added, written) = if actor.one_in(2) { (PREFIX, "") } else { ("", PREFIX) };
-        let client = if added.is_empty() { client.clone() } else { client.with_prefix(added) };
-        Keys { client, added, written }
+        let (client_prefix, key_prefix) = if actor.one_in(2) { (PREFIX, "") } else { ("", PREFIX) };
+        let client =
+            if client_prefix.is_empty() { client.clone() } else { client.with_prefix(client_prefix) };
+        Keys { client, client_prefix, key_prefix }
     }
 
     pub(super) fn has_prefix(&self) -> bool {
-        !self.added.is_empty()
+        !self.client_prefix.is_empty()
     }
 
     /// Draws the key of an account.
     pub(super) fn account(&self, actor: &Actor) -> Bytes {
-        Bytes::from(format!("{}account {}", self.written, actor.below(ACCOUNTS)))
+        Bytes::from(format!("{}account {}", self.key_prefix, actor.below(ACCOUNTS)))
     }
 
     /// Returns the range of all accounts.
     pub(super) fn accounts(&self) -> Range {
-        Range::prefix(format!("{}account ", self.written))
+        Range::prefix(format!("{}account ", self.key_prefix))
     }
 
     /// Returns the range of all keys of the workload.
     pub(super) fn all(&self) -> Range {
-        Range::prefix(self.written)
+        Range::prefix(self.key_prefix)
     }
 
     pub(super) fn key_in_store(&self, key: &[u8]) -> Bytes {
-        [self.added.as_bytes(), key].concat().into()
+        [self.client_prefix.as_bytes(), key].concat().into()
     }
 
     pub(super) fn range_in_store(&self, range: Range) -> Range {
-        if self.has_prefix() { range.within(self.added.as_bytes()) } else { range }
+        if self.has_prefix() { range.within(self.client_prefix.as_bytes()) } else { range }
     }
 
     pub(super) fn page_in_store(&self, mut page: Page) -> Page {

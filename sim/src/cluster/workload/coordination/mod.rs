@@ -36,9 +36,9 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn draw(choices: &mut Stream) -> Plan {
-        let recipes = [Recipe::draw(choices), Recipe::draw(choices)];
-        Plan { recipes, transacts_at: if choices.chance(1, 3) { 3000 } else { 1000 } }
+    pub(super) fn draw(rng: &mut Stream) -> Plan {
+        let recipes = [Recipe::draw(rng), Recipe::draw(rng)];
+        Plan { recipes, transacts_at: if rng.chance(1, 3) { 3000 } else { 1000 } }
     }
 
     /// Returns a program by its number, from 0. It starts again after each error or crash.
@@ -55,11 +55,11 @@ impl Plan {
                 let client = actor.start();
                 let name = actor.number << 32 | start;
                 match number % 6 {
-                    2 => accounts::keep(&actor, &client, name, self.transacts_at).await,
+                    2 => accounts::run_accountant(&actor, &client, name, self.transacts_at).await,
                     3 => watcher::watch(&actor, &client, name).await,
                     5 if has_ledger => generator::program(actor.clone(), Role::Teller).await,
                     5 => watcher::watch(&actor, &client, name).await,
-                    _ => recipes::take_part(&actor, &client, name, self.recipes).await,
+                    _ => recipes::participate(&actor, &client, name, self.recipes).await,
                 }
                 actor.pause(50, 700).await;
             }

@@ -14,7 +14,7 @@ use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{Observation, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, Phase, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, Phase, random_lifetime};
 use crate::kit::runtime::choice::pick;
 
 /// Number of permits of the semaphore.
@@ -33,9 +33,9 @@ pub(super) enum Recipe {
 }
 
 impl Recipe {
-    pub(super) fn draw(choices: &mut Stream) -> Recipe {
+    pub(super) fn draw(rng: &mut Stream) -> Recipe {
         use Recipe::{Barrier, Election, Lock, Semaphore, Service};
-        *pick(choices, &[Lock, Lock, Lock, Lock, Election, Semaphore, Semaphore, Barrier, Barrier, Service])
+        *pick(rng, &[Lock, Lock, Lock, Lock, Election, Semaphore, Semaphore, Barrier, Barrier, Service])
     }
 }
 
@@ -48,10 +48,10 @@ struct Participant<'a> {
 }
 
 /// Takes part until the lease is lost. `name` is unique in the run.
-pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes: [Recipe; 2]) {
-    let Ok(lease) = actor.call(Client::lease(client, draw_lifetime(actor))).await else { return };
+pub(super) async fn participate(actor: &Actor, client: &Client, name: u64, recipes: [Recipe; 2]) {
+    let Ok(lease) = actor.call(Client::lease(client, random_lifetime(actor))).await else { return };
     if actor.one_in(4) {
-        actor.demand(lease.set_description(format!("program {name:x}"))).await;
+        actor.call_ignoring_result(lease.set_description(format!("program {name:x}"))).await;
     }
     let participant =
         |half: u8| Participant { actor, client, lease: &lease, name: format!("{name:x}.{half}") };
@@ -59,7 +59,7 @@ pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes
     let second = participant(1);
     tokio::join!(biased; first.run(recipes), second.run(recipes));
     if actor.one_in(2) {
-        actor.demand(lease.end()).await;
+        actor.call_ignoring_result(lease.end()).await;
     }
 }
 
@@ -67,7 +67,7 @@ impl Participant<'_> {
     async fn run(&self, recipes: [Recipe; 2]) {
         let actor = self.actor;
         let mut barrier = 0_u64;
-        while actor.works_on(Traffic::Log) && self.relies_on_lease() && !actor.one_in(30) {
+        while actor.is_active(Traffic::Log) && self.relies_on_lease() && !actor.one_in(30) {
             let recipe = if actor.one_in(3) { recipes[1] } else { recipes[0] };
             let (queue, turn) = match recipe {
                 Recipe::Lock if actor.one_in(3) => (Queue::Lock, Turn::Shared),
@@ -76,7 +76,7 @@ impl Participant<'_> {
                 Recipe::Semaphore => (Queue::Semaphore, Turn::Permits(PERMITS)),
                 Recipe::Service => (Queue::Service, Turn::Always),
                 Recipe::Barrier => {
-                    if self.meet(&format!("{}.{barrier}", self.name)).await.is_err() {
+                    if self.pass_barrier(&format!("{}.{barrier}", self.name)).await.is_err() {
                         // The entries of a failed round may still be there, and would count in the next one.
                         barrier += 1;
                     }
@@ -102,9 +102,9 @@ impl Participant<'_> {
     /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
     async fn enter(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
-        let patience = self.actor.millis(1, 200);
+        let wait_timeout = self.actor.millis(1, 200);
         let lease =
-            if actor.one_in(8) { Lease::with_timeout(self.lease, patience) } else { self.lease.clone() };
+            if actor.one_in(8) { Lease::with_timeout(self.lease, wait_timeout) } else { self.lease.clone() };
         let entered = actor.call(async {
             match (queue, turn) {
                 (Queue::Election, _) => lease.elect(RECIPE, self.name.clone()).await,
@@ -115,7 +115,7 @@ impl Participant<'_> {
             }
         });
         if actor.one_in(6) {
-            timeout(patience, entered).await.map_err(|_| ClientError::NotFree)?
+            timeout(wait_timeout, entered).await.map_err(|_| ClientError::NotFree)?
         } else {
             entered.await
         }
@@ -132,14 +132,14 @@ impl Participant<'_> {
         let actor = self.actor;
         let mut tenure = self.tenure(&guard, queue.prefix(RECIPE), turn);
         let time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
-        let works = async {
+        let work = async {
             self.use_place(&guard, queue, turn).await;
             actor.before(Phase::Over, sleep(time)).await;
         };
         tokio::select! {
             biased;
             () = guard.lost() => {}
-            () = works => {}
+            () = work => {}
         }
         tenure.until = actor.moment().now;
         actor.observe(Observation::Held(tenure));
@@ -147,9 +147,9 @@ impl Participant<'_> {
         if actor.fails_one_in(8) {
             actor.crash(self.client);
         } else if actor.one_in(12) {
-            self.have_broken(&guard, queue).await;
+            self.break_own_lock(&guard, queue).await;
         } else if !actor.one_in(4) {
-            actor.demand(guard.release()).await;
+            actor.call_ignoring_result(guard.release()).await;
         }
     }
 
@@ -157,7 +157,7 @@ impl Participant<'_> {
     async fn use_place(&self, guard: &LockGuard, queue: Queue, turn: Turn) {
         let client = self.client;
         match (self.actor.below(6), queue) {
-            (0 | 1, _) => self.actor.demand(guard.set_value(self.name.clone())).await,
+            (0 | 1, _) => self.actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
             (2, _) => {
                 // Below this feature level, a plain write takes the key from its session.
                 let is_safe = self
@@ -168,12 +168,12 @@ impl Participant<'_> {
                 if let Some(key) = self.key_of(guard, queue).await
                     && is_safe
                 {
-                    self.actor.demand(client.put(key, "overwritten")).await;
+                    self.actor.call_ignoring_result(client.put(key, "overwritten")).await;
                 }
             }
             // A tool that copies keys leaves one without a session in the queue.
             (4, _) if self.actor.one_in(8) => {
-                self.actor.demand(client.put(format!("{}copy", queue.prefix(RECIPE)), "")).await
+                self.actor.call_ignoring_result(client.put(format!("{}copy", queue.prefix(RECIPE)), "")).await
             }
             (5, _) if turn == Turn::First => drop(self.evict_waiter(guard, queue).await),
             (_, _) => {}
@@ -183,11 +183,11 @@ impl Participant<'_> {
     /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
     async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
         let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE)))).await.ok()?;
-        let (own, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
+        let (own_key, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
         let (waiter, _) =
             self.actor.pick(entries.iter().filter(|(_, other)| other.created > entry.created))?;
         let eviction = Transaction::new()
-            .when(own.clone(), Test::CreatedAt(entry.created))
+            .when(own_key.clone(), Test::CreatedAt(entry.created))
             .then(Operation::delete(waiter.clone()));
         self.actor.call(self.client.transact(&eviction)).await.ok().map(drop)
     }
@@ -198,17 +198,17 @@ impl Participant<'_> {
     }
 
     /// Deletes the key of its place, as a careless operator might, and waits until the guard notices.
-    async fn have_broken(&self, guard: &LockGuard, queue: Queue) {
+    async fn break_own_lock(&self, guard: &LockGuard, queue: Queue) {
         if let Some(key) = self.key_of(guard, queue).await
             && self.actor.call(self.client.delete(key)).await == Ok(true)
         {
             guard.lost().await;
-            self.actor.reach(Mark::LockBroken);
+            self.actor.hit(Mark::LockBroken);
         }
     }
 
     /// Sends all participants of one round to a barrier, at different times.
-    async fn meet(&self, name: &str) -> Result<(), ClientError> {
+    async fn pass_barrier(&self, name: &str) -> Result<(), ClientError> {
         let actor = self.actor;
         let waits = self.actor.one_in(2);
         let pass = || async {
@@ -219,7 +219,7 @@ impl Participant<'_> {
             if waits { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };
         tokio::try_join!(biased; pass(), pass(), pass())?;
-        actor.reach(Mark::BarrierPassed);
+        actor.hit(Mark::BarrierPassed);
         Ok(())
     }
 }

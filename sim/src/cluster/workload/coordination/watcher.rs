@@ -14,7 +14,7 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Prefix of keys that nobody writes.
-const QUIET: &str = "unused/";
+const UNUSED_PREFIX: &str = "unused/";
 
 /// Watches until the history lacks its position. `name` is unique in the run.
 pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
@@ -28,7 +28,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
         4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(RECIPE)),
         5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(RECIPE)),
-        6 | 7 => Range::prefix(QUIET),
+        6 | 7 => Range::prefix(UNUSED_PREFIX),
         _ => keys.accounts(),
     };
     let opened = if range == Range::prefix(Queue::Election.prefix(RECIPE)) {
@@ -39,11 +39,11 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         actor.call(keys.client.watch(range.clone(), None)).await
     };
     let Ok(mut watch) = opened else { return };
-    if range == Range::prefix(QUIET) {
+    if range == Range::prefix(UNUSED_PREFIX) {
         // Meanwhile the changes of other keys displace its position from the history.
         actor.pause(500, 3000).await;
     }
-    while actor.works_on(Traffic::Log) {
+    while actor.is_active(Traffic::Log) {
         let after = watch.after();
         // A watch that stops waiting misses nothing.
         match actor.before(Phase::Over, timeout(actor.millis(50, 7000), actor.call(watch.next()))).await {
@@ -55,7 +55,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
             Some(Ok(Err(ClientError::Refused(_)))) => {
                 let range = keys.range_in_store(range);
                 actor.observe(Observation::Compacted { range, after, until: actor.moment().last });
-                return actor.reach(Mark::WatchCompacted);
+                return actor.hit(Mark::WatchCompacted);
             }
             Some(Ok(Err(_))) => actor.pause(50, 500).await,
             Some(Err(_)) | None if watch.after() > after => {
@@ -73,7 +73,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
             && let Ok(resumed) = actor.call(keys.client.watch(range.clone(), Some(watch.after()))).await
         {
             watch = resumed;
-            actor.reach(Mark::WatchContinued);
+            actor.hit(Mark::WatchContinued);
         }
     }
 }

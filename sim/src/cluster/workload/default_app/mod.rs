@@ -65,9 +65,9 @@ impl DefaultApp {
         }
     }
 
-    fn value(&self, ticket: Ticket, choices: &mut Stream) -> Bytes {
+    fn value(&self, ticket: Ticket, rng: &mut Stream) -> Bytes {
         let mut value = format!("{}.{}", ticket.client, ticket.operation);
-        let length = to_usize(choices.below(self.value_bytes_max));
+        let length = to_usize(rng.below(self.value_bytes_max));
         while value.len() < length {
             value.push('-');
         }
@@ -106,10 +106,10 @@ impl Application for DefaultApp {
             disk.set_capacity(limits.capacity);
             stored = stored.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
         }
-        let both =
+        let machine_with_map =
             WithMap::new(stored.journal_bytes(limits.journal_bytes).transfer_rate(limits.transfer_rate));
         let since = if self.program == Program::MapUpgrade { 2 } else { 1 };
-        Ok(IndirectMachine::new(Binary::OnDisk(both.machine_since(since))))
+        Ok(IndirectMachine::new(Binary::OnDisk(machine_with_map.machine_since(since))))
     }
 
     fn is_built_in(&self) -> bool {
@@ -134,33 +134,33 @@ impl Application for DefaultApp {
 
     fn check(&self, machine: &Self::Machine) -> Result<(), String> {
         match machine.get_ref() {
-            Binary::First(both) => both.machine().state().audit(),
-            Binary::Second(both) => both.machine().state().audit(),
+            Binary::First(machine_with_map) => machine_with_map.machine().state().audit(),
+            Binary::Second(machine_with_map) => machine_with_map.machine().state().audit(),
             // A ledger on disk audits itself.
             Binary::Map(_) | Binary::OnDisk(_) | Binary::Other(_) => Ok(()),
         }
     }
 
-    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call {
-        let value = self.value(ticket, choices);
-        let shared = Bytes::from(format!("shared {}", choices.below(self.shared_keys)));
+    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
+        let value = self.value(ticket, rng);
+        let shared = Bytes::from(format!("shared {}", rng.below(self.shared_keys)));
         let own = Bytes::from(format!("own {}", ticket.client));
-        if ticket.client.is_multiple_of(3) && choices.chance(9, 10) {
+        if ticket.client.is_multiple_of(3) && rng.chance(9, 10) {
             // This client mostly reads: it detects a deposed leader that still answers queries.
             return Call::Query(shared);
         }
-        if self.sets_alarms && choices.chance(1, 16) {
-            return Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::Alarm(choices.below(1000))));
+        if self.sets_alarms && rng.chance(1, 16) {
+            return Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::Alarm(rng.below(1000))));
         }
-        if self.program != Program::Map && choices.chance(1, 4) {
+        if self.program != Program::Map && rng.chance(1, 4) {
             // While the ledger is being introduced, the meaning of a query would change between two commands.
-            return if self.program != Program::MapUpgrade && choices.chance(1, 3) {
-                Call::Query(Typed::<Ledger<2>>::query_of(&ledger::Query::draw(choices)))
+            return if self.program != Program::MapUpgrade && rng.chance(1, 3) {
+                Call::Query(Typed::<Ledger<2>>::query_of(&ledger::Query::draw(rng)))
             } else {
-                Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::draw(choices)))
+                Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::draw(rng)))
             };
         }
-        let command = match choices.below(12) {
+        let command = match rng.below(12) {
             0 | 1 => Command::Put { key: own, value },
             2 => Command::Get { key: own },
             3 => return Call::Query(own),

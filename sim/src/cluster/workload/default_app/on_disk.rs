@@ -37,7 +37,7 @@ pub(in crate::cluster::workload) const DISCARD: &[u8] = b"discard";
 /// Like `HOARD`, but `grows` overlooks it, as its default would.
 pub(in crate::cluster::workload) const HIDDEN_HOARD: &[u8] = &[b'h'; 800];
 /// First byte of the key of such a row, and the length of its value.
-const HOARDED: &[u8] = &[0xff];
+const HOARD_KEY_PREFIX: &[u8] = &[0xff];
 const HOARDED_BYTES: usize = 16_000;
 
 /// The content of the file as which the database is copied.
@@ -57,7 +57,7 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     /// The state with the open transaction; `None` until it is read from the rows.
     ledger: Option<Typed<Ledger<RELEASE>>>,
     /// The version under which that state has changed, if it differs from the rows.
-    changed: Option<u16>,
+    dirty_version: Option<u16>,
 }
 
 impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
@@ -71,7 +71,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             copies_file: limits.copies_file,
             retention: Retention::new(limits.journal_bytes),
             ledger: None,
-            changed: None,
+            dirty_version: None,
         };
         ledger.transaction()?.open_table(ROWS)?;
         ledger.commit(&[], false)?;
@@ -97,7 +97,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     ) -> DatabaseResult<T> {
         // A call on a large database misses the cache, so it can fail on one node only.
         self.disk.read(0, &mut [0])?;
-        self.changed = Some(context.version);
+        self.dirty_version = Some(context.version);
         let ledger = self.ledger()?;
         let result = change(ledger);
         ledger.state().audit()?;
@@ -108,7 +108,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     fn save(&mut self, version: u16) -> DatabaseResult<()> {
         let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
-        rows.retain_in(..HOARDED, |_, _| false)?;
+        rows.retain_in(..HOARD_KEY_PREFIX, |_, _| false)?;
         for (number, slice) in (0_u16..).zip(state.chunks(ROW_BYTES)) {
             rows.insert(&number.to_be_bytes()[..], slice)?;
         }
@@ -127,9 +127,12 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
         if command == HOARD || command == HIDDEN_HOARD {
-            self.insert(&[HOARDED, &context.index.value().to_be_bytes()].concat(), &[1; HOARDED_BYTES])?;
+            self.insert(
+                &[HOARD_KEY_PREFIX, &context.index.value().to_be_bytes()].concat(),
+                &[1; HOARDED_BYTES],
+            )?;
         } else if command == DISCARD {
-            self.transaction()?.open_table(ROWS)?.retain_in(HOARDED.., |_, _| false)?;
+            self.transaction()?.open_table(ROWS)?.retain_in(HOARD_KEY_PREFIX.., |_, _| false)?;
         }
         Ok(self.change(context, |ledger| ledger.try_apply(context, command))??)
     }
@@ -184,7 +187,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     fn clear(&mut self) -> DatabaseResult<()> {
         self.ledger = None;
-        self.changed = None;
+        self.dirty_version = None;
         let transaction = self.transaction()?;
         transaction.delete_table(JOURNAL)?;
         transaction.delete_table(ROWS)?;
@@ -194,7 +197,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
         self.retention.commit(journal)?;
-        if let Some(version) = self.changed.take() {
+        if let Some(version) = self.dirty_version.take() {
             self.save(version)?;
         }
         let mut transaction = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
@@ -232,7 +235,7 @@ impl<const RELEASE: u16> Rows<RELEASE> {
     fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
         let mut ledger = Typed::default();
         let mut state = Vec::new();
-        for row in self.transaction.open_table(ROWS)?.range(..HOARDED)? {
+        for row in self.transaction.open_table(ROWS)?.range(..HOARD_KEY_PREFIX)? {
             let (_, value) = row?;
             state.extend_from_slice(value.value());
         }
@@ -265,7 +268,7 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
         let rows = self.transaction.open_table(ROWS)?;
         for row in rows.range::<&[u8]>((after.map_or(Unbounded, Excluded), Unbounded))? {
             let (key, value) = row?;
-            self.age.note_read(key.value().len() + value.value().len());
+            self.age.record_read(key.value().len() + value.value().len());
             if !visit(key.value(), value.value()) {
                 break;
             }
@@ -278,7 +281,7 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
     }
 
     fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
-        self.age.note_read(buffer.len());
+        self.age.record_read(buffer.len());
         buffer.copy_from_slice(&self.dump()?[to_usize(offset)..][..buffer.len()]);
         Ok(())
     }

@@ -9,7 +9,7 @@ use rivven_cluster::state_machine::{DatabaseResult, JournalChange};
 
 /// The open views of a database.
 pub(super) struct Retention {
-    allowance: u64,
+    budget: u64,
     /// Bytes of all records with calls.
     written: u64,
     views: Mutex<Vec<Weak<ViewAge>>>,
@@ -23,15 +23,15 @@ pub(super) struct ViewAge {
 }
 
 impl ViewAge {
-    pub(super) fn note_read(&self, bytes: usize) {
+    pub(super) fn record_read(&self, bytes: usize) {
         self.read.fetch_add(to_u64(bytes), Ordering::Relaxed);
     }
 }
 
 impl Retention {
     pub(super) fn new(journal_bytes: u64) -> Retention {
-        let allowance = journal_bytes.max(to_u64(Knob::ReaderBytes.or(16 << 20)));
-        Retention { allowance, written: 0, views: Mutex::default() }
+        let budget = journal_bytes.max(to_u64(Knob::ReaderBytes.or(16 << 20)));
+        Retention { budget, written: 0, views: Mutex::default() }
     }
 
     pub(super) fn open_view(&self) -> Arc<ViewAge> {
@@ -48,7 +48,7 @@ impl Retention {
         for record in calls.filter_map(|(_, record)| record.as_ref()) {
             for view in views.iter().filter_map(Weak::upgrade) {
                 let retained = self.written - view.opened_at;
-                let limit = self.allowance + view.read.load(Ordering::Relaxed);
+                let limit = self.budget + view.read.load(Ordering::Relaxed);
                 if retained > limit {
                     return Err(format!(
                         "a view retains {retained} bytes of calls, but may retain only {limit}"

@@ -10,18 +10,18 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::quic::SessionStatus;
 use rivven_cluster::session::SessionSelector;
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::When;
 use crate::cluster::workload::stage::Actor;
 
-pub(super) async fn call(caller: &mut Caller) -> Made {
+pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let absent: Principal = "absent.client".parse().expect("a valid name");
     let Caller { actor, client, .. } = &*caller;
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     match actor.below(8) {
         0 => {
             let policy = caller.privileged(actor.call(client.policy()).await)?;
-            actor.claim(meanwhile, policy, |policy, state| Some(*policy == *state.policy));
+            actor.claim(window, policy, |policy, state| Some(*policy == *state.policy));
         }
         1 => {
             let grants = actor.call(client.own_grants()).await.ok()?;
@@ -35,9 +35,9 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
             let began = actor.moment().committed;
             let sessions = caller.privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
             if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
-                let meanwhile = actor.meanwhile();
+                let window = actor.linearization_window();
                 let found = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
-                actor.claim(meanwhile, found, move |found, state| {
+                actor.claim(window, found, move |found, state| {
                     let expected = state.sessions.as_ref()?.contains_key(&id).then_some(id);
                     Some(found.iter().map(|session| session.id).eq(expected))
                 });
@@ -58,7 +58,7 @@ fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
         let end = if page.len() < length { Bound::Unbounded } else { Bound::Included(last) };
         actor.claim(When::Since(began), page.to_vec(), move |page, state| {
             let open = state.sessions.as_ref()?.range((Bound::Excluded(after), end));
-            Some(page.iter().map(|it| (&it.id, &it.lifetime)).eq(open))
+            Some(page.iter().map(|session| (&session.id, &session.lifetime)).eq(open))
         });
         after = last;
     }
@@ -67,48 +67,48 @@ fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
     });
 }
 
-async fn change(caller: &Caller, name: Principal) -> Made {
+async fn change(caller: &Caller, name: Principal) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let grant = Grant::new(Access::Read, Resource::Key, actor.pick(["a/", "b/"])?);
     let grants = vec![grant.clone()];
     let revocation = Revocation::Name(name);
-    let meanwhile = actor.meanwhile();
-    let way = actor.pick([
-        Way::Restrict,
-        Way::Grant,
-        Way::Withdraw,
-        Way::Unrestrict,
-        Way::Revoke,
-        Way::Reinstate,
+    let window = actor.linearization_window();
+    let kind = actor.pick([
+        PolicyChange::Restrict,
+        PolicyChange::Grant,
+        PolicyChange::Withdraw,
+        PolicyChange::Unrestrict,
+        PolicyChange::Revoke,
+        PolicyChange::Reinstate,
     ])?;
     let change = async {
-        match way {
-            Way::Restrict => client.restrict(name, grants).await,
-            Way::Grant => client.grant(name, grants).await,
-            Way::Withdraw => client.withdraw(name, grants).await,
-            Way::Unrestrict => client.unrestrict(name).await,
-            Way::Revoke => client.revoke(revocation).await,
-            Way::Reinstate => client.reinstate(revocation).await,
+        match kind {
+            PolicyChange::Restrict => client.restrict(name, grants).await,
+            PolicyChange::Grant => client.grant(name, grants).await,
+            PolicyChange::Withdraw => client.withdraw(name, grants).await,
+            PolicyChange::Unrestrict => client.unrestrict(name).await,
+            PolicyChange::Revoke => client.revoke(revocation).await,
+            PolicyChange::Reinstate => client.reinstate(revocation).await,
         }
     };
     caller.privileged(actor.call(change).await)?;
-    actor.claim(meanwhile, way, move |way, state| {
+    actor.claim(window, kind, move |kind, state| {
         let grants = state.policy.grants_of(&name);
-        let is_revoked = state.policy.revocations().any(|it| *it == revocation);
-        Some(match way {
-            Way::Restrict => grants == Some(core::slice::from_ref(&grant)),
-            Way::Grant => grants.is_some_and(|grants| grants.contains(&grant)),
-            Way::Withdraw => grants.is_some_and(|grants| !grants.contains(&grant)),
-            Way::Unrestrict => grants.is_none(),
-            Way::Revoke => is_revoked,
-            Way::Reinstate => !is_revoked,
+        let is_revoked = state.policy.revocations().any(|revoked| *revoked == revocation);
+        Some(match kind {
+            PolicyChange::Restrict => grants == Some(core::slice::from_ref(&grant)),
+            PolicyChange::Grant => grants.is_some_and(|grants| grants.contains(&grant)),
+            PolicyChange::Withdraw => grants.is_some_and(|grants| !grants.contains(&grant)),
+            PolicyChange::Unrestrict => grants.is_none(),
+            PolicyChange::Revoke => is_revoked,
+            PolicyChange::Reinstate => !is_revoked,
         })
     });
     Some(())
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum PolicyChange {
     Restrict,
     Grant,
     Withdraw,

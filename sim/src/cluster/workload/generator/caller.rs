@@ -9,10 +9,10 @@ use rivven_cluster::quic::JoinToken;
 use rivven_cluster::{Client, PartitionManager, node};
 
 use crate::cluster::workload::records::share;
-use crate::cluster::workload::stage::{Actor, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, random_lifetime};
 
 /// `None` if a call has ended early, because it lacks an argument or has failed. The checkers have seen any failure.
-pub(super) type Made = Option<()>;
+pub(super) type CallResult = Option<()>;
 
 pub(super) struct Caller {
     pub(super) actor: Actor,
@@ -77,7 +77,7 @@ impl Caller {
     /// Returns its session, which may have expired.
     pub(super) async fn session(&mut self) -> Option<Arc<ClientSession>> {
         if self.session.is_none() {
-            let opened = self.client.open_session(draw_lifetime(&self.actor));
+            let opened = self.client.open_session(random_lifetime(&self.actor));
             self.session = self.actor.call(opened).await.ok().map(Arc::new);
         }
         self.session.clone()

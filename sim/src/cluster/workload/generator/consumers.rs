@@ -1,4 +1,4 @@
-//! Calls of consumers: reads, seeks, searches and deletions. The committed records of each partition judge their results.
+//! Calls of consumers: reads, seeks, searches and deletions. The committed records of each partition check their results.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use rivven_cluster::time::WallSeconds;
 use rivven_cluster::{Consumer, PartitionManager};
 use tokio::time::Instant;
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::records::{choose, report_records};
@@ -28,11 +28,11 @@ pub(super) struct Consumers(SortedMap<(String, u32), CheckedConsumer>);
 struct CheckedConsumer {
     consumer: Consumer,
     needs: Needs,
-    due: Option<Offset>,
+    expected_offset: Option<Offset>,
     /// Partition of the offset to which it has last moved. The topic may have been replaced since.
     sought_in: Option<PartitionId>,
     /// An offset that was committed at this time.
-    seen: Option<(Instant, Offset)>,
+    committed_sample: Option<(Instant, Offset)>,
     /// The first record of a recent read, by its partition, offset and timestamp.
     sample: Option<(PartitionId, Offset, WallSeconds)>,
     /// Offsets at which the batches that it has read begin or end.
@@ -41,33 +41,33 @@ struct CheckedConsumer {
 
 impl Consumers {
     /// Makes a call with the consumer of a random partition.
-    pub(super) async fn call(&mut self, caller: &mut Caller) -> Made {
+    pub(super) async fn call(&mut self, caller: &mut Caller) -> CallResult {
         let manager = caller.manager().await?;
         let actor = &caller.actor;
         let (topic, number) = choose(actor, &manager)?;
         let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest])?;
-        let reading = self.0.entry((topic.clone(), number)).or_insert_with(|| CheckedConsumer {
+        let checked = self.0.entry((topic.clone(), number)).or_insert_with(|| CheckedConsumer {
             consumer: Consumer::new(Arc::clone(&manager), &topic, number, start),
             needs: Needs::Topic(topic.clone()),
-            due: None,
+            expected_offset: None,
             sought_in: None,
-            seen: None,
+            committed_sample: None,
             sample: None,
             boundaries: BTreeSet::new(),
         });
-        match (actor.below(20), Consumer::position(&reading.consumer).cloned()) {
-            (0, Some(position)) => reading.consumer = Consumer::resume(manager, &topic, position),
+        match (actor.below(20), Consumer::position(&checked.consumer).cloned()) {
+            (0, Some(position)) => checked.consumer = Consumer::resume(manager, &topic, position),
             (1, Some(position)) => {
                 let offset = Offset::new(actor.below(position.offset().value() + 1));
-                reading.consumer.seek(StartAt::Offset(offset));
-                reading.due = Some(offset);
-                reading.sought_in = Some(position.partition());
+                checked.consumer.seek(StartAt::Offset(offset));
+                checked.expected_offset = Some(offset);
+                checked.sought_in = Some(position.partition());
             }
-            (2, _) => reading.offsets(actor).await?,
-            (3, Some(position)) => reading.search(actor, &manager, position.offset()).await,
-            (4, Some(position)) => reading.delete(actor, &manager, &topic, &position).await,
-            (5 | 6, Some(position)) => reading.read_batches(actor, &position).await?,
-            (_, _) => reading.read(actor).await,
+            (2, _) => checked.offsets(actor).await?,
+            (3, Some(position)) => checked.search(actor, &manager, position.offset()).await,
+            (4, Some(position)) => checked.delete(actor, &manager, &topic, &position).await,
+            (5 | 6, Some(position)) => checked.read_batches(actor, &position).await?,
+            (_, _) => checked.read(actor).await,
         }
         Some(())
     }
@@ -79,24 +79,24 @@ fn has_fencing(actor: &Actor, manager: &PartitionManager) -> bool {
 }
 
 impl CheckedConsumer {
-    async fn offsets(&mut self, actor: &Actor) -> Made {
+    async fn offsets(&mut self, actor: &Actor) -> CallResult {
         let offsets = actor.call_with(self.needs.clone(), self.consumer.offsets()).await.ok()?;
         self.check_topic(actor);
         actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
         let partition = Consumer::partition(&self.consumer)?;
-        actor.tell(ClientResponse::Trimmed { partition, start: offsets.start });
+        actor.report_response(ClientResponse::Trimmed { partition, start: offsets.start });
         Some(())
     }
 
-    async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> Made {
+    async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> CallResult {
         let read = self.consumer.next_batches(actor.millis(0, 200));
         let batches = actor.call_with(self.needs.clone(), read).await.ok()?;
-        let from = self.due.replace(batches.last()?.end()).unwrap_or(batches[0].first);
+        let from = self.expected_offset.replace(batches.last()?.end()).unwrap_or(batches[0].first);
         actor.require(self.consumer.is_checked(), &batches);
         for batch in &batches {
             self.boundaries.extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
         }
-        actor.tell(ClientResponse::Read { partition: position.partition(), from, batches });
+        actor.report_response(ClientResponse::Read { partition: position.partition(), from, batches });
         Some(())
     }
 
@@ -108,7 +108,7 @@ impl CheckedConsumer {
         topic: &str,
         position: &RecordPosition,
     ) {
-        let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), position.offset()));
+        let (seen_at, old) = *self.committed_sample.get_or_insert((Instant::now(), position.offset()));
         let read = if has_fencing(actor, manager) {
             position.offset()
         } else if seen_at.elapsed() > actor.shape().retries_within() {
@@ -116,9 +116,9 @@ impl CheckedConsumer {
         } else {
             return;
         };
-        self.seen = None;
+        self.committed_sample = None;
         let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
-        actor.tell(ClientResponse::MayDelete { partition: position.partition(), before });
+        actor.report_response(ClientResponse::MayDelete { partition: position.partition(), before });
         let deleted = if actor.one_in(2) {
             let deleted = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
             deleted.inspect(|_| self.check_topic(actor))
@@ -126,9 +126,9 @@ impl CheckedConsumer {
             actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
         };
         if let Ok(start) = deleted {
-            actor.tell(ClientResponse::Trimmed { partition: position.partition(), start });
+            actor.report_response(ClientResponse::Trimmed { partition: position.partition(), start });
             self.claim_deleted(actor, position.partition(), before, start);
-            actor.reach(Mark::RecordsDeleted);
+            actor.hit(Mark::RecordsDeleted);
         }
     }
 
@@ -138,7 +138,10 @@ impl CheckedConsumer {
         let Some(&(_, boundary)) = known.next_back() else { return };
         actor.claim(When::EARLIER, (partition, start, boundary), move |_, state| {
             let loss = Delta::MayHaveLost(partition);
-            Some(boundary <= start || state.ordered.as_ref().is_some_and(|it| it.deltas.contains(&loss)))
+            Some(
+                boundary <= start
+                    || state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&loss)),
+            )
         });
     }
 
@@ -159,40 +162,41 @@ impl CheckedConsumer {
                 && offset < found
                 && self.consumer.partition() == Some(partition)
             {
-                actor.tell(ClientResponse::Skipped { partition, offset, time, found });
+                actor.report_response(ClientResponse::Skipped { partition, offset, time, found });
             }
             return;
         }
-        let old = Offset::new(actor.below(end.value() + 1));
+        let target = Offset::new(actor.below(end.value() + 1));
         let mut wanted = None;
         let found = self.consumer.find_offset(|batch| {
-            if (batch.first..batch.end()).contains(&old) {
+            if (batch.first..batch.end()).contains(&target) {
                 wanted.get_or_insert(batch.first);
             }
-            old < batch.end()
+            target < batch.end()
         });
         let Ok(found) = actor.call_with(self.needs.clone(), found).await else { return };
         if let Some(partition) = self.consumer.partition()
-            && old < found
+            && target < found
         {
             // Only the start of the log takes a search beyond its record.
-            actor.tell(ClientResponse::Trimmed { partition, start: found });
+            actor.report_response(ClientResponse::Trimmed { partition, start: found });
         }
         if let Some(wanted) = wanted.filter(|wanted| found < *wanted) {
-            let what = format!("a search for the batch at {wanted} has found offset {found}");
-            actor.violate(Rule::Records, what);
+            let description = format!("a search for the batch at {wanted} has found offset {found}");
+            actor.violate(Rule::Records, description);
         }
     }
 
     /// Checks that the call which has just succeeded was about the topic of the consumer's position.
     fn check_topic(&self, actor: &Actor) {
-        let own = self.consumer.position().map(RecordPosition::partition);
-        if let Some(own) = own
-            && let Some(asked) = self.consumer.partition()
-            && own != asked
+        let position_partition = self.consumer.position().map(RecordPosition::partition);
+        if let Some(position_partition) = position_partition
+            && let Some(used) = self.consumer.partition()
+            && position_partition != used
         {
-            let what = format!("a consumer with a position in {own} has used the log of {asked}");
-            actor.violate(Rule::Records, what);
+            let description =
+                format!("a consumer with a position in {position_partition} has used the log of {used}");
+            actor.violate(Rule::Records, description);
         }
     }
 
@@ -206,14 +210,15 @@ impl CheckedConsumer {
         match read {
             Ok(records) => {
                 if let Some(first) = records.first()
-                    && let Some(due) = self.due
-                    && first.offset != due
+                    && let Some(expected) = self.expected_offset
+                    && first.offset != expected
                 {
-                    let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
-                    actor.violate(Rule::Records, what);
+                    let description =
+                        format!("a consumer of {partition} got offset {} for {expected}", first.offset);
+                    actor.violate(Rule::Records, description);
                 }
                 if let Some(last) = records.last() {
-                    self.due = Some(last.offset.next());
+                    self.expected_offset = Some(last.offset.next());
                 }
                 if let Some(first) = records.first()
                     && (self.sample.is_none() || actor.one_in(4))
@@ -225,20 +230,20 @@ impl CheckedConsumer {
             Err(failure) if failure.denial().is_some() => {}
             Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
             Err(_) => {
-                self.due = None;
+                self.expected_offset = None;
                 let skipped = self.consumer.skip_to_valid();
                 if !matches!(skipped, Some(Discontinuity::Deleted { .. })) {
                     // The offset may belong to a newer record now.
-                    self.seen = None;
+                    self.committed_sample = None;
                 }
                 match skipped {
                     Some(Discontinuity::Deleted { start, .. }) => {
-                        actor.tell(ClientResponse::Trimmed { partition, start })
+                        actor.report_response(ClientResponse::Trimmed { partition, start })
                     }
                     Some(Discontinuity::Differs { .. })
                         if self.sought_in.take().is_none_or(|sought| sought == partition) =>
                     {
-                        actor.tell(ClientResponse::Diverged(partition))
+                        actor.report_response(ClientResponse::Diverged(partition))
                     }
                     Some(_) => {}
                     None => self.consumer.seek(StartAt::Earliest),

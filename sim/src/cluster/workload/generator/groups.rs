@@ -10,29 +10,29 @@ use rivven_cluster::id::Offset;
 use rivven_cluster::{GroupConsumer, PartitionManager};
 use tokio::time::timeout;
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::app::formats::GROUP;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, State, When};
 use crate::cluster::workload::group::topic;
 use crate::cluster::workload::records::report_records;
-use crate::cluster::workload::stage::{Actor, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, random_lifetime};
 
 /// Name of the group that the generator changes. Its slash must be escaped in the keys.
-const OWN: &str = "spare/group";
+const OWN_GROUP: &str = "spare/group";
 
-pub(super) async fn call(caller: &mut Caller) -> Made {
+pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let manager = caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
-    let name = actor.pick([GROUP, OWN])?;
+    let name = actor.pick([GROUP, OWN_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), name, FIRST_TOPIC);
-    let meanwhile = actor.meanwhile();
-    match actor.below(if name == OWN { 8 } else { 3 }) {
-        0 => actor.claim(meanwhile, actor.call(group.committed()).await.ok()?, move |found, state| {
+    let window = actor.linearization_window();
+    match actor.below(if name == OWN_GROUP { 8 } else { 3 }) {
+        0 => actor.claim(window, actor.call(group.committed()).await.ok()?, move |found, state| {
             Some(positions(state, name)? == *found)
         }),
         1 => actor.claim(
-            meanwhile,
+            window,
             actor.call(GroupPositions::members(&group)).await.ok()?,
             move |found, state| {
                 let keys = GroupKeys::new(name, FIRST_TOPIC);
@@ -45,32 +45,30 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                 )
             },
         ),
-        2 => actor.claim(
-            meanwhile,
-            actor.call(GroupPositions::list(client)).await.ok()?,
-            move |found, state| {
+        2 => {
+            actor.claim(window, actor.call(GroupPositions::list(client)).await.ok()?, move |found, state| {
                 let listed =
                     found.iter().filter(|(group, topic)| group == name && topic == FIRST_TOPIC).count();
                 Some(listed == positions(state, name)?.len().min(1))
-            },
-        ),
+            })
+        }
         3 => delete(actor, &group).await?,
         4 | 5 => rewind(actor, &group).await?,
-        _ => visit(actor, manager).await?,
+        _ => join_and_commit(actor, manager).await?,
     }
     Some(())
 }
 
-async fn delete(actor: &Actor, group: &GroupPositions) -> Made {
-    let meanwhile = actor.meanwhile();
+async fn delete(actor: &Actor, group: &GroupPositions) -> CallResult {
+    let window = actor.linearization_window();
     let had_any = actor.call(GroupPositions::delete(group)).await.ok()?;
-    actor.claim(meanwhile, had_any, |had_any, state| Some(positions(state, OWN)?.is_empty() != *had_any));
+    actor.claim(window, had_any, |had_any, state| Some(positions(state, OWN_GROUP)?.is_empty() != *had_any));
     // A member may add other partitions between the call's read and its deletions.
-    actor.claim(meanwhile, had_any, |_, state| Some(!positions(state, OWN)?.contains_key(&0)));
+    actor.claim(window, had_any, |_, state| Some(!positions(state, OWN_GROUP)?.contains_key(&0)));
     Some(())
 }
 
-async fn rewind(actor: &Actor, group: &GroupPositions) -> Made {
+async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     let number = actor.pick(0..2)?;
     let offset = Offset::new(actor.below(20));
     let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
@@ -80,19 +78,19 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> Made {
     if start == StartAt::Earliest {
         let partition = position.partition();
         let start = position.offset();
-        actor.tell(ClientResponse::Trimmed { partition, start });
+        actor.report_response(ClientResponse::Trimmed { partition, start });
     }
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     actor.call(GroupPositions::store(group, core::slice::from_ref(&position))).await.ok()?;
-    claim_stored(actor, meanwhile, position);
+    claim_stored(actor, window, position);
     Some(())
 }
 
 /// Joins the group, and commits one batch. A member that gets none in time is dropped without being closed.
-async fn visit(actor: &Actor, manager: Arc<PartitionManager>) -> Made {
-    let meanwhile = actor.meanwhile();
+async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallResult {
+    let window = actor.linearization_window();
     let settings = GroupSettings {
-        lifetime: draw_lifetime(actor),
+        lifetime: random_lifetime(actor),
         begins_at_end: actor.one_in(4),
         stops_at_difference: actor.one_in(2),
         ..GroupSettings::default()
@@ -100,9 +98,12 @@ async fn visit(actor: &Actor, manager: Arc<PartitionManager>) -> Made {
     let mut options = GroupOptions::from(settings.clone());
     options.stops_at_deletion = true;
     let mut member = if actor.one_in(3) {
-        actor.call_with(topic(), GroupConsumer::join_with(manager, OWN, FIRST_TOPIC, options)).await.ok()?
+        actor
+            .call_with(topic(), GroupConsumer::join_with(manager, OWN_GROUP, FIRST_TOPIC, options))
+            .await
+            .ok()?
     } else {
-        actor.call_with(topic(), GroupConsumer::join(manager, OWN, FIRST_TOPIC, settings)).await.ok()?
+        actor.call_with(topic(), GroupConsumer::join(manager, OWN_GROUP, FIRST_TOPIC, settings)).await.ok()?
     };
     let mut events = GroupConsumer::subscribe(&member);
     let batch = timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)))
@@ -124,18 +125,17 @@ async fn visit(actor: &Actor, manager: Arc<PartitionManager>) -> Made {
         member.finish();
     }
     actor.call(member.commit()).await.ok()?;
-    claim_stored(actor, meanwhile, batch.position);
+    claim_stored(actor, window, batch.position);
     actor.call(GroupConsumer::close(member)).await.ok()
 }
 
 #[track_caller]
 fn claim_stored(actor: &Actor, when: When, position: RecordPosition) {
     actor.claim(when, position, |position, state| {
-        let stored = positions(state, OWN)?.remove(&position.partition().number).flatten();
-        Some(
-            stored
-                .is_some_and(|it| (it.partition(), it.offset()) == (position.partition(), position.offset())),
-        )
+        let stored = positions(state, OWN_GROUP)?.remove(&position.partition().number).flatten();
+        Some(stored.is_some_and(|found| {
+            (found.partition(), found.offset()) == (position.partition(), position.offset())
+        }))
     });
 }
 

@@ -9,25 +9,25 @@ use rivven_cluster::kv::{Answer, Command, Entry, Range, TRANSACTIONS};
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::timeout;
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::app::formats::PREFIX;
 use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{State, When};
-use crate::cluster::workload::stage::{Actor, Phase, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, Phase, random_lifetime};
 
-pub(super) async fn call(caller: &mut Caller) -> Made {
+pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let key = Bytes::from(format!("{PREFIX}note {}", actor.below(2)));
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     match actor.below(12) {
         0..4 => write(caller, key).await?,
         4 => {
             let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
             let before = key.clone();
-            actor.claim(meanwhile, existed, move |existed, state| {
+            actor.claim(window, existed, move |existed, state| {
                 Some(state.has_value(&before, None)? != *existed)
             });
-            actor.claim(meanwhile, existed, move |_, state| state.has_value(&key, None));
+            actor.claim(window, existed, move |_, state| state.has_value(&key, None));
         }
         5 | 6 => {
             let answered = if actor.one_in(2) {
@@ -35,7 +35,7 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
             } else {
                 actor.call(client.watch_query(key.clone())).await.ok()?
             };
-            actor.claim(meanwhile, answered, move |answered, state| {
+            actor.claim(window, answered, move |answered, state| {
                 let Ok(Answer::Value(value)) = Answer::decode(&answered.answer) else { return Some(false) };
                 Some(state.entry.at.index == answered.applied && state.has_value(&key, value.as_ref())?)
             });
@@ -51,12 +51,12 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
     Some(())
 }
 
-async fn write(caller: &mut Caller, key: Bytes) -> Made {
+async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
     let value = Bytes::from(caller.unique().to_string());
     let command = Command::Put { key: key.clone(), value: value.clone() }.encode();
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     let written = match actor.below(5) {
         0 => actor.call(client.put(key.clone(), value.clone())).await,
         1 => actor.call(Client::propose(client, command)).await.map(|done| done.at),
@@ -73,7 +73,7 @@ async fn write(caller: &mut Caller, key: Bytes) -> Made {
             if let Err(ClientError::Conflict(found)) = written.clone() {
                 let key = key.clone();
                 actor.require(found != expected, &found);
-                actor.claim(meanwhile, found, move |found, state| state.has_value(&key, found.as_ref()));
+                actor.claim(window, found, move |found, state| state.has_value(&key, found.as_ref()));
             } else if let Ok(at) = &written {
                 let key = key.clone();
                 let before = When::At(LogIndex::new(at.index.value() - 1));
@@ -93,20 +93,20 @@ async fn write(caller: &mut Caller, key: Bytes) -> Made {
 }
 
 /// Takes a lock of the generator, and gives it up together with its lease, or alone.
-async fn lock(actor: &Actor, client: &Client) -> Made {
+async fn lock(actor: &Actor, client: &Client) -> CallResult {
     const NAME: &str = "spare";
-    let meanwhile = actor.meanwhile();
-    let locked = actor.call(Client::lock(client, NAME, draw_lifetime(actor)));
+    let window = actor.linearization_window();
+    let locked = actor.call(Client::lock(client, NAME, random_lifetime(actor)));
     let guard = actor.before(Phase::Over, locked).await?.ok()?;
     let token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
-    actor.claim(meanwhile, token, |token, state| {
+    actor.claim(window, token, |token, state| {
         Some(queue(state, Queue::Lock, NAME)?.first().is_some_and(|first| first.created.value() == *token))
     });
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     if actor.one_in(2) {
         actor.call(guard.release()).await.ok()?;
-        actor.claim(meanwhile, token, |token, state| {
+        actor.claim(window, token, |token, state| {
             Some(queue(state, Queue::Lock, NAME)?.iter().all(|entry| entry.created.value() != *token))
         });
     } else {
@@ -120,17 +120,17 @@ async fn lock(actor: &Actor, client: &Client) -> Made {
     Some(())
 }
 
-async fn read_queue(actor: &Actor, client: &Client) -> Made {
-    let meanwhile = actor.meanwhile();
+async fn read_queue(actor: &Actor, client: &Client) -> CallResult {
+    let window = actor.linearization_window();
     match actor.below(3) {
-        0 => actor.claim(meanwhile, actor.call(client.leader(RECIPE)).await.ok()?, |leader, state| {
+        0 => actor.claim(window, actor.call(client.leader(RECIPE)).await.ok()?, |leader, state| {
             let queue = queue(state, Queue::Election, RECIPE)?;
             Some(queue.first().map(|first| (first.value.clone(), first.created.value())) == *leader)
         }),
-        1 => actor.claim(meanwhile, actor.call(client.instances(RECIPE)).await.ok()?, |instances, state| {
+        1 => actor.claim(window, actor.call(client.instances(RECIPE)).await.ok()?, |instances, state| {
             Some(queue(state, Queue::Service, RECIPE)?.iter().map(|entry| &entry.value).eq(instances))
         }),
-        _ => actor.claim(meanwhile, actor.call(client.lock_places(RECIPE)).await.ok()?, |places, state| {
+        _ => actor.claim(window, actor.call(client.lock_places(RECIPE)).await.ok()?, |places, state| {
             let holders = places.iter().take_while(|place| place.is_shared).count().max(1);
             let tokens = queue(state, Queue::Lock, RECIPE)?.into_iter().map(|entry| entry.created.value());
             Some(

@@ -9,7 +9,7 @@ use rivven_cluster::state_machine::{DatabaseApi, Rules};
 use rivven_cluster::{Client, Replicated as _};
 use tokio::time::timeout;
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::app::ledger::{Command, Ledger, Query};
 use crate::cluster::checkers::{Needs, State, When};
 use crate::cluster::observe::coverage::Mark;
@@ -36,7 +36,7 @@ impl DatabaseApi for Api {
     }
 }
 
-pub(super) async fn call(caller: &mut Caller) -> Made {
+pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let ledger = &Client::typed::<Ledger<2>>(client);
     match actor.below(12) {
@@ -44,26 +44,26 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
         6 | 7 => _ = query(actor, ledger, actor.draw(Query::draw)).await?,
         8 | 9 => {
             let seen = query(actor, ledger, Query::Deposited(0)).await?;
-            let meanwhile = actor.meanwhile();
+            let window = actor.linearization_window();
             let query = Query::Deposited(seen);
-            let waits = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
-            let deposited = actor.before(Phase::Over, waits).await?.ok()?.ok()?;
+            let watch = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
+            let deposited = actor.before(Phase::Over, watch).await?.ok()?.ok()?;
             actor.require(deposited != seen, deposited);
-            actor.claim(meanwhile, deposited, move |reply, state| is_reply(*reply, &query, state));
+            actor.claim(window, deposited, move |reply, state| is_reply(*reply, &query, state));
         }
         10 if actor.has_level(TIMERS) => await_alarm(actor, ledger).await?,
         _ => {
             let result = actor.call(ledger.query(&Query::Poison)).await;
             actor.require(result.is_err(), &result);
             if matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(_)))) {
-                actor.reach(Mark::QueryPanicked);
+                actor.hit(Mark::QueryPanicked);
             }
         }
     }
     Some(())
 }
 
-async fn apply(caller: &mut Caller) -> Made {
+async fn apply(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
     let command = match actor.draw(Command::draw) {
@@ -98,16 +98,16 @@ async fn apply(caller: &mut Caller) -> Made {
     if matches!(command, Command::Deposit(..)) {
         actor.claim(When::Never, applied, move |applied, state| {
             let (index, found, _) = state.accounts.as_ref()?.last.as_ref()?;
-            Some(*found == command && !applied.as_ref().is_ok_and(|(own, _)| own == index))
+            Some(*found == command && !applied.as_ref().is_ok_and(|(own_index, _)| own_index == index))
         });
     }
     Some(())
 }
 
 async fn query(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>, query: Query) -> Option<u64> {
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     let reply = actor.call(TypedClient::query(ledger, &query)).await.ok()?;
-    actor.claim(meanwhile, (query, reply), |(query, reply), state| is_reply(*reply, query, state));
+    actor.claim(window, (query, reply), |(query, reply), state| is_reply(*reply, query, state));
     Some(reply)
 }
 
@@ -122,15 +122,15 @@ fn is_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
 }
 
 /// Waits until the next alarm has rung, which needs no other command.
-async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> Made {
+async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> CallResult {
     let next = query(actor, ledger, Query::NextAlarm(0)).await.filter(|next| *next > 0)?;
     let query = Query::NextAlarm(next);
     let began = actor.moment().now;
-    let meanwhile = actor.meanwhile();
-    let waits =
+    let window = actor.linearization_window();
+    let watch =
         timeout(Duration::from_millis(ALARM_MILLIS) + actor.timeout(), actor.call(ledger.watch(&query)));
-    match actor.before(Phase::Over, waits).await? {
-        Ok(reply) => actor.claim(meanwhile, reply.ok()?, move |reply, state| is_reply(*reply, &query, state)),
+    match actor.before(Phase::Over, watch).await? {
+        Ok(reply) => actor.claim(window, reply.ok()?, move |reply, state| is_reply(*reply, &query, state)),
         Err(_) => {
             actor.report_call(began, Needs::Quorum, Some(format!("the alarm for {next} ms has not rung")))
         }

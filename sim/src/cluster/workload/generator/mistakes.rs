@@ -13,65 +13,65 @@ use rivven_cluster::quic::AccessError;
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
-use super::caller::{Caller, Made, open};
+use super::caller::{CallResult, Caller, open};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::admin::create_unreplicated;
 use crate::cluster::workload::records::choose;
-use crate::cluster::workload::stage::{Actor, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, random_lifetime};
 use crate::cluster::world::identities::node_id;
 
 /// An ID that no node of a run has.
-const STRANGER: u64 = 9999;
+const UNKNOWN_NODE: u64 = 9999;
 
 /// What was sent, and whether it succeeded. It is `None` if the outcome is unknown.
 type Attempt = Option<(String, bool)>;
 
-pub(super) async fn call(caller: &mut Caller) -> Made {
+pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let is_operator = actor.one_in(2);
     let client = &open(actor, is_operator);
-    let (what, has_succeeded) = match (actor.below(12), is_operator) {
-        (0..3, false) => trespass(actor, client).await?,
+    let (description, has_succeeded) = match (actor.below(12), is_operator) {
+        (0..3, false) => send_operator_request(actor, client).await?,
         (0..3, true) => change_members(actor, client).await?,
         (3..6, false) => change_metadata(actor, client, unpermitted).await?,
         (3..6, true) => change_metadata(actor, client, invalid).await?,
-        (6, _) => oversize(actor, client).await?,
+        (6, _) => send_oversized(actor, client).await?,
         (7, _) => use_ended_session(actor, &caller.client).await?,
         (8, _) => change_policy(actor, client).await?,
         (_, _) => use_topic(actor, caller.manager().await?).await?,
     };
     if has_succeeded {
-        actor.violate(Rule::Clients, format!("{what} succeeded"));
+        actor.violate(Rule::Clients, format!("{description} succeeded"));
     }
-    actor.reach(Mark::BlunderRejected);
+    actor.hit(Mark::BlunderRejected);
     Some(())
 }
 
 /// Returns one of the members, and the address of the leader.
-async fn survey(actor: &Actor, client: &Client) -> Option<(NodeId, PeerName)> {
+async fn member_and_leader(actor: &Actor, client: &Client) -> Option<(NodeId, PeerName)> {
     let members = client.members().await.ok()?;
     let leader = members.members.iter().find(|member| Some(member.node) == members.leader)?;
     Some((actor.pick(&members.members)?.node, leader.address.clone()?))
 }
 
 async fn send(client: &Client, address: &PeerName, request: Request) -> Attempt {
-    let what = format!("{request:?}");
+    let description = format!("{request:?}");
     let reply = client.request(address, request).await.ok().filter(|reply| *reply != Reply::Unknown)?;
-    Some((what, !matches!(reply, Reply::Rejected(_))))
+    Some((description, !matches!(reply, Reply::Rejected(_))))
 }
 
 /// Sends one of the requests of an operator without being one.
-async fn trespass(actor: &Actor, client: &Client) -> Attempt {
-    let (node, address) = survey(actor, client).await?;
+async fn send_operator_request(actor: &Actor, client: &Client) -> Attempt {
+    let (node, address) = member_and_leader(actor, client).await?;
     let request = match actor.below(6) {
-        0 => Request::AddMember { node: node_id(STRANGER), address: address.clone(), votes: false },
+        0 => Request::AddMember { node: node_id(UNKNOWN_NODE), address: address.clone(), votes: false },
         1 => Request::ChangeMembers(vec![Step::Demote(node)]),
         2 => Request::HandOver { to: Some(node) },
         3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
         4 => return Some(("a client's snapshot".to_owned(), client.snapshot(&address).await.is_ok())),
         _ => {
-            let token = client.create_token(1, draw_lifetime(actor)).await;
+            let token = client.create_token(1, random_lifetime(actor)).await;
             return Some(("a client's request for a token".to_owned(), token.is_ok()));
         }
     };
@@ -80,15 +80,15 @@ async fn trespass(actor: &Actor, client: &Client) -> Attempt {
 
 /// Requests a membership change that is invalid whatever the members are by now.
 async fn change_members(actor: &Actor, operator: &Client) -> Attempt {
-    let (node, address) = survey(actor, operator).await?;
-    let stranger = node_id(STRANGER);
+    let (node, address) = member_and_leader(actor, operator).await?;
+    let unknown_node = node_id(UNKNOWN_NODE);
     let steps = match actor.below(6) {
         0 => Vec::new(),
         1 => vec![Step::Demote(node), Step::Remove(node)],
-        2 => vec![Step::Demote(node), Step::Promote(stranger)],
-        3 => vec![Step::Remove(stranger)],
+        2 => vec![Step::Demote(node), Step::Promote(unknown_node)],
+        3 => vec![Step::Remove(unknown_node)],
         4 => vec![Step::Suspend(node)],
-        _ => vec![Step::AddLearner(stranger)],
+        _ => vec![Step::AddLearner(unknown_node)],
     };
     send(operator, &address, Request::ChangeMembers(steps)).await
 }
@@ -100,8 +100,8 @@ async fn change_metadata(
 ) -> Attempt {
     let (_, metadata) = client.metadata().await.ok()?;
     let command = draw(actor, &metadata)?;
-    let what = format!("{command:?}");
-    Some((what, client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok())))
+    let description = format!("{command:?}");
+    Some((description, client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok())))
 }
 
 /// Draws a valid command that only an operator may send.
@@ -124,18 +124,18 @@ fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
         }
         1 => create_unreplicated("blunder", Vec::new()),
         2 => create_unreplicated("blunder", vec![vec![node, node]]),
-        3 => create_unreplicated("blunder", vec![vec![node_id(STRANGER)]]),
+        3 => create_unreplicated("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
         4 => Command::SetShare { node, seen: record.changed, weight: 0, rack: None },
         5 => Command::FinishPlan { plan: metadata.plan()?.id },
         _ => {
             let (partition, record) = actor.pick(metadata.all_partitions())?;
-            Command::StartReassignment { partition, epoch: record.epoch, target: vec![node_id(STRANGER)] }
+            Command::StartReassignment { partition, epoch: record.epoch, target: vec![node_id(UNKNOWN_NODE)] }
         }
     })
 }
 
 /// Proposes a command that the node rejects for its size, or one that the client does not even send.
-async fn oversize(actor: &Actor, client: &Client) -> Attempt {
+async fn send_oversized(actor: &Actor, client: &Client) -> Attempt {
     // A megabyte would block a slow link for seconds.
     let is_sent = actor.one_in(2) && actor.shape().link_kbits == 0;
     let factor = if is_sent { 1 } else { 8 };
@@ -145,7 +145,7 @@ async fn oversize(actor: &Actor, client: &Client) -> Attempt {
 }
 
 async fn use_ended_session(actor: &Actor, client: &Client) -> Attempt {
-    let session = client.open_session(draw_lifetime(actor)).await.ok()?;
+    let session = client.open_session(random_lifetime(actor)).await.ok()?;
     ClientSession::end(&session).await.ok()?;
     Some(("the renewal of a session that has ended".to_owned(), session.renew().await.is_ok()))
 }
@@ -153,7 +153,7 @@ async fn use_ended_session(actor: &Actor, client: &Client) -> Attempt {
 async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
     let operator = Principal::from(node::Caller::Operator);
     let long = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
-    let (what, reason, result) = match actor.below(4) {
+    let (description, reason, result) = match actor.below(4) {
         0 => {
             ("restricting the operator", PolicyError::NotAClient, client.restrict(operator, Vec::new()).await)
         }
@@ -178,9 +178,9 @@ async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
         ),
     };
     if let Err(AccessError::Refused(error)) = &result {
-        actor.require([reason, PolicyError::FeatureLevel].contains(error), (what, error));
+        actor.require([reason, PolicyError::FeatureLevel].contains(error), (description, error));
     }
-    Some((what.to_owned(), result.is_ok()))
+    Some((description.to_owned(), result.is_ok()))
 }
 
 async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Attempt {
@@ -191,7 +191,7 @@ async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Attempt {
     let beyond = Offset::new(actor.pick([1 << 40, u64::MAX])?);
     let mut consumer = Consumer::new(Arc::clone(&manager), &topic, number, StartAt::Offset(beyond));
     let count = actor.pick([0, u32::MAX])?;
-    let (what, has_succeeded) = match actor.below(7) {
+    let (description, has_succeeded) = match actor.below(7) {
         0 => ("a record for an unknown partition", producer.send_to(u32::MAX, record(1)).await.is_ok()),
         1 => ("a record of 16 MiB", Producer::send(&producer, record(16 << 20)).await.is_ok()),
         2 => {
@@ -205,5 +205,5 @@ async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Attempt {
             manager.create_topic(NewTopic::new("blunder", count)).await.is_ok(),
         ),
     };
-    Some((what.to_owned(), has_succeeded))
+    Some((description.to_owned(), has_succeeded))
 }

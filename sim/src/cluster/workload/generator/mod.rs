@@ -1,6 +1,6 @@
 //! The generator of calls: draws from the API of clients and operators, with their options and in any order.
 //!
-//! A result becomes a claim, which the model of the committed log judges. A [`Role`] is only a set of weights for the
+//! A result becomes a claim, which the model of the committed log checks. A [`Role`] is only a set of weights for the
 //! subjects. While faults occur, callers also abandon calls, and replace their clients.
 //!
 //! Some state between a call and its return must explain its result, and a write of a key, a deposit or the settings of
@@ -96,7 +96,7 @@ impl Role {
     }
 
     /// Returns the longest delay between two calls, in milliseconds.
-    fn pause_max(&self, caller: &Caller) -> u64 {
+    fn delay_max(&self, caller: &Caller) -> u64 {
         match self {
             Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATORS,
             Role::Administrator | Role::Explorer { .. } => 400,
@@ -129,7 +129,7 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
             if matches!(role, Role::Explorer { .. }) && actor.fails_one_in(30) {
                 caller.reconnect();
             }
-            actor.pause(1, role.pause_max(&caller)).await;
+            actor.pause(1, role.delay_max(&caller)).await;
         }
     })
 }
@@ -137,7 +137,7 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
 /// Makes one call about a subject, unless the run leaves that alone for now.
 async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) {
     let actor = &caller.actor;
-    if !actor.works_on(if subject == Subject::Records { Traffic::Records } else { Traffic::Log }) {
+    if !actor.is_active(if subject == Subject::Records { Traffic::Records } else { Traffic::Log }) {
         return;
     }
     match subject {

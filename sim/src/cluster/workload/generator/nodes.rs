@@ -11,11 +11,11 @@ use rivven_cluster::node::{MemberStatus, Members, Part};
 use rivven_cluster::primitives::to_usize;
 use tokio::time::timeout;
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{Exemption, Needs, State, When};
 use crate::cluster::workload::stage::WorkloadEvent;
 
-pub(super) async fn call(caller: &Caller) -> Made {
+pub(super) async fn call(caller: &Caller) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let members = if actor.one_in(3) {
         actor.call(Client::members(client)).await.ok()?
@@ -23,8 +23,8 @@ pub(super) async fn call(caller: &Caller) -> Made {
         actor.call(client.members_of_any_node()).await.ok()?
     };
     // A learner may not have started yet, and in a `Trial` each call must succeed.
-    let is_asked = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
-    let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_asked))?.clone();
+    let is_eligible = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
+    let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_eligible))?.clone();
     let matched = members.members.iter().filter_map(|member| member.matched).max();
     actor.claim(matched.map_or(When::EARLIER, When::InBranchOf), members, |members, state| {
         Some(are_members(members, state))
@@ -35,7 +35,7 @@ pub(super) async fn call(caller: &Caller) -> Made {
         actor.require(leader.is_some() && (leader == to || (to.is_none() && caller.is_operator)), leader);
         return Some(());
     }
-    ask_node(caller, node, &address?).await
+    call_node(caller, node, &address?).await
 }
 
 fn are_members(found: &Members, state: &State) -> bool {
@@ -48,7 +48,7 @@ fn are_members(found: &Members, state: &State) -> bool {
         && found.removed.iter().eq(state.members.removed())
 }
 
-async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
+async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let needs = Needs::Node(node);
     match actor.below(7) {
@@ -78,10 +78,11 @@ async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
         }
         4 => {
             // A node without free space, or without a readable state, never completes it.
-            let taken =
+            let snapshot =
                 timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address))).await;
-            let taken = taken.inspect_err(|_| actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot)));
-            let index = caller.privileged(taken.ok()?)?;
+            let snapshot =
+                snapshot.inspect_err(|_| actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot)));
+            let index = caller.privileged(snapshot.ok()?)?;
             actor.claim(When::Since(index), index, |index, state| Some(*index <= state.entry.at.index));
         }
         5 => {

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use rivven_cluster::quic::{JoinRefusal, TokenError, TokenStatus};
 
-use super::caller::{Caller, Made};
+use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{State, When};
 
 /// Number of tokens that one caller creates. A cluster with 64 valid ones would refuse those of the procedures.
@@ -14,11 +14,11 @@ const TOKENS_MAX: usize = 10;
 const AHEAD_SECONDS_MAX: u64 = 600;
 
 /// An ID that no token has, in all likelihood.
-const UNKNOWN: &str = "00000000";
+const UNKNOWN_TOKEN_ID: &str = "00000000";
 
-pub(super) async fn call(caller: &mut Caller) -> Made {
+pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     match actor.below(8) {
         0..3 if caller.tokens.len() < TOKENS_MAX => {
             let uses = actor.pick([0, 1, 2, u32::MAX])?;
@@ -29,20 +29,20 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                 Duration::MAX,
             ])?;
             let token = caller.privileged(actor.call(client.create_token(uses, lifetime)).await)?;
-            actor.claim(meanwhile, token.id(), move |id, state| {
+            actor.claim(window, token.id(), move |id, state| {
                 let expires = state.time.saturating_add(lifetime);
                 Some(
                     state
                         .tokens
                         .as_ref()?
                         .token(id)
-                        .is_some_and(|it| (it.uses_left, it.expires) == (uses, expires)),
+                        .is_some_and(|created| (created.uses_left, created.expires) == (uses, expires)),
                 )
             });
             caller.tokens.push(token);
         }
         0..5 => {
-            let id = actor.pick(&caller.tokens).map_or(UNKNOWN.to_owned(), |token| token.id());
+            let id = actor.pick(&caller.tokens).map_or(UNKNOWN_TOKEN_ID.to_owned(), |token| token.id());
             let expected = match actor.call(client.revoke_token(&id)).await {
                 Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
                 revoked => {
@@ -50,7 +50,7 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                     Some(true)
                 }
             };
-            actor.claim(meanwhile, expected, move |expected, state| {
+            actor.claim(window, expected, move |expected, state| {
                 Some(state.tokens.as_ref()?.token(&id).map(|token| token.is_revoked) == *expected)
             });
         }
@@ -68,7 +68,7 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
         }
         _ => {
             let listed = caller.privileged(actor.call(client.tokens()).await)?;
-            actor.claim(meanwhile, listed, |listed, state| are_tokens(listed, state));
+            actor.claim(window, listed, |listed, state| are_tokens(listed, state));
         }
     }
     Some(())
@@ -78,8 +78,8 @@ fn are_tokens(listed: &[TokenStatus], state: &State) -> Option<bool> {
     let model = state.tokens.as_ref()?;
     let agrees = |status: &TokenStatus| {
         model.token(&status.id).is_some_and(|token| {
-            let left = token.expires.saturating_sub(state.time).as_secs();
-            (left.saturating_sub(AHEAD_SECONDS_MAX)..=left).contains(&status.seconds_left)
+            let seconds_left = token.expires.saturating_sub(state.time).as_secs();
+            (seconds_left.saturating_sub(AHEAD_SECONDS_MAX)..=seconds_left).contains(&status.seconds_left)
                 && status.uses_left == token.uses_left
                 && status.admitted.iter().map(|node| node.value()).eq(token.admitted.iter().copied())
         })

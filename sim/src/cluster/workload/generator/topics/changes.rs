@@ -16,12 +16,12 @@ use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
-use crate::cluster::workload::generator::caller::{Caller, Made};
+use crate::cluster::workload::generator::caller::{CallResult, Caller};
 use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Makes a change, until all nodes are healed.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the manager has no method for the others")]
-pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> Made {
+pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     // Thousands of partitions take longer to settle.
     let settles = actor.shape().is_crowded() && actor.millis_elapsed() >= actor.shape().faults_until / 2;
@@ -29,11 +29,11 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         return None;
     }
     let manager = &caller.manager().await?;
-    let command = manager.with_metadata(|metadata| draw(actor, metadata))?;
-    if actor.has_procedure() && !spares_procedures(actor, &command) {
+    let command = manager.with_metadata(|metadata| random_command(actor, metadata))?;
+    if actor.has_procedure() && !is_compatible_with_procedures(actor, &command) {
         return None;
     }
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     match command {
         command if actor.one_in(2) => {
             let added = match &command {
@@ -61,40 +61,40 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::DeleteTopic { topic } => delete(actor, manager, topic).await?,
         Command::SetDraining { node, is_draining, .. } => {
             actor.call(manager.set_draining(node, is_draining)).await.ok()?;
-            actor.claim(meanwhile, node, move |node, state| {
-                Some(state.metadata.node(*node).is_some_and(|it| it.is_draining == is_draining))
+            actor.claim(window, node, move |node, state| {
+                Some(state.metadata.node(*node).is_some_and(|record| record.is_draining == is_draining))
             });
         }
         Command::SubmitPlan { .. } => {
             let plan = actor.call(manager.start_plan()).await.ok()??;
-            actor.claim(meanwhile, plan, |plan, state| {
-                Some(state.metadata.plan().is_some_and(|it| it.id == *plan && it.is_complete))
+            actor.claim(window, plan, |plan, state| {
+                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_complete))
             });
         }
         Command::CancelPlan { .. } => {
             let plan = actor.call(manager.cancel_plan()).await.ok()?;
-            actor.claim(meanwhile, plan, |plan, state| {
-                Some(state.metadata.plan().is_some_and(|it| it.id == *plan && it.is_cancelled))
+            actor.claim(window, plan, |plan, state| {
+                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_cancelled))
             });
         }
         Command::SetFeatureLevel { from, to } => {
             let level = if actor.one_in(3) { from + 1 } else { to };
             actor.call(caller.client.raise_feature_level_to(level)).await.ok()?;
-            actor.claim(meanwhile, level, |level, state| Some(state.metadata.feature_level() >= *level));
+            actor.claim(window, level, |level, state| Some(state.metadata.feature_level() >= *level));
         }
         command => propose(caller, command).await?,
     }
     Some(())
 }
 
-async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> Made {
+async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> CallResult {
     let committed = actor.moment().committed;
     let ordered = actor.call(client.propose_metadata(command.clone())).await.ok()?;
     if let Err(refusal) = ordered.answer.clone() {
         actor.claim(When::Since(ordered.at.index), refusal, move |refusal, state| {
-            let logged = state.ordered.as_ref().filter(|it| it.command == command);
+            let logged = state.ordered.as_ref().filter(|ordered| ordered.command == command);
             Some(
-                logged.is_some_and(|it| it.answer.as_ref() == Err(refusal))
+                logged.is_some_and(|ordered| ordered.answer.as_ref() == Err(refusal))
                     || is_refused_without_entry(&command, refusal, state),
             )
         });
@@ -102,7 +102,12 @@ async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> Mad
     }
     actor.require(committed < ordered.at.index, &ordered);
     actor.claim(When::At(ordered.at.index), ordered.answer, move |answer, state| {
-        Some(state.ordered.as_ref().is_some_and(|it| it.command == command && it.answer == *answer))
+        Some(
+            state
+                .ordered
+                .as_ref()
+                .is_some_and(|ordered| ordered.command == command && ordered.answer == *answer),
+        )
     });
     Some(())
 }
@@ -119,8 +124,10 @@ fn is_refused_without_entry(command: &Command, refusal: &Refusal, state: &State)
         Command::StartReassignment { partition, epoch, .. }
         | Command::CancelReassignment { partition, epoch } => match state.metadata.partition(*partition) {
             None => *refusal == Refusal::PartitionUnknown(*partition),
-            Some(it) if it.epoch != *epoch => *refusal == Refusal::PartitionEpochStale { current: it.epoch },
-            Some(it) => *refusal == Refusal::NoneInSync && it.reassignment.is_some(),
+            Some(record) if record.epoch != *epoch => {
+                *refusal == Refusal::PartitionEpochStale { current: record.epoch }
+            }
+            Some(record) => *refusal == Refusal::NoneInSync && record.reassignment.is_some(),
         },
         _ => false,
     }
@@ -131,11 +138,11 @@ async fn create_topic(
     manager: &PartitionManager,
     mut spec: TopicSpec,
     partitions: usize,
-) -> Made {
+) -> CallResult {
     let actor = &caller.actor.clone();
-    let mark = Some(caller.unique());
+    let marker = Some(caller.unique());
     if spec.retention.seconds.is_none() && actor.one_in(2) {
-        spec.retention.seconds = mark;
+        spec.retention.seconds = marker;
     }
     let topic = NewTopic {
         replicas: Some(spec.replicas).filter(|replicas| usize::from(*replicas) != REPLICAS_MAX),
@@ -144,15 +151,16 @@ async fn create_topic(
         retention: spec.retention,
         ..NewTopic::new(&spec.name, u32::try_from(partitions).ok()?)
     };
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     let created = actor.call(manager.create_topic(topic)).await;
     if let Err(PartitionError::Client(error)) = created {
-        return claim_no_effect(caller, error, spec.name, mark);
+        return claim_no_effect(caller, error, spec.name, marker);
     }
-    actor.claim(meanwhile, created, move |created, state| {
+    actor.claim(window, created, move |created, state| {
         let found = state.topics.named(&spec.name);
-        let same =
-            found.filter(|(_, it)| effective(&it.spec) == effective(&spec) && it.partitions == partitions);
+        let same = found.filter(|(_, topic)| {
+            effective(&topic.spec) == effective(&spec) && topic.partitions == partitions
+        });
         Some(match created {
             Ok(id) => same.is_some_and(|(same, _)| same == *id),
             Err(PartitionError::TopicDiffers { .. } | PartitionError::Refused(Refusal::TopicExists(_))) => {
@@ -175,19 +183,19 @@ async fn configure(
     manager: &PartitionManager,
     id: TopicId,
     mut changes: TopicChanges,
-) -> Made {
+) -> CallResult {
     let actor = &caller.actor.clone();
-    let (name, version) =
-        manager.with_metadata(|it| it.topic(id).map(|it| (it.spec.name.clone(), it.version)))?;
-    let mark = Some(caller.unique());
+    let (name, version) = manager
+        .with_metadata(|metadata| metadata.topic(id).map(|topic| (topic.spec.name.clone(), topic.version)))?;
+    let marker = Some(caller.unique());
     if let Some(retention) = &mut changes.retention {
-        retention.seconds = retention.seconds.or(mark);
+        retention.seconds = retention.seconds.or(marker);
     }
     let committed = actor.moment().committed;
     let began = Instant::now();
     let changed = actor.call(manager.configure_topic(&name, changes)).await;
     if let Err(PartitionError::Client(error)) = changed {
-        return claim_no_effect(caller, error, name, mark);
+        return claim_no_effect(caller, error, name, marker);
     }
     // Unless that takes too long, the manager reads its own writes.
     if changed.is_ok() && began.elapsed() < actor.timeout() {
@@ -199,9 +207,9 @@ async fn configure(
         };
         Some(match changed {
             Ok(()) => {
-                changes.min_in_sync.is_none_or(|it| it == topic.spec.min_in_sync)
-                    && changes.recovery.is_none_or(|it| it == topic.spec.recovery)
-                    && changes.retention.is_none_or(|it| it == topic.spec.retention)
+                changes.min_in_sync.is_none_or(|wanted| wanted == topic.spec.min_in_sync)
+                    && changes.recovery.is_none_or(|wanted| wanted == topic.spec.recovery)
+                    && changes.retention.is_none_or(|wanted| wanted == topic.spec.retention)
             }
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
                 topic.version == *current && (id, version) != (found, *current)
@@ -215,13 +223,13 @@ async fn configure(
     Some(())
 }
 
-async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
+async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = name_of(manager, id)?;
     let replicas = actor.pick(1..=u16::try_from(REPLICAS_MAX).ok()?)?;
-    let version = manager.with_metadata(|it| it.topic(id).map(|it| it.version))?;
-    let meanwhile = actor.meanwhile();
-    let changed = served(actor, manager.set_replication_factor(&name, replicas)).await?;
-    actor.claim(meanwhile, changed, move |changed, state| {
+    let version = manager.with_metadata(|metadata| metadata.topic(id).map(|topic| topic.version))?;
+    let window = actor.linearization_window();
+    let changed = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
+    actor.claim(window, changed, move |changed, state| {
         let Some((found, topic)) = state.topics.named(&name) else {
             return Some(changed.as_ref().is_err_and(is_topic_unknown));
         };
@@ -237,7 +245,8 @@ async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -
                 state.metadata.feature_level() < FACTOR_CHANGES
             }
             Err(PartitionError::Assign(_)) => {
-                state.metadata.nodes().filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
+                state.metadata.nodes().filter(|(_, record)| !record.is_draining).count()
+                    < usize::from(replicas)
             }
             Err(_) => false,
         })
@@ -245,25 +254,25 @@ async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -
     Some(())
 }
 
-async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
+async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = name_of(manager, id)?;
-    let meanwhile = actor.meanwhile();
-    let deleted = served(actor, manager.delete_topic(&name)).await?;
-    actor.claim(meanwhile, deleted, move |deleted, state| {
+    let window = actor.linearization_window();
+    let deleted = unless_client_error(actor, manager.delete_topic(&name)).await?;
+    actor.claim(window, deleted, move |deleted, state| {
         let is_gone = matches!(deleted, Ok(()) | Err(PartitionError::TopicUnknown(_)));
         Some(is_gone && state.topics.named(&name).is_none())
     });
     Some(())
 }
 
-async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
+async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = name_of(manager, id)?;
     let count = actor.pick([1, 1, 1, 2])?;
-    let meanwhile = actor.meanwhile();
-    let added = served(actor, manager.add_partitions(&name, count)).await?;
+    let window = actor.linearization_window();
+    let added = unless_client_error(actor, manager.add_partitions(&name, count)).await?;
     // A success means that the topic has grown by this count from a size that it had during the call.
     let sizes = Mutex::new(BTreeSet::new());
-    actor.claim(meanwhile, added, move |added, state| {
+    actor.claim(window, added, move |added, state| {
         let Some((_, topic)) = state.topics.named(&name) else {
             return Some(added.as_ref().is_err_and(is_topic_unknown));
         };
@@ -285,7 +294,7 @@ fn is_topic_unknown(error: &PartitionError) -> bool {
 }
 
 /// Returns the result of a call, unless its request has failed.
-async fn served(
+async fn unless_client_error(
     actor: &Actor,
     call: impl Future<Output = Result<(), PartitionError>>,
 ) -> Option<Result<(), PartitionError>> {
@@ -296,10 +305,10 @@ async fn served(
 }
 
 /// Claims that no topic gets the retention by which a failed call is recognized.
-fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, mark: Option<u32>) -> Made {
+fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, marker: Option<u32>) -> CallResult {
     if !caller.may_have_written(&error) {
         caller.actor.claim(When::Never, error, move |_, state| {
-            Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.spec.retention.seconds == mark))
+            Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.spec.retention.seconds == marker))
         });
     }
     None
@@ -307,42 +316,42 @@ fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, mark: 
 
 /// Checks that an error is about the nodes for new replicas, and that a state justifies it.
 fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
-    let mut active = state.metadata.nodes().filter(|(_, it)| it.state == NodeState::Active);
+    let mut active = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
-        return active.all(|(other, it)| {
-            other != *node || (it.is_draining && state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS)
+        return active.all(|(other, record)| {
+            other != *node || (record.is_draining && state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS)
         });
     }
     matches!(error, PartitionError::Assign(_))
-        && active.filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
+        && active.filter(|(_, record)| !record.is_draining).count() < usize::from(replicas)
 }
 
 fn name_of(manager: &PartitionManager, topic: TopicId) -> Option<String> {
     manager.with_metadata(|metadata| Some(metadata.topic(topic)?.spec.name.clone()))
 }
 
-fn draw(actor: &Actor, metadata: &Metadata) -> Option<Command> {
+fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
     let are_up = active >= REPLICAS_MAX.min(to_usize(shape.founders()));
 
-    actor.draw(|choices| match metadata.topic_named(FIRST_TOPIC) {
-        None if are_up => create(metadata, FIRST_TOPIC.to_owned(), choices),
-        None if choices.chance(4, 5) => None,
+    actor.draw(|rng| match metadata.topic_named(FIRST_TOPIC) {
+        None if are_up => create(metadata, FIRST_TOPIC.to_owned(), rng),
+        None if rng.chance(4, 5) => None,
         None | Some(_) => {
             if shape.is_crowded()
                 && let Some(command) = create_large(metadata, shape.partitions)
             {
                 return Some(command);
             }
-            draw_command(metadata, choices)
+            draw_command(metadata, rng)
         }
     })
 }
 
 /// Checks that a command leaves the operator a cluster on which the procedures can succeed.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others change the placement")]
-fn spares_procedures(actor: &Actor, command: &Command) -> bool {
+fn is_compatible_with_procedures(actor: &Actor, command: &Command) -> bool {
     match command {
         Command::CreateTopic { spec, .. } => usize::from(spec.replicas) == REPLICAS_MAX,
         Command::StartReassignment { target, .. } => {

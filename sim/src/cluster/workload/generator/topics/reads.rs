@@ -12,39 +12,40 @@ use rivven_cluster::{Client, Consumer, PartitionManager};
 use tokio::time::timeout;
 
 use crate::cluster::checkers::{State, When};
-use crate::cluster::workload::generator::caller::{Caller, Made};
+use crate::cluster::workload::generator::caller::{CallResult, Caller};
 use crate::cluster::workload::stage::Actor;
 use crate::cluster::world::identities::node_id;
 
-pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> Made {
+pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> CallResult {
     let manager = &caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
-    let copied = When::Since(caller.seen);
+    let cache_window = When::Since(caller.seen);
     match actor.below(8) {
         0 if actor.one_in(2) => list_moves(actor, manager).await?,
         0 | 1 => follow(actor, client).await?,
-        2 => route(actor, manager, copied)?,
-        3 => inspect_copy(actor, manager, copied)?,
+        2 => route(actor, manager, cache_window)?,
+        3 => inspect_copy(actor, manager, cache_window)?,
         4 => {
             let count = to_usize(actor.below(actor.shape().nodes + 2));
             timeout(actor.millis(1, 300), manager.wait_for_nodes(count)).await.ok()?;
-            actor.claim(copied, count, |count, state| Some(active_nodes(state).len() >= *count));
+            actor.claim(cache_window, count, |count, state| Some(active_nodes(state).len() >= *count));
         }
         5 => {
             let event =
                 timeout(actor.millis(1, 500), PartitionManager::subscribe(manager).recv()).await.ok()?;
             let MetadataEvent::Changed(index, delta) = event.ok()? else { return None };
             actor.claim(When::At(index), delta, |delta, state| {
-                Some(state.ordered.as_ref().is_some_and(|it| it.deltas.contains(delta)))
+                Some(state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(delta)))
             });
         }
-        way => {
+        variant => {
             let node = node_id(1 + actor.below(actor.shape().nodes + 1));
-            let explanation = match way {
+            let explanation = match variant {
                 6 => actor.call(PartitionManager::explain(manager, node)).await.ok()?,
                 _ => actor.call(Client::explain(client, node)).await.ok()?,
             };
-            let when = explanation.record.as_ref().map_or(When::EARLIER, |it| When::Since(it.changed));
+            let when =
+                explanation.record.as_ref().map_or(When::EARLIER, |record| When::Since(record.changed));
             actor.claim(when, explanation, move |found, state| {
                 let replicas = state.metadata.partitions_of(node).count();
                 Some(found.record.as_ref() == state.metadata.node(node) && found.replicas == replicas)
@@ -55,16 +56,21 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
 }
 
 /// Checks that the list has exactly the reassignments of one state as copying or blocked.
-async fn list_moves(actor: &Actor, manager: &PartitionManager) -> Made {
+async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let list = actor.call(manager.moves()).await.ok()?;
     actor.claim(When::EARLIER, list, |list, state| {
         let is_running = |listed: &Move| {
-            let moves = state.metadata.partition(listed.partition).and_then(|it| it.reassignment.as_deref());
-            moves.is_some_and(|it| it.original == listed.from && it.target == listed.to)
+            let moves =
+                state.metadata.partition(listed.partition).and_then(|record| record.reassignment.as_deref());
+            moves.is_some_and(|reassignment| {
+                reassignment.original == listed.from && reassignment.target == listed.to
+            })
         };
-        let running = state.metadata.all_partitions().filter(|(_, it)| it.reassignment.is_some()).count();
-        let mut copying = list.moves.iter().filter(|it| matches!(it.progress, MoveProgress::Copying { .. }));
-        let listed = list.moves.iter().filter(|it| is_running(it)).count();
+        let running =
+            state.metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some()).count();
+        let mut copying =
+            list.moves.iter().filter(|listed| matches!(listed.progress, MoveProgress::Copying { .. }));
+        let listed = list.moves.iter().filter(|listed| is_running(listed)).count();
         Some(copying.all(is_running) && (listed == running || list.omitted > 0))
     });
     Some(())
@@ -76,9 +82,9 @@ pub(super) async fn look_up(
     manager: &Arc<PartitionManager>,
     name: String,
     number: u32,
-) -> Made {
+) -> CallResult {
     let mut consumer = Consumer::new(Arc::clone(manager), &name, number, StartAt::Earliest);
-    let meanwhile = actor.meanwhile();
+    let window = actor.linearization_window();
     let failure = timeout(actor.millis(50, 300), consumer.offsets()).await.ok()?.err()?;
     if let ConsumeFailure::Partition(
         PartitionError::TopicUnknown(_)
@@ -86,7 +92,7 @@ pub(super) async fn look_up(
         | PartitionError::TopicReplaced(_),
     ) = failure
     {
-        actor.claim(meanwhile, failure, move |_, state| {
+        actor.claim(window, failure, move |_, state| {
             Some(state.topics.named(&name).is_none_or(|(_, topic)| topic.partitions <= to_usize(number)))
         });
     }
@@ -94,7 +100,7 @@ pub(super) async fn look_up(
 }
 
 /// Fetches the metadata, and later the commands that bring it up to date.
-async fn follow(actor: &Actor, client: &Client) -> Made {
+async fn follow(actor: &Actor, client: &Client) -> CallResult {
     let committed = actor.moment().committed;
     let (index, mut metadata) = actor.call(client.metadata()).await.ok()?;
     actor.require(committed <= index, index);
@@ -115,22 +121,22 @@ fn claim_metadata(actor: &Actor, when: When, index: LogIndex, metadata: Metadata
     actor.claim(when, index, move |_, state| Some(*state.metadata == metadata));
 }
 
-fn route(actor: &Actor, manager: &PartitionManager, copied: When) -> Made {
+fn route(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let name = format!("topic-{}", actor.below(3));
     let by_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
     let count = PartitionManager::partitions(manager, &name).ok();
     actor.require(by_key.map_or(count.is_none(), |number| Some(number) < count), (by_key, count));
     let number = actor.pick(0..8)?;
-    actor.claim(copied, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
+    actor.claim(cache_window, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
         let Some((topic, _)) = state.topics.named(&name) else {
             return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
         };
         let id = PartitionId { topic, number };
         Some(match (route, state.metadata.partition(id)) {
-            (Ok(route), Some(it)) => {
-                (route.partition, Some(route.leader), route.epoch) == (id, it.leader, it.leader_epoch)
+            (Ok(route), Some(record)) => {
+                (route.partition, Some(route.leader), route.epoch) == (id, record.leader, record.leader_epoch)
             }
-            (Err(PartitionError::Leaderless(_)), Some(it)) => it.leader.is_none(),
+            (Err(PartitionError::Leaderless(_)), Some(record)) => record.leader.is_none(),
             (Err(PartitionError::PartitionUnknown { .. }), None) => true,
             (_, _) => false,
         })
@@ -139,14 +145,14 @@ fn route(actor: &Actor, manager: &PartitionManager, copied: When) -> Made {
 }
 
 /// Checks that the copy, its ring and its plans all show one state.
-fn inspect_copy(actor: &Actor, manager: &PartitionManager, copied: When) -> Made {
+fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let metadata = manager.with_metadata(Metadata::clone);
     let owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
     let running = manager.progress().map(|(plan, _)| plan);
-    let more = if actor.one_in(2) { vec![PlanNode::new(node_id(9999))] } else { Vec::new() };
-    let changes = PartitionManager::plan(manager, more).map(|plan| plan.changes).unwrap_or_default();
-    actor.claim(copied, owner, move |owner, state| {
+    let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(node_id(9999))] } else { Vec::new() };
+    let changes = PartitionManager::plan(manager, extra_nodes).map(|plan| plan.changes).unwrap_or_default();
+    actor.claim(cache_window, owner, move |owner, state| {
         let active = active_nodes(state);
         let is_owner_active = owner.as_ref().map_or(active.is_empty(), |owner| active.contains(owner));
         let are_changes_valid = changes
