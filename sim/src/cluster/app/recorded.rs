@@ -16,7 +16,7 @@ use rivven_cluster::state_machine::{
 };
 
 use super::limits::LimitsByIndex;
-use super::marks::Marks;
+use super::marks::ComparisonMarks;
 use super::ticket::Ticket;
 
 /// Message with which a state machine fails while a fault lasts.
@@ -59,7 +59,7 @@ pub struct Recorded<M> {
     has_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
-    marks: Cell<Marks>,
+    marks: Cell<ComparisonMarks>,
     condition: Cell<Condition>,
     /// Command that is applied in addition to the [`probe`], instead of a wrong result.
     silent: RefCell<Option<Bytes>>,
@@ -242,7 +242,7 @@ impl<M> Recorded<M> {
 
     /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
     pub(crate) fn end_step(&self) -> Option<&'static str> {
-        self.marks.update(Marks::on_leave);
+        self.marks.update(ComparisonMarks::on_leave);
         self.marks.get().fault
     }
 

@@ -49,7 +49,7 @@ impl Checkers {
         self.count_if(Rule::Disruption, matches!(message.body, Body::Vote(_)));
         let verdict = self.disruption.on_send(node, message);
         self.note(verdict);
-        let verdict = self.votes.on_send(node, message, self.now, self.vote_promise);
+        let verdict = self.vote_promises.on_send(node, message, self.now, self.vote_promise);
         let is_excused = !self.has_read_leases && self.clocks.may_distort(self.vote_promise, self.now);
         self.record_unless_excused(is_excused, Exemption::UnevenClocks, verdict);
         let leaves = |node: u64| self.to_remove.iter().any(|leaver| leaver.value() == node);

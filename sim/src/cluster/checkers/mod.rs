@@ -180,7 +180,7 @@ pub struct Checkers {
     read_leases: ReadLeases,
     readiness: Readiness,
     procedures: Procedures,
-    votes: Promises,
+    vote_promises: Promises,
     /// Whether leaders use read leases, so that no clock is too uneven for the promises of the voters.
     has_read_leases: bool,
     disruption: Disruption,

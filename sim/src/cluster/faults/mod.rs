@@ -5,7 +5,7 @@ mod draw;
 mod machine;
 mod operations;
 mod procedures;
-mod strikes;
+mod targeted;
 mod trials;
 
 pub use self::database::{add_database, add_scarcity};

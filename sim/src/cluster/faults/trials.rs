@@ -5,7 +5,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
 
 use super::operations::Plan;
-use super::strikes::add_targeted_faults;
+use super::targeted::add_targeted_faults;
 use super::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Rest, Traffic, Trial};

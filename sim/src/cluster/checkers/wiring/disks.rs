@@ -123,7 +123,7 @@ impl Checkers {
         self.compaction.on_start(node);
         self.links.on_start(node);
         self.cluster_time.on_start(node);
-        self.votes.on_start(node, durable.standing.cluster().is_some(), self.now);
+        self.vote_promises.on_start(node, durable.standing.cluster().is_some(), self.now);
         self.read_indexes.on_start(node);
         self.readiness.on_start(node);
         let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);

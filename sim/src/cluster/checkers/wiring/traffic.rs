@@ -106,7 +106,7 @@ impl Checkers {
             self.health.record_contact(node, self.now);
             self.read_leases.on_receive(node, message, self.now);
             self.disruption.on_receive(node, from, message);
-            self.votes.on_receive(node, message, self.now);
+            self.vote_promises.on_receive(node, message, self.now);
             self.cluster_time.on_receive(node, message, self.now);
         } else if matches!(message, Message::ReadIndexAt { index: Some(_), .. })
             && message.is_probe()
