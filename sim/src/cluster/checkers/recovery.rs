@@ -1,8 +1,9 @@
 //! (Ours) The one deadline by which a cluster must have recovered.
 //!
 //! A cluster has [`Shape::service_bound`] from the end of its faults. Some disturbances outlast the plan, such as a faulty
-//! leader that halts late. Each one is an [exemption](super::Exemption), and starts that time again. The checkers use this deadline,
-//! and the world moves its phases with it, so no workload gives up before a checker expects the cluster to serve.
+//! leader that halts late. Each one is an [exemption](super::Exemption), and starts that time again. The checkers use
+//! this deadline, and the world moves its phases with it, so no workload gives up before a checker expects the cluster
+//! to serve.
 
 use crate::cluster::scenario::shape::Shape;
 

@@ -118,7 +118,8 @@ impl StateMachineSafety {
 
     /// Checks whether an operation is a command that was executed, and not lost since.
     pub fn has_executed(&self, operation: &Operation) -> bool {
-        matches!(&operation.call, Call::Command(command) if self.index_of(&operation.ticket.wrap(command)).is_some())
+        let Call::Command(command) = &operation.call else { return false };
+        self.index_of(&operation.ticket.wrap(command)).is_some()
     }
 
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.

@@ -75,7 +75,8 @@ impl Shape {
 
     /// Returns the timeout of the application's clients after the faults.
     ///
-    /// A call needs more than their usual timeout if it has to get past a faulty node, or to queue for a leader with a tiny limit.
+    /// A call needs more than their usual timeout if it has to get past a faulty node, or to queue for a leader
+    /// with a tiny limit.
     pub(crate) fn calm_patience(&self) -> u64 {
         let queues = self.proposals_max < self.clients + 3 * self.coordinators + 2 * self.group_members;
         if self.trial.is_some() || queues { PRODUCTION_TIMEOUT } else { self.patience }

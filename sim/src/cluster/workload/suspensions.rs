@@ -1,7 +1,7 @@
 //! An operator who restricts the other programs, takes their access away in every way, and gives it back.
 //!
-//! Their locks, producers, consumers, watches and groups are checked by the usual rules meanwhile. In a `Trial`, they may be denied
-//! only during a suspension, which must not look like an outage.
+//! Their locks, producers, consumers, watches and groups are checked by the usual rules meanwhile. In a `Trial`, they may be
+//! denied only during a suspension, which must not look like an outage.
 
 use rivven_cluster::access::{Access, Grant, PolicyError, Resource, Revocation};
 use rivven_cluster::node::Caller;

@@ -7,7 +7,9 @@ use rivven_cluster::partition::replicas::Replicas;
 use super::{Records, StartBounds};
 
 impl Records {
-    /// Records the starts of the replicas that lead, or have led until this step. They report a start before they have written it.
+    /// Records the starts of the replicas that lead, or have led until this step.
+    ///
+    /// They report a start before they have written it.
     pub fn record_starts(&mut self, node: u64, replicas: &Replicas) {
         for (id, replica) in replicas.iter().filter(|(_, replica)| replica.log().start > Offset::default()) {
             self.record_start(node, id, replica);
