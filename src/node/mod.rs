@@ -422,7 +422,7 @@ impl Core<'_> {
             .background
             .pop_front()
             .or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers))
-            .or_else(|| self.state.control.take_search(&self.cx))
+            .or_else(|| self.state.controller_host.take_search(&self.cx))
     }
 
     fn next_deadline(&self) -> Option<Instant> {

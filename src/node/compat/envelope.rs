@@ -75,7 +75,7 @@ pub(super) enum Tagged {
     DatabaseUnreadable(DatabaseReader),
     EndSessions(Termination),
     Access(AccessQuery),
-    Stamp(Option<Lineage>),
+    PeerLineage(Option<Lineage>),
     RepairsFound(Repairs),
     Moves,
     SetFactor(FactorChange),

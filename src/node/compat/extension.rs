@@ -32,7 +32,7 @@ const OLDER_CLUSTER: u32 = 11;
 const FITNESS: u32 = 64;
 const GREETING: u32 = 65;
 const SUPERSEDED: u32 = 66;
-const STAMP: u32 = 67;
+const SENDER_LINEAGE: u32 = 67;
 // Release 0.1.4 uses 68.
 const RESTART: u32 = 69;
 const EQUAL_AGES: u32 = 70;
@@ -57,7 +57,7 @@ pub(super) enum Extension {
     Greeting(Box<Greeting>),
     Superseded(Lineage),
     /// An encoded message can follow it.
-    Stamp(Lineage),
+    SenderLineage(Lineage),
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
     Restart(Restart),
@@ -86,7 +86,7 @@ impl Extension {
             Extension::Fitness(fitness) => control(FITNESS, fitness),
             Extension::Greeting(greeting) => control(GREETING, greeting),
             Extension::Superseded(by) => control(SUPERSEDED, by),
-            Extension::Stamp(lineage) => control(STAMP, lineage),
+            Extension::SenderLineage(lineage) => control(SENDER_LINEAGE, lineage),
             Extension::DiskQuery(query) => control(DISK_QUERY, query),
             Extension::DiskReport(report) => control(DISK_REPORT, report),
             Extension::Restart(restart) => control(RESTART, restart),
@@ -115,7 +115,7 @@ impl Extension {
                 FITNESS => Extension::Fitness(take(&mut entry)?),
                 GREETING => Extension::Greeting(take(&mut entry)?),
                 SUPERSEDED => Extension::Superseded(take(&mut entry)?),
-                STAMP => Extension::Stamp(take(&mut entry)?),
+                SENDER_LINEAGE => Extension::SenderLineage(take(&mut entry)?),
                 RESTART => Extension::Restart(take(&mut entry)?),
                 DISK_QUERY => Extension::DiskQuery(take(&mut entry)?),
                 DISK_REPORT => Extension::DiskReport(take(&mut entry)?),

@@ -1,7 +1,7 @@
 //! Decodes an [`Input`], and encodes the inputs of a driver that it has no variant for.
 
 use super::envelope::{self, Tagged};
-use super::{ids, job, stamp};
+use super::{ids, job, lineage};
 use crate::application::access::Sender;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
@@ -13,14 +13,14 @@ use crate::partition::upkeep::UpkeepResult;
 /// Numbers in the request IDs of three inputs.
 const UPKEEP: u64 = u64::MAX;
 const SENDER: u64 = u64::MAX - 1;
-const STAMP: u64 = u64::MAX - 2;
+const PEER_LINEAGE: u64 = u64::MAX - 2;
 
 /// Decodes an input of the node `own`.
 #[inline]
 pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
     let store = |result| Incoming::Local(LocalInput::Store(result));
     match input {
-        Input::Message { from, message } => stamp::MessageWithLineage::from(message).into_incoming(from),
+        Input::Message { from, message } => lineage::MessageWithLineage::from(message).into_incoming(from),
         Input::Request { id, from, request } => {
             if let Some(incoming) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
                 return incoming;
@@ -57,7 +57,7 @@ fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Optio
     Some(Incoming::Local(match tagged_in(request)? {
         Tagged::SpaceFreed => LocalInput::Store(StoreResult::SpaceFreed),
         Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
-        Tagged::Stamp(lineage) => LocalInput::PeerLineage(lineage),
+        Tagged::PeerLineage(lineage) => LocalInput::PeerLineage(lineage),
         _ => return None,
     }))
 }
@@ -109,7 +109,7 @@ impl Input {
     /// the same ID. An [`OpaqueMessage`](crate::node::OpaqueMessage) has the lineage itself.
     #[must_use]
     pub fn peer_lineage(node: NodeId, lineage: Option<Lineage>) -> Input {
-        encode(JobId::new(STAMP), Caller::Node(node), &Tagged::Stamp(lineage))
+        encode(JobId::new(PEER_LINEAGE), Caller::Node(node), &Tagged::PeerLineage(lineage))
     }
 
     /// Returns the sender that this input announces.

@@ -150,7 +150,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
                 if let Some(Extension::InitialState(hash)) = extension(1) { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply })
         }
-        Extension::InitialState(_) | Extension::Stamp(_) => return None,
+        Extension::InitialState(_) | Extension::SenderLineage(_) => return None,
         Extension::Behind => PeerMessage::Behind,
         Extension::EqualAges => PeerMessage::EqualAges,
         Extension::Fitness(fitness) => PeerMessage::Fitness(fitness),

@@ -59,6 +59,7 @@ mod health;
 pub(super) mod ids;
 pub(crate) mod input;
 pub(super) mod job;
+pub(super) mod lineage;
 pub(super) mod message;
 mod records;
 pub(crate) mod redaction;
@@ -66,7 +67,6 @@ pub(crate) mod rejection;
 pub(super) mod reply;
 mod request;
 pub(crate) mod said;
-pub(super) mod stamp;
 mod token;
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         | Tagged::Exported(..)
         | Tagged::Upkeep(_)
         | Tagged::Sender(_)
-        | Tagged::Stamp(_)
+        | Tagged::PeerLineage(_)
         | Tagged::Reserved => return RemoteRequest::Illegal,
     })
 }

@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 
 use super::envelope::{self, Tagged};
 use super::extension::Extension;
+use super::lineage::MessageWithLineage;
 use super::said::{Playback, Tap};
-use super::stamp::MessageWithLineage;
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
 use crate::application::state_machine::stored::{Report, Round};
@@ -279,14 +279,15 @@ fn stamp_contains_a_message_unless_that_is_for_other_clusters() {
         let message = message::encode(sent.clone(), id(2), BOOT);
         let bare = codec::encode(&message);
         assert_eq!(
-            codec::encode(&MessageWithLineage { stamp: None, message: message.clone() }),
+            codec::encode(&MessageWithLineage { sender: None, message: message.clone() }),
             bare,
             "{name}"
         );
         let received: MessageWithLineage =
-            codec::decode(&codec::encode(&MessageWithLineage { stamp, message: message.clone() })).unwrap();
+            codec::decode(&codec::encode(&MessageWithLineage { sender: stamp, message: message.clone() }))
+                .unwrap();
         let stamp = if sent.may_cross_lineages() { None } else { stamp };
-        assert_eq!(received, MessageWithLineage { stamp, message }, "{name}");
+        assert_eq!(received, MessageWithLineage { sender: stamp, message }, "{name}");
     }
 }
 

@@ -63,7 +63,7 @@ impl Context {
     ///
     /// The removed node stops when a majority has notified it. If all of them then forgot the removal in a crash, they
     /// would need its vote to elect a leader, and never have one again.
-    pub(in crate::node) fn dismiss(&mut self, node: NodeId) {
+    pub(in crate::node) fn notify_removed(&mut self, node: NodeId) {
         let outbound = self.encode(Peer::Node(node), PeerMessage::Dismissed { node });
         if let Some(outbound) = self.gate.send_when_commit_is_durable(outbound) {
             self.send(outbound);
@@ -74,7 +74,7 @@ impl Context {
     ///
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
-    pub(in crate::node) fn is_stalled(&self) -> bool {
+    pub(in crate::node) fn is_disk_stalled(&self) -> bool {
         self.write_time().is_some_and(|time| time > self.election_timeout() * STALL_FACTOR)
     }
 
@@ -85,7 +85,7 @@ impl Context {
 
     /// Checks that a message that depends on no write leaves at once.
     pub(in crate::node) fn can_send(&self) -> bool {
-        self.gate.is_open() && !self.is_stalled()
+        self.gate.is_open() && !self.is_disk_stalled()
     }
 
     /// Returns the ID of a request from this process to another node.

@@ -90,27 +90,27 @@ impl Context {
     pub(in crate::node) fn update_links(&mut self) {
         self.links.set_misdirected(self.misdirected_links(), self.now);
         self.links.set_hints_needed(!self.reaches_all_members(), self.now);
-        let mut wanted = self.needed_links();
+        let mut addresses = self.needed_links();
         if let Some(loss) = self.cluster_state.loss() {
             let former = loss.searched_by(self.config.id, self.cluster_state.time());
-            wanted.extend(former.filter(|address| **address != self.config.address).cloned());
+            addresses.extend(former.filter(|address| **address != self.config.address).cloned());
         }
-        self.links.update(wanted, &mut self.outputs);
+        self.links.update(addresses, &mut self.outputs);
     }
 
     /// Returns the addresses that this node dials for other reasons than to find former members.
     pub(in crate::node) fn needed_links(&self) -> BTreeSet<PeerName> {
-        let mut wanted: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
-        wanted.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
+        let mut addresses: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
+        addresses.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
         if self.links.dials_hints() && !self.has_peers_of_original() {
-            wanted.extend(self.config.peers.iter().cloned());
+            addresses.extend(self.config.peers.iter().cloned());
         }
         if self.formation.proves_address() {
-            wanted.insert(self.config.address.clone());
+            addresses.insert(self.config.address.clone());
         } else {
-            wanted.remove(&self.config.address);
+            addresses.remove(&self.config.address);
         }
-        wanted
+        addresses
     }
 
     /// Checks whether this node has begun an independent cluster, so that its configured peers are those of the original one.

@@ -142,7 +142,7 @@ impl Audits {
             let state = read_back::encode(|| frozen.write())?;
             let verified = read_back::verify(verifier, version, &state)?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::of(&state, rows.hash, verified, level),
+                hash: state_hash::compute(&state, rows.hash, verified, level),
                 length: state.len(),
                 row_bytes: rows.bytes,
             })

@@ -139,7 +139,7 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
         }
         // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
         let verified = read_back::verify(verifier(machine), version, &state)?;
-        Ok(state_hash::of(&state, 0, verified, feature_level))
+        Ok(state_hash::compute(&state, 0, verified, feature_level))
     });
     HashOutcome { length, hash }
 }

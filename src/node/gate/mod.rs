@@ -347,7 +347,7 @@ fn without_superseded(messages: impl DoubleEndedIterator<Item = OutboundMessage>
 }
 
 /// Builds the first durable Raft state of a new cluster. All initial members share it.
-pub(super) fn birth(snapshot: Snapshot) -> Persist {
+pub(super) fn first_state_of_new_cluster(snapshot: Snapshot) -> Persist {
     let hard_state = crate::raft::HardState { term: snapshot.at.term, vote: None, commit: snapshot.at.index };
     Persist { snapshot: Some(snapshot), hard_state: Some(hard_state), must_sync: true, ..Persist::default() }
 }

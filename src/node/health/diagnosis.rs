@@ -153,7 +153,7 @@ impl Diagnosis {
         let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PROBLEM_AFTER_REVIEWS);
         problems.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
-        if !cx.is_stalled() {
+        if !cx.is_disk_stalled() {
             problems.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
             if self.unready_reviews >= UNREADY_REVIEWS
                 && let Err(reason) = ready
@@ -174,7 +174,7 @@ impl Diagnosis {
     }
 
     fn disk_problem(&self, cx: &Context) -> Option<Problem> {
-        if cx.is_stalled() {
+        if cx.is_disk_stalled() {
             return cx.write_time().map(Problem::DiskHung);
         }
         let fastest = self.write_times.into_iter().min()?;

@@ -102,7 +102,7 @@ impl Core<'_> {
         if self.state.verdict.is_outvoted(&self.cx) || self.state.verdict.is_suspect(&self.cx) {
             return Err(NotReady::Diverged);
         }
-        if self.cx.is_stalled() {
+        if self.cx.is_disk_stalled() {
             return Err(NotReady::DiskHung);
         }
         if let Some(reason) = self.state.snapshots.refusal() {

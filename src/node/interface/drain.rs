@@ -22,7 +22,7 @@ use super::store_task::{StoreOperation, StoreTask};
 use super::watchdog::Watchdog;
 use crate::base::id::PeerName;
 use crate::base::time::Instant;
-use crate::node::compat::stamp::MessageWithLineage;
+use crate::node::compat::lineage::MessageWithLineage;
 use crate::node::context::work::Work;
 use crate::node::protocol::{Incoming, LocalInput, Requester};
 use crate::node::{BackgroundJob, Core, Output, compat};
@@ -260,8 +260,8 @@ impl Duties {
                 NodeOutput::Job(self.job(JobWork::BuildSnapshot(job)))
             }
             Output::Send { to, message } => {
-                let stamp = node.cx.lineage_for_messages().map(|lineage| (node.cx.config.id, lineage));
-                NodeOutput::Send { to, message: OpaqueMessage(MessageWithLineage { stamp, message }) }
+                let sender = node.cx.lineage_for_messages().map(|lineage| (node.cx.config.id, lineage));
+                NodeOutput::Send { to, message: OpaqueMessage(MessageWithLineage { sender, message }) }
             }
             Output::Dial(name) => {
                 self.watchdog.record_dial(&name);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::codec::{self, CodecError};
-use crate::node::compat::stamp::MessageWithLineage;
+use crate::node::compat::lineage::MessageWithLineage;
 use crate::node::{Lane, Message, Reply, Request};
 
 /// Defines an opaque value around a type that has the encoding of a released one.

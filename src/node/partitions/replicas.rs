@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::controller::Control;
+use super::controller::ControllerHost;
 use crate::application::access::Sender;
 use crate::base::features::{CLUSTER_ID, LINEAGE};
 use crate::base::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
@@ -166,7 +166,7 @@ impl ReplicaHost {
     }
 
     /// Replicas -> gate, peers, controller, driver. Returns whether the Raft log may have new entries.
-    pub(in crate::node) fn drain(&mut self, cx: &mut Context, control: &Control) -> bool {
+    pub(in crate::node) fn drain(&mut self, cx: &mut Context, controller_host: &ControllerHost) -> bool {
         let ReplicaHost { replicas: Some(replicas), settled_in_turn, .. } = self else {
             return false;
         };
@@ -186,7 +186,9 @@ impl ReplicaHost {
                 Wanted::Send { to, message } => {
                     cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
-                Wanted::Propose(alterations) => has_proposed |= propose_alterations(cx, control, alterations),
+                Wanted::Propose(alterations) => {
+                    has_proposed |= propose_alterations(cx, controller_host, alterations)
+                }
                 Wanted::Reply { request, .. } if self.readers.has_lost_access(cx, request) => {
                     cx.reject_request(request, Rejection::Busy);
                 }
@@ -412,10 +414,14 @@ pub(super) fn own_session(cx: &Context) -> Option<NodeEpoch> {
 }
 
 /// Replicas -> controller: proposes ISR changes. Replicas propose a change again if it is lost.
-fn propose_alterations(cx: &mut Context, control: &Control, alterations: Vec<Alteration>) -> bool {
+fn propose_alterations(
+    cx: &mut Context,
+    controller_host: &ControllerHost,
+    alterations: Vec<Alteration>,
+) -> bool {
     let own = cx.config.id;
     match cx.leader() {
-        Some(leader) if leader == own => control.handle_alterations(cx, own, alterations),
+        Some(leader) if leader == own => controller_host.handle_alterations(cx, own, alterations),
         Some(leader) => cx.send_to(leader, PeerMessage::Alterations(alterations)),
         None => return false,
     }

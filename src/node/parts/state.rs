@@ -22,7 +22,7 @@ use crate::node::membership::leaving::Leaving;
 use crate::node::membership::lineage::Lineages;
 use crate::node::membership::other_cluster::OtherClusters;
 use crate::node::membership::sightings::Sightings;
-use crate::node::partitions::controller::Control;
+use crate::node::partitions::controller::ControllerHost;
 use crate::node::partitions::heartbeat::HeartbeatTimer;
 use crate::node::partitions::repair::Repair;
 use crate::node::partitions::replicas::ReplicaHost;
@@ -57,9 +57,9 @@ pub(in crate::node) struct State {
     pub(in crate::node) lineages: Lineages,
     pub(in crate::node) sightings: Sightings,
     pub(in crate::node) tracker: MemberTracker,
-    pub(in crate::node) gossiping: GossipState,
+    pub(in crate::node) gossip: GossipState,
     pub(in crate::node) heartbeat: HeartbeatTimer,
-    pub(in crate::node) control: Control,
+    pub(in crate::node) controller_host: ControllerHost,
     pub(in crate::node) watchers: MetadataWatchers,
     pub(in crate::node) lease_timer: LeaseTimer,
     pub(in crate::node) registrations: Registrations,
@@ -86,7 +86,7 @@ macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages sightings tracker
-            gossiping heartbeat control watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
+            gossip heartbeat controller_host watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
             replica_host repair space metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{

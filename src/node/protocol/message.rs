@@ -131,7 +131,7 @@ impl PeerMessage {
 pub(crate) struct Greeting {
     pub(crate) lineage: Lineage,
     pub(crate) origin: Origin,
-    pub(crate) founders: Option<formation::VoterSet>,
+    pub(crate) initial_voters: Option<formation::VoterSet>,
     /// The address of the sender.
     pub(crate) address: PeerName,
     /// The address to which the greeting was sent. An answer repeats it, which shows who listens there.

@@ -21,16 +21,16 @@ pub(super) const SUCCESSION: &[u8] = b"succeeds";
 /// The last entry of a node that a later generation has stopped.
 const STOP: &[u8] = b"is superseded";
 
-pub(super) fn of(prefix: &[u8], value: &impl Serialize) -> Bytes {
+pub(super) fn encode(prefix: &[u8], value: &impl Serialize) -> Bytes {
     [&[NO_RECORD], prefix, &codec::encode(value)].concat().into()
 }
 
 /// Returns the values of the marks with this prefix.
-pub(super) fn all<'a, T: DeserializeOwned>(
+pub(super) fn decode_all<'a, T: DeserializeOwned>(
     entries: &'a [Entry],
     prefix: &'a [u8],
 ) -> impl Iterator<Item = T> {
-    entries.iter().filter_map(move |entry| codec::decode(after(entry, prefix)?).ok())
+    entries.iter().filter_map(move |entry| codec::decode(payload_of(entry, prefix)?).ok())
 }
 
 pub(super) fn of_resumption(index: LogIndex) -> Bytes {
@@ -38,29 +38,30 @@ pub(super) fn of_resumption(index: LogIndex) -> Bytes {
 }
 
 pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
-    let bytes = after(entries.last()?, RESUMPTION)?.try_into().ok()?;
+    let bytes = payload_of(entries.last()?, RESUMPTION)?.try_into().ok()?;
     Some(LogIndex::new(u64::from_le_bytes(bytes)))
 }
 
 /// Returns the index of the last entry that is not a mark of a forced recovery.
 pub(super) fn last_unmarked(entries: &[Entry]) -> Option<LogIndex> {
-    let is_mark =
-        |entry: &Entry| [RESUMPTION, COPIES, SUCCESSION].iter().any(|prefix| after(entry, prefix).is_some());
+    let is_mark = |entry: &Entry| {
+        [RESUMPTION, COPIES, SUCCESSION].iter().any(|prefix| payload_of(entry, prefix).is_some())
+    };
     entries.iter().rfind(|entry| !is_mark(entry)).map(|entry| entry.at.index)
 }
 
 pub(in crate::node) fn of_stop(stop: &Superseded) -> Bytes {
-    of(STOP, stop)
+    encode(STOP, stop)
 }
 
 pub(super) fn stop(entries: &[Entry]) -> Option<Superseded> {
-    codec::decode(after(entries.last()?, STOP)?).ok()
+    codec::decode(payload_of(entries.last()?, STOP)?).ok()
 }
 
 pub(super) fn succession(entries: &[Entry]) -> Option<Succession> {
-    all(entries, SUCCESSION).reduce(Succession::followed_by)
+    decode_all(entries, SUCCESSION).reduce(Succession::followed_by)
 }
 
-fn after<'a>(entry: &'a Entry, prefix: &[u8]) -> Option<&'a [u8]> {
+fn payload_of<'a>(entry: &'a Entry, prefix: &[u8]) -> Option<&'a [u8]> {
     entry.command()?.strip_prefix(&[NO_RECORD])?.strip_prefix(prefix)
 }

@@ -189,7 +189,7 @@ impl Durable {
         let known = members.members().chain(members.suspended().keys().copied());
         let succession = Succession { origin, new_id, after, members: known.collect() };
         let mut index = end.index;
-        for mark in [marks::of(marks::SUCCESSION, &succession), marks::of_resumption(resumes_at)] {
+        for mark in [marks::encode(marks::SUCCESSION, &succession), marks::of_resumption(resumes_at)] {
             index = index.next();
             entries.push(Entry::of_command(Position { index, term }, mark));
         }
@@ -233,7 +233,7 @@ impl ForcedRecovery {
     #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let mark = self.batch.entries.pop().expect("a new plan ends with its marks");
-        let copies_mark = marks::of(marks::COPIES, copies);
+        let copies_mark = marks::encode(marks::COPIES, copies);
         let at = Position { index: mark.at.index.next(), ..mark.at };
         self.batch.entries.extend([Entry::of_command(mark.at, copies_mark), Entry { at, ..mark }]);
         self
@@ -391,7 +391,7 @@ fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, Restor
 
 /// Applies the entry of [`ForcedRecovery::with_copies`], if there is one. Only marks can follow it.
 fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
-    if let Some(copies) = marks::all(entries, marks::COPIES).next() {
+    if let Some(copies) = marks::decode_all(entries, marks::COPIES).next() {
         cluster_state.adopt(&copies);
     }
 }

@@ -137,11 +137,11 @@ impl Core<'_> {
         }
         let deltas = ordered.deltas.clone();
         self.cx.event(Event::Metadata { at: ordered.at.index, deltas });
-        self.halts_if_outdated();
+        self.halt_if_outdated();
     }
 
     /// Halts the node if the cluster's feature level is higher than it understands. Returns whether it is.
-    pub(super) fn halts_if_outdated(&mut self) -> bool {
+    pub(super) fn halt_if_outdated(&mut self) -> bool {
         let Some(outdated) = outdated(&self.cx) else { return false };
         if self.halted.is_none() {
             self.halt(Halt::Outdated(outdated));

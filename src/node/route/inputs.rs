@@ -19,7 +19,7 @@ impl Core<'_> {
             LocalInput::Gossip(input) => self.handle_gossip(input),
             LocalInput::WallClock(wall) => {
                 state.replica_host.on_wall_clock(cx.now, wall);
-                state.gossiping.on_wall_clock(cx, wall);
+                state.gossip.on_wall_clock(cx, wall);
             }
             LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
             LocalInput::Sender(sender) => cx.access.sender = Some(sender),
@@ -91,7 +91,7 @@ impl Core<'_> {
                     );
                 }
             }
-            JobResult::RepairsFound { job, repairs } => state.control.handle_repairs(job, repairs),
+            JobResult::RepairsFound { job, repairs } => state.controller_host.handle_repairs(job, repairs),
             JobResult::MetadataEncoded { job, metadata } => {
                 state.metadata_cache.handle_encoded(cx, &state.watchers, job, metadata);
             }

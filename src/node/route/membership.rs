@@ -16,7 +16,8 @@ use crate::raft::{self, Membership, Recovered};
 impl Core<'_> {
     /// Heartbeat -> controller, or registrations in a cluster without partitioning.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
-        if let Some(registration) = self.state.control.handle_heartbeat(&mut self.cx, from, heartbeat) {
+        if let Some(registration) = self.state.controller_host.handle_heartbeat(&mut self.cx, from, heartbeat)
+        {
             self.state.registrations.on_registration(&mut self.cx, &registration);
         }
     }
@@ -33,7 +34,9 @@ impl Core<'_> {
     /// written in the same batch.
     fn record_formation_state(&mut self, formation_state: FormationState) {
         let birth = match &formation_state {
-            FormationState::Formed(voters) => Some(gate::birth(self.initial_snapshot(voters))),
+            FormationState::Formed(voters) => {
+                Some(gate::first_state_of_new_cluster(self.initial_snapshot(voters)))
+            }
             FormationState::Joined { .. } => {
                 self.state.snapshots.first_state.as_ref().map(gate::first_state_of_joiner)
             }
@@ -82,7 +85,8 @@ impl Core<'_> {
     fn begin_consensus(&mut self, snapshot: raft::Snapshot) {
         self.cx.applied = snapshot.at.index;
         self.cx.snapshot = Some(snapshot.clone());
-        let hard_state = gate::birth(snapshot.clone()).hard_state.expect("a birth has a hard state");
+        let hard_state =
+            gate::first_state_of_new_cluster(snapshot.clone()).hard_state.expect("a birth has a hard state");
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("a newborn log contradicts nothing");
         let raft = self.cx.raft.as_mut().expect("Raft has just started");
@@ -138,7 +142,7 @@ impl Core<'_> {
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
             if let Some(address) = self.cx.links.address_of(node).cloned() {
                 self.cx.links.keep_as_temporary_peer(node, address, self.cx.now);
-                self.cx.dismiss(node);
+                self.cx.notify_removed(node);
             }
         }
         self.state.each(|part| part.handle_membership(&mut self.cx));
@@ -153,7 +157,7 @@ impl Core<'_> {
         }
         // By claiming an older cluster, a removed node could stop the writes of this one.
         if Rank::of(&self.cx, Caller::Node(from)) > Rank::Removed {
-            self.state.other_clusters.compare_founders(&mut self.cx, from, message.standing());
+            self.state.other_clusters.compare_initial_voters(&mut self.cx, from, message.standing());
         }
         self.cx.formation.handle(self.cx.now, formation::Input::Message { from, message });
     }

@@ -126,7 +126,7 @@ impl Core<'_> {
                 }
             }
             raft::Output::Send { message, after } => {
-                if cx.is_stalled() {
+                if cx.is_disk_stalled() {
                     cx.stats.stalled += 1;
                     return;
                 }
@@ -158,7 +158,7 @@ impl Core<'_> {
                 // A removed node may have missed the change.
                 let is_removed = cx.membership().is_some_and(|members| members.removed().contains(&from));
                 if refusal == Refusal::Departed && is_removed {
-                    cx.dismiss(from);
+                    cx.notify_removed(from);
                 }
             }
         }
@@ -199,7 +199,7 @@ impl Core<'_> {
             self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
             self.consider_snapshot();
         }
-        self.state.replica_host.drain(&mut self.cx, &self.state.control)
+        self.state.replica_host.drain(&mut self.cx, &self.state.controller_host)
     }
 
     /// SWIM -> other members, and the parts of the node that use its events.
@@ -264,7 +264,7 @@ impl Core<'_> {
                     // Parts of a snapshot may have been lost with the last connection.
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.binary_versions.introduce_to(&mut self.cx, node);
-                    self.state.gossiping.introduce_to(&mut self.cx, node);
+                    self.state.gossip.introduce_to(&mut self.cx, node);
                     self.state.lease_timer.announce_time_soon(&self.cx);
                     self.state.join.on_connected(&self.cx);
                 }
@@ -323,9 +323,13 @@ impl Core<'_> {
             }
             PeerMessage::Beat(heartbeat) => self.handle_heartbeat(from, *heartbeat),
             PeerMessage::DiskQuery(query) => self.handle_disk_query(from, query),
-            PeerMessage::DiskReport(report) => state.control.handle_disk_report(cx, from, report),
-            PeerMessage::Alterations(alterations) => state.control.handle_alterations(cx, from, alterations),
-            PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_stalled() => cx.stats.stalled += 1,
+            PeerMessage::DiskReport(report) => state.controller_host.handle_disk_report(cx, from, report),
+            PeerMessage::Alterations(alterations) => {
+                state.controller_host.handle_alterations(cx, from, alterations)
+            }
+            PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_disk_stalled() => {
+                cx.stats.stalled += 1
+            }
             PeerMessage::Replicas(traffic) => {
                 if let Some(replicas) = &mut state.replica_host.replicas {
                     replicas.handle_traffic(cx.now, from, traffic);
@@ -334,7 +338,7 @@ impl Core<'_> {
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address } => {
                 state.diagnosis.on_gossip_invitation(cx, from, address);
-                state.gossiping.handle(cx, swim::Input::Met { id: from, address });
+                state.gossip.handle(cx, swim::Input::Met { id: from, address });
             }
             PeerMessage::Dismissed { node } if node == cx.config.id => {
                 state.join.handle_removal_notice(cx, from)
@@ -407,7 +411,7 @@ impl Core<'_> {
         {
             return self.cx.event(Event::MessageDenied { from });
         }
-        self.state.gossiping.handle(&mut self.cx, input);
+        self.state.gossip.handle(&mut self.cx, input);
     }
 
     fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {
@@ -416,7 +420,7 @@ impl Core<'_> {
             if message.to == self.cx.config.id {
                 self.cx.formation.note_member(self.cx.now, from);
             }
-        } else if self.cx.is_stalled() {
+        } else if self.cx.is_disk_stalled() {
             self.cx.stats.stalled += 1;
         } else {
             self.state.tracker.record_message(&self.cx, from);
@@ -444,7 +448,7 @@ impl Core<'_> {
         let released = self.cx.gate.written(id);
         self.state.diagnosis.record_write(&self.cx);
         self.cx.gate.write_started_at = None;
-        self.state.gossiping.on_batch_durable(&mut self.cx);
+        self.state.gossip.on_batch_durable(&mut self.cx);
         if let Some(number) = released.ready {
             self.cx.handle_raft(raft::Input::Persisted(number));
         }

@@ -53,7 +53,7 @@ impl Core<'_> {
 
     /// Controller -> nodes: sends the queries of the last review.
     pub(in crate::node) fn send_disk_queries(&mut self) {
-        for (node, query) in self.state.control.take_disk_queries() {
+        for (node, query) in self.state.controller_host.take_disk_queries() {
             if node == self.cx.config.id {
                 self.handle_disk_query(node, query);
             } else if self.cx.can_send() {
@@ -76,7 +76,7 @@ impl Core<'_> {
         let is_full = state.replica_host.is_full_for_records();
         let Some((to, report)) = state.space.take_report(replicas, &state.repair, is_full) else { return };
         if to == cx.config.id {
-            state.control.handle_disk_report(cx, to, report);
+            state.controller_host.handle_disk_report(cx, to, report);
         } else if cx.can_send() {
             cx.send_to(to, PeerMessage::DiskReport(report));
         }
@@ -116,7 +116,7 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         cx.count_work(cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len()));
         state.watchers.restart(cx);
-        state.control.on_factor_change(cx);
+        state.controller_host.on_factor_change(cx);
         cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }
 }

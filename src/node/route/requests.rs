@@ -75,7 +75,7 @@ impl Core<'_> {
             RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.reject_request(id, Rejection::Busy),
             RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
-            RemoteRequest::Explain { node } => state.control.explain(cx, id, node),
+            RemoteRequest::Explain { node } => state.controller_host.explain(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
             }
@@ -129,7 +129,7 @@ impl Core<'_> {
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
             NodeRequest::VirtualNodes => return self.handle_query(id, ReadRequest::VirtualNodes),
-            NodeRequest::Moves => self.state.control.list_moves(&mut self.cx),
+            NodeRequest::Moves => self.state.controller_host.list_moves(&mut self.cx),
             NodeRequest::SetFactor(change) => return self.change_factor(id, sender, change),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
             NodeRequest::Export(_, ExportRequest::Begin { .. })
@@ -260,7 +260,7 @@ impl Core<'_> {
         let grows = proposal.command().is_some_and(|command| self.host.grows(command));
         let admitted = self.admit(proposal);
         let rejection = if grows || is_too_long {
-            let is_handing_over = self.state.leadership.has_rival() || self.hands_over_full_log();
+            let is_handing_over = self.state.leadership.has_rival() || self.hands_over_full_store();
             if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
         } else if let Err(rejection) = admitted {
             rejection
@@ -273,7 +273,7 @@ impl Core<'_> {
     }
 
     /// Checks whether a leader with a full store is transferring the leadership. Its successor may have free space.
-    fn hands_over_full_log(&self) -> bool {
+    fn hands_over_full_store(&self) -> bool {
         self.state.snapshots.is_store_full()
             && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }

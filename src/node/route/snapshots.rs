@@ -225,7 +225,7 @@ impl Core<'_> {
                 self.state.audits.record_length(&mut self.cx, snapshot.state.len());
                 self.on_restored(snapshot.at);
                 self.propagate_changes(before);
-                let is_outdated = self.halts_if_outdated();
+                let is_outdated = self.halt_if_outdated();
                 if !is_outdated && self.halted.is_none() {
                     self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
                     return self.install_restored();

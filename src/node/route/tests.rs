@@ -149,7 +149,7 @@ fn snapshot_of_an_unknown_feature_level_halts_the_node_once_and_is_not_installed
     settle(&mut node);
     assert_matches!(node.halted(), Some(Halt::Outdated(_)));
     assert_eq!(node.core.cx.last_index(), BIRTH.index);
-    assert!(node.core_mut().halts_if_outdated());
+    assert!(node.core_mut().halt_if_outdated());
     assert_eq!(settle(&mut node), []);
 }
 

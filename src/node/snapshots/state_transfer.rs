@@ -54,11 +54,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PARTS_PER_CHUNK: u64 = 4;
 const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
-const TRIES_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
 const TIMEOUT_FACTOR_MAX: u32 = 8;
 /// Number after which it tries another voter.
-const TRIES_AT_LEADER: u32 = 12;
+const ATTEMPTS_AT_LEADER: u32 = 12;
 /// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
 const STALLED_FACTOR: u32 = 4;
 
@@ -104,7 +104,7 @@ struct Transfer {
     /// Time at which it was first sent.
     sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
-    tries: u32,
+    attempts: u32,
     /// Bytes received so far.
     bytes: u64,
 }
@@ -149,18 +149,21 @@ impl StateTransfer {
     /// Returns the next round, and counts it as running.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
         // Until the snapshot is durable, a restart would need the state of the one before.
-        let checks = cx.lacks_state && self.checkpoint >= cx.applied;
-        self.running = Some(if checks { RoundKind::Check } else { RoundKind::Maintain });
+        let should_check = cx.lacks_state && self.checkpoint >= cx.applied;
+        self.running = Some(if should_check { RoundKind::Check } else { RoundKind::Maintain });
         self.next_round_at = cx.now + INTERVAL;
-        let chunk =
-            if checks && let Some(transfer) = &mut self.transfer { transfer.chunk.take() } else { None };
+        let chunk = if should_check && let Some(transfer) = &mut self.transfer {
+            transfer.chunk.take()
+        } else {
+            None
+        };
         cx.database.begin_round();
         Maintenance {
             now: cx.now,
             feature_level: cx.metadata().feature_level(),
             checkpoint: self.checkpoint,
             has_written: cx.gate.is_open(),
-            checks: checks.then(|| cx.last_index()),
+            checks: should_check.then(|| cx.last_index()),
             piece: chunk.map(|StateChunk(source, bytes)| (source, bytes)),
         }
     }
@@ -201,7 +204,7 @@ impl StateTransfer {
                 chunk: None,
                 next_send_at: None,
                 sent_at: cx.now,
-                tries: 0,
+                attempts: 0,
                 bytes,
             }
         });
@@ -212,22 +215,22 @@ impl StateTransfer {
             self.next_round_at = cx.now;
         }
         if let Some((_, delay)) = report.stored {
-            transfer.tries = 0;
+            transfer.attempts = 0;
             transfer.next_send_at = Some(cx.now.max(transfer.sent_at + delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
             // The source does not read a request whose number it has served.
-            if has_changed && transfer.tries > 0 {
+            if has_changed && transfer.attempts > 0 {
                 self.request_number += 1;
             }
             transfer.next_send_at =
-                Some(cx.now + cx.config.timing.heartbeat_interval * transfer.tries.min(TRIES_MAX));
+                Some(cx.now + cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_MAX));
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
-            if transfer.tries >= TRIES_AT_LEADER
+            if transfer.attempts >= ATTEMPTS_AT_LEADER
                 && gap != StateGap::Ahead
                 && let Some(other) = other_source(cx)
             {
                 transfer.source = Some(other);
-                transfer.tries = 0;
+                transfer.attempts = 0;
             }
         }
         false
@@ -238,20 +241,20 @@ impl StateTransfer {
         let is_due = |transfer: &&mut Transfer| transfer.next_send_at.is_some_and(|at| at <= cx.now);
         let Some(transfer) = self.transfer.as_mut().filter(is_due) else { return };
         let leader = cx.leader().filter(|leader| *leader != cx.config.id);
-        if transfer.source.is_none() || (transfer.tries >= TRIES_MAX && leader.is_some()) {
+        if transfer.source.is_none() || (transfer.attempts >= ATTEMPTS_MAX && leader.is_some()) {
             transfer.source = leader;
         }
         let Some(source) = transfer.source else {
             transfer.next_send_at = Some(cx.now + cx.config.timing.heartbeat_interval);
             return;
         };
-        if transfer.tries == 0 {
+        if transfer.attempts == 0 {
             self.request_number += 1;
             transfer.sent_at = cx.now;
         }
         let backoff = Backoff::new(cx.election_timeout(), cx.election_timeout() * TIMEOUT_FACTOR_MAX);
-        transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.tries));
-        transfer.tries = transfer.tries.saturating_add(1);
+        transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.attempts));
+        transfer.attempts = transfer.attempts.saturating_add(1);
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
         if transfer.gap == StateGap::Ahead
             && self.head > cx.applied
@@ -264,7 +267,7 @@ impl StateTransfer {
     /// Passes the answer to the last request to the next round.
     pub(in crate::node) fn handle_chunk(&mut self, cx: &Context, from: NodeId, number: u64, chunk: Bytes) {
         let Some(transfer) = &mut self.transfer else { return };
-        let is_in_flight = transfer.next_send_at.is_some() && transfer.tries > 0;
+        let is_in_flight = transfer.next_send_at.is_some() && transfer.attempts > 0;
         if !is_in_flight || transfer.source != Some(from) || number != self.request_number {
             return;
         }
@@ -314,7 +317,7 @@ impl StateTransfer {
     pub(in crate::node) fn commit_copy(&self, cx: &mut Context, index: LogIndex) {
         let is_in_database = !cx.lacks_state && index <= self.head;
         if is_in_database
-            && is_stalled(cx)
+            && is_leader_stalled(cx)
             && let Some(raft) = &mut cx.raft
         {
             raft.restore_commit(index);
@@ -344,11 +347,11 @@ fn other_source(cx: &Context) -> Option<NodeId> {
 /// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
 fn is_latest(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
-    (raft.has_committed_in_its_term() || is_stalled(cx)) && raft.indexes().commit == cx.applied
+    (raft.has_committed_in_its_term() || is_leader_stalled(cx)) && raft.indexes().commit == cx.applied
 }
 
 /// Returns whether this node has led for several election timeouts without committing an entry of its term.
-fn is_stalled(cx: &Context) -> bool {
+fn is_leader_stalled(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let Some(start) = cx.leadership_start else { return false };
     !raft.has_committed_in_its_term() && cx.now >= start.at + cx.election_timeout() * STALLED_FACTOR
@@ -430,7 +433,7 @@ mod tests {
         catch_up(&mut node);
         let later = node.core.cx.now + node.core.cx.election_timeout() * STALLED_FACTOR;
         node.core.cx.now = later;
-        assert!(!is_stalled(&node.core.cx));
+        assert!(!is_leader_stalled(&node.core.cx));
     }
 
     #[test]

@@ -28,7 +28,12 @@ const STATE_BITS: u32 = 62;
 const CONTENT: u64 = (1 << STATE_BITS) - (1 << 32);
 
 /// Returns the value to compare for an encoded state and the hash of its rows on disk, if there is one.
-pub(in crate::node) fn of(state: &[u8], rows: u64, verified: Verified, feature_level: u16) -> Option<u64> {
+pub(in crate::node) fn compute(
+    state: &[u8],
+    rows: u64,
+    verified: Verified,
+    feature_level: u16,
+) -> Option<u64> {
     let mut hash = xxh3_64(state) ^ rows;
     if feature_level < HASH_ENCODING {
         return (!verified.is_converted).then_some(hash);

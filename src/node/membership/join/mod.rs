@@ -291,14 +291,14 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
     let leader = raft.standing().leader;
     cx.add_temporary_peer(from, &listing.address);
     match leader {
-        _ if is_removed => cx.dismiss(from),
+        _ if is_removed => cx.notify_removed(from),
         Some(leader) if leader == cx.config.id => return true,
         Some(leader) => {
             if let Some(address) = cx.address_of(leader) {
                 cx.notify(from, listing.token, Notice::Ask { leader, address });
             }
         }
-        None => pass_on_addresses(cx, from, listing.address.clone()),
+        None => forward_new_addresses(cx, from, listing.address.clone()),
     }
     false
 }
@@ -308,7 +308,7 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
 /// Only a leader can write a new address to the directory, and without votes from the new addresses there is no
 /// leader. So the members send each other these addresses in the same notice that otherwise carries the address
 /// of the leader.
-fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
+fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     let raft = cx.raft.as_ref().expect("only a member handles an announcement");
     let others = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
     let has_moved = |node: NodeId, address: &PeerName| {

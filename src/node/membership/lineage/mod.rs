@@ -114,10 +114,10 @@ impl Lineages {
                 && cx.links.reaching(from).all(|name| self.unconfirmed.contains(name))
         };
         let senders_lineage = lineage_in_greeting.or(lineage).or(self.announced_lineage);
-        if let Some(theirs) = senders_lineage
+        if let Some(peer_lineage) = senders_lineage
             && let Some(own) = cx.lineage()
         {
-            return if theirs == own { Source::Own } else { Source::Foreign };
+            return if peer_lineage == own { Source::Own } else { Source::Foreign };
         }
         if is_doubtful() { Source::Foreign } else { Source::Unknown }
     }
@@ -181,11 +181,12 @@ impl Lineages {
                 .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
         }
         // Clusters with different initial voters compare their ages, which needs a link in each direction.
-        let has_other_founders =
-            greeting.founders.is_some() && greeting.founders.as_ref() != cx.formation.standing().cluster();
-        if (!cx.is_member(from) || has_other_founders) && !has_other_route(cx, from, &greeting.address) {
+        let has_other_initial_voters = greeting.initial_voters.is_some()
+            && greeting.initial_voters.as_ref() != cx.formation.standing().cluster();
+        if (!cx.is_member(from) || has_other_initial_voters) && !has_other_route(cx, from, &greeting.address)
+        {
             cx.add_temporary_peer(from, &greeting.address);
-        } else if has_other_founders && cx.is_member(from) && from != cx.config.id {
+        } else if has_other_initial_voters && cx.is_member(from) && from != cx.config.id {
             // The ID counts as foreign until the member names its initial voters again.
             cx.send_to(from, PeerMessage::Formation(cx.formation.greeting()));
         }
@@ -260,7 +261,7 @@ fn send(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Gree
         lineage,
         // A joining node does not know it, and claims the least.
         origin: cx.cluster_state.descent().map_or(Origin::Restore, |descent| descent.origin),
-        founders: cx.formation.standing().cluster().cloned(),
+        initial_voters: cx.formation.standing().cluster().cloned(),
         address: cx.config.address.clone(),
         dialed: responds_to.map_or(link, |greeting| &greeting.dialed).clone(),
         is_response: responds_to.is_some(),
@@ -276,7 +277,7 @@ fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
     let counts_this_node = greeting.knows_recipient && !cx.was_removed(from);
     let is_own_unrestored = cx.cluster_state.descent().is_some_and(|own| own.origin != Origin::Restore);
     let has_same_bootstrap = greeting.origin == Origin::Bootstrap
-        && greeting.founders.as_ref() == cx.formation.standing().cluster();
+        && greeting.initial_voters.as_ref() == cx.formation.standing().cluster();
     counts_this_node && is_own_unrestored && has_same_bootstrap
 }
 

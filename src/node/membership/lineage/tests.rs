@@ -72,12 +72,12 @@ fn stamp_tells_a_member_from_a_foreign_node_with_its_id() {
 
 #[test]
 fn node_with_other_founders_and_the_id_of_a_member_is_dialled_while_that_member_is_unreached() {
-    let send_greeting = |cluster: &mut Cluster<KeyValue>, from: u64, founders: &[u64]| {
+    let send_greeting = |cluster: &mut Cluster<KeyValue>, from: u64, initial_voters: &[u64]| {
         let generation = cluster.nodes[&1].lineage().unwrap().generation();
         let greeting = Greeting {
             lineage: Lineage::new(ClusterId::new(1), generation),
             origin: Origin::Bootstrap,
-            founders: VoterSet::new(founders.iter().copied().map(id).collect()),
+            initial_voters: VoterSet::new(initial_voters.iter().copied().map(id).collect()),
             address: name(9),
             dialed: name(1),
             is_response: false,

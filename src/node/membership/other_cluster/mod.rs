@@ -108,7 +108,7 @@ impl Observation {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 enum ForeignNode {
     /// The cluster has other initial voters.
-    OtherFounders(VoterSet, Option<ReportedAge>),
+    OtherInitialVoters(VoterSet, Option<ReportedAge>),
     /// The cluster has the same initial voters, and is the older one.
     Older,
     /// The cluster has the same initial voters, and is the younger one. This expires, because the node has the ID of a member.
@@ -162,7 +162,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
 impl OtherClusters {
     fn is_foreign(&self, node: NodeId, now: Instant) -> bool {
         match self.foreign_nodes.get(&node) {
-            Some(ForeignNode::OtherFounders(..) | ForeignNode::Older) => true,
+            Some(ForeignNode::OtherInitialVoters(..) | ForeignNode::Older) => true,
             Some(ForeignNode::Younger { until }) => now < *until,
             Some(ForeignNode::Joining(_) | ForeignNode::Uncompared(_)) | None => false,
         }
@@ -174,33 +174,42 @@ impl OtherClusters {
 
     /// Returns whether a node is known to be of another cluster, by more than its own notice.
     fn is_proved_foreign(&self, node: NodeId) -> bool {
-        matches!(self.foreign_nodes.get(&node), Some(ForeignNode::OtherFounders(..) | ForeignNode::Older))
+        matches!(
+            self.foreign_nodes.get(&node),
+            Some(ForeignNode::OtherInitialVoters(..) | ForeignNode::Older)
+        )
     }
 
     /// Compares the initial voters of a peer's cluster with those of this one.
-    pub(in crate::node) fn compare_founders(
+    pub(in crate::node) fn compare_initial_voters(
         &mut self,
         cx: &mut Context,
         from: NodeId,
         formation_state: &FormationState,
     ) {
-        let Some(ours) = cx.formation.standing().cluster() else {
+        let Some(our_voters) = cx.formation.standing().cluster() else {
             match formation_state.cluster() {
-                Some(theirs) => self.record_foreign_node(cx, from, ForeignNode::Uncompared(theirs.clone())),
+                Some(their_voters) => {
+                    self.record_foreign_node(cx, from, ForeignNode::Uncompared(their_voters.clone()))
+                }
                 None => _ = self.foreign_nodes.remove(&from),
             }
             return;
         };
         if let FormationState::Joining { cluster, token, .. } = formation_state
-            && cluster != ours
+            && cluster != our_voters
             && !self.is_of_older_cluster(from)
         {
             return self.record_foreign_node(cx, from, ForeignNode::Joining(*token));
         }
         match formation_state.cluster() {
-            Some(theirs) if theirs != ours => {
+            Some(their_voters) if their_voters != our_voters => {
                 if !self.is_proved_foreign(from) {
-                    self.record_foreign_node(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
+                    self.record_foreign_node(
+                        cx,
+                        from,
+                        ForeignNode::OtherInitialVoters(their_voters.clone(), None),
+                    );
                 }
                 send_cluster_age(cx, from);
                 self.report_tie(cx, from);
@@ -235,7 +244,7 @@ impl OtherClusters {
         message: &PeerMessage,
     ) -> bool {
         if let FormationState::Joining { cluster, .. } = cx.formation.standing()
-            && matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Uncompared(theirs)) if theirs != cluster)
+            && matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Uncompared(their_voters)) if their_voters != cluster)
         {
             let is_admission = matches!(message, PeerMessage::Notice { notice: Notice::Noted { .. }, .. });
             return is_admission || is_between_members(message);
@@ -245,16 +254,16 @@ impl OtherClusters {
         }
         if self.is_of_older_cluster(from) {
             // The observation continues, and so repeats the verdict.
-            self.is_unknown_to_all(cx, from, message);
+            self.is_unknown_member(cx, from, message);
             return true;
         }
-        self.is_foreign(from, cx.now) || self.is_unknown_to_all(cx, from, message)
+        self.is_foreign(from, cx.now) || self.is_unknown_member(cx, from, message)
     }
 
     /// Checks whether the sender acts as a member of this cluster but has never been one.
     ///
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
-    fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
+    fn is_unknown_member(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
         let Some(raft) = &cx.raft else { return false };
         let PeerMessage::Raft(message) = message else { return false };
         let own = cx.config.id;
@@ -324,11 +333,11 @@ impl OtherClusters {
     }
 
     /// Returns a node of a cluster with other initial voters that is older. Only a leader can compare the ages.
-    fn older_of_other_founders(&self, cx: &Context) -> Option<NodeId> {
-        let has_other_founders =
-            |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::OtherFounders(..));
+    fn node_of_older_cluster(&self, cx: &Context) -> Option<NodeId> {
+        let has_other_initial_voters =
+            |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::OtherInitialVoters(..));
         let mut foreign_nodes =
-            self.foreign_nodes.iter().filter(|(_, foreign_node)| has_other_founders(foreign_node));
+            self.foreign_nodes.iter().filter(|(_, foreign_node)| has_other_initial_voters(foreign_node));
         foreign_nodes
             .find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true))
             .map(|(node, _)| *node)
@@ -374,9 +383,11 @@ impl OtherClusters {
     }
 
     fn record_cluster_age(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
-        if let Some(ForeignNode::OtherFounders(founders, _)) = self.foreign_nodes.get(&from) {
-            let foreign_node =
-                ForeignNode::OtherFounders(founders.clone(), Some(ReportedAge { time, received_at: cx.now }));
+        if let Some(ForeignNode::OtherInitialVoters(initial_voters, _)) = self.foreign_nodes.get(&from) {
+            let foreign_node = ForeignNode::OtherInitialVoters(
+                initial_voters.clone(),
+                Some(ReportedAge { time, received_at: cx.now }),
+            );
             self.record_foreign_node(cx, from, foreign_node);
         }
     }
@@ -391,7 +402,8 @@ impl OtherClusters {
     }
 
     fn wins_tie(&self, cx: &Context, against: NodeId) -> bool {
-        let Some(foreign_node @ ForeignNode::OtherFounders(_, Some(age))) = self.foreign_nodes.get(&against)
+        let Some(foreign_node @ ForeignNode::OtherInitialVoters(_, Some(age))) =
+            self.foreign_nodes.get(&against)
         else {
             return false;
         };
@@ -400,14 +412,15 @@ impl OtherClusters {
 
     /// Returns the message for operators about another cluster, if there is one.
     pub(in crate::node) fn two_clusters(&self, cx: &Context) -> Option<Refusal> {
-        let ours = cx.formation.standing().cluster()?;
+        let our_voters = cx.formation.standing().cluster()?;
         let foreign_nodes = self.foreign_nodes.iter().filter(|(node, _)| self.is_foreign(**node, cx.now));
         let all = foreign_nodes.map(|(peer, foreign_node)| {
             let theirs = match foreign_node {
-                ForeignNode::OtherFounders(founders, _) | ForeignNode::Uncompared(founders) => {
-                    founders.clone()
+                ForeignNode::OtherInitialVoters(initial_voters, _)
+                | ForeignNode::Uncompared(initial_voters) => initial_voters.clone(),
+                ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => {
+                    our_voters.clone()
                 }
-                ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => ours.clone(),
             };
             let is_older = is_older(cx, foreign_node);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
@@ -436,12 +449,12 @@ impl OtherClusters {
 
 impl Part for OtherClusters {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.older_of_other_founders(cx).is_some().then(|| self.next_report_at.max(cx.now))
+        self.node_of_older_cluster(cx).is_some().then(|| self.next_report_at.max(cx.now))
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.next_report_at <= cx.now
-            && let Some(node) = self.older_of_other_founders(cx)
+            && let Some(node) = self.node_of_older_cluster(cx)
         {
             self.next_report_at = cx.now + cx.election_timeout().min(NOTICE_TTL / 2);
             send_to_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
@@ -450,12 +463,12 @@ impl Part for OtherClusters {
 
     /// Compares the initial voters that nodes have named so far, because they do not greet this node again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
-        let ours = cx.formation.standing().cluster();
+        let our_voters = cx.formation.standing().cluster();
         self.foreign_nodes
-            .retain(|_, node| !matches!(node, ForeignNode::Uncompared(theirs) if Some(&*theirs) == ours));
+            .retain(|_, node| !matches!(node, ForeignNode::Uncompared(their_voters) if Some(&*their_voters) == our_voters));
         for node in self.foreign_nodes.values_mut() {
-            if let ForeignNode::Uncompared(theirs) = node {
-                *node = ForeignNode::OtherFounders(theirs.clone(), None);
+            if let ForeignNode::Uncompared(their_voters) = node {
+                *node = ForeignNode::OtherInitialVoters(their_voters.clone(), None);
             }
         }
     }
@@ -534,20 +547,24 @@ fn is_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
         ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
-        ForeignNode::OtherFounders(founders, age) => {
+        ForeignNode::OtherInitialVoters(initial_voters, age) => {
             if !cx.leads() {
                 return None;
             }
-            let theirs = (*age)?.at(cx.now);
-            let ours = cx.cluster_time();
-            let our_founders = cx.formation.standing().cluster()?;
-            Some(if is_tie(theirs, ours) { founders < our_founders } else { theirs > ours })
+            let their_age = (*age)?.at(cx.now);
+            let our_age = cx.cluster_time();
+            let our_initial_voters = cx.formation.standing().cluster()?;
+            Some(if is_tie(their_age, our_age) {
+                initial_voters < our_initial_voters
+            } else {
+                their_age > our_age
+            })
         }
     }
 }
 
-fn is_tie(theirs: ClusterTime, ours: ClusterTime) -> bool {
-    theirs <= ours.after(AGE_TOLERANCE) && ours <= theirs.after(AGE_TOLERANCE)
+fn is_tie(their_age: ClusterTime, our_age: ClusterTime) -> bool {
+    their_age <= our_age.after(AGE_TOLERANCE) && our_age <= their_age.after(AGE_TOLERANCE)
 }
 
 #[cfg(test)]

@@ -52,9 +52,9 @@ fn pass(node: &mut Node<KeyValue>, millis: u64) {
     }
 }
 
-fn answer_of(founders: &[u64]) -> Message {
-    let founders = VoterSet::new(founders.iter().copied().map(id).collect()).unwrap();
-    let standing = FormationState::Formed(founders);
+fn answer_of(initial_voters: &[u64]) -> Message {
+    let initial_voters = VoterSet::new(initial_voters.iter().copied().map(id).collect()).unwrap();
+    let standing = FormationState::Formed(initial_voters);
     Message::Formation(crate::formation::Message::Answer { standing, names: None })
 }
 
@@ -228,7 +228,7 @@ fn follower_ignores_the_report_of_a_tie() {
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
     assert_matches!(
         node.core.state.other_clusters.foreign_nodes[&id(9)],
-        ForeignNode::OtherFounders(_, None)
+        ForeignNode::OtherInitialVoters(_, None)
     );
 }
 

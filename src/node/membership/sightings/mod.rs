@@ -153,7 +153,7 @@ impl Sightings {
             watch.reported = Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
         }
         // The sender may have missed the removal.
-        let departed = displaced.filter(|member| has_left(cx, *member));
+        let departed = displaced.filter(|member| was_removed_by_operator(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
         self.coexistence.note(generation, coexisting.iter().copied().chain(departed).filter(is_known));
         let known = self.coexisting_members(cx, generation);
@@ -190,13 +190,13 @@ impl Sightings {
             let own = if is_current { self.displacement(cx, generation) } else { None };
             let suspicion = own.or_else(|| self.unrefuted_halt(cx, generation));
             let is_in_doubt = self.is_in_doubt(cx, generation);
-            let counts = suspicion.is_some() || self.is_reported(cx, generation);
+            let is_suspected = suspicion.is_some() || self.is_reported(cx, generation);
             self.share(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
             self.probe_unproven_members(cx, generation);
             let watch = self.running.get_mut(&generation)?;
             if !is_in_doubt {
                 watch.reviews = 0;
-            } else if counts {
+            } else if is_suspected {
                 watch.reviews = watch.reviews.saturating_add(1);
             }
             if watch.reviews >= HALT_AFTER_REVIEWS
@@ -310,16 +310,16 @@ impl Sightings {
 
 impl Claim {
     fn evidence(&self, cx: &Context, node: NodeId) -> Evidence {
-        let id_status = if cx.is_name_revoked(node) || has_left(cx, node) {
+        let id_status = if cx.is_name_revoked(node) || was_removed_by_operator(cx, node) {
             IdStatus::RemovedOrRevoked
-        } else if is_former(cx, node) || cx.was_ever_member(node) {
+        } else if was_left_behind(cx, node) || cx.was_ever_member(node) {
             IdStatus::Member(node)
         } else {
             IdStatus::Unknown
         };
         let is_listed_there = |member: &NodeId| {
             known_address_of(cx, *member).is_some_and(|address| self.addresses.contains(address))
-                && !has_left(cx, *member)
+                && !was_removed_by_operator(cx, *member)
         };
         Evidence { origin: self.origin, id_status, listed_there: cx.other_members().find(is_listed_there) }
     }
@@ -358,13 +358,13 @@ fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
 }
 
 /// Checks whether a node was removed, other than by a recovery. After a restart, the removal may not count as committed yet.
-fn has_left(cx: &Context, node: NodeId) -> bool {
+fn was_removed_by_operator(cx: &Context, node: NodeId) -> bool {
     let is_pending = cx.raft.as_ref().is_some_and(|raft| raft.has_pending_removal(node));
-    (cx.was_removed(node) || is_pending) && !is_former(cx, node)
+    (cx.was_removed(node) || is_pending) && !was_left_behind(cx, node)
 }
 
 /// Checks whether this cluster's own recovery or restore has left a node behind.
-fn is_former(cx: &Context, node: NodeId) -> bool {
+fn was_left_behind(cx: &Context, node: NodeId) -> bool {
     cx.cluster_state.loss().is_some_and(|loss| loss.former.contains_key(&node))
 }
 

@@ -165,7 +165,7 @@ fn greet_as_survivor(cluster: &mut Cluster<KeyValue>, survivor: u64, members: &[
             let greeting = Greeting {
                 lineage: later_lineage(cluster),
                 origin: Origin::Recovery,
-                founders: None,
+                initial_voters: None,
                 address: name(99),
                 dialed: name(member),
                 is_response: false,
@@ -267,7 +267,7 @@ fn survivor_that_only_a_follower_sees_blocks_changes_at_once_and_then_halts_all_
     let greeting = Greeting {
         lineage: later_lineage(&cluster),
         origin: Origin::Recovery,
-        founders: None,
+        initial_voters: None,
         address: name(99),
         dialed: name(follower),
         is_response: false,

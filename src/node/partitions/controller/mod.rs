@@ -32,7 +32,7 @@ const ALTERATIONS_MAX: usize = 10_000;
 
 /// Controller, and the time of its next review.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Control {
+pub(in crate::node) struct ControllerHost {
     controller: Option<Controller>,
     next_review_at: Option<Instant>,
     is_braking: bool,
@@ -40,7 +40,7 @@ pub(in crate::node) struct Control {
     search: Option<JobId>,
 }
 
-impl Control {
+impl ControllerHost {
     /// Passes a heartbeat to the controller. A node can send heartbeats only for itself.
     ///
     /// Returns the registration if this node leads, but has no controller for it.
@@ -133,7 +133,7 @@ impl Control {
     }
 }
 
-impl Part for Control {
+impl Part for ControllerHost {
     fn deadline(&self, _: &Context) -> Option<Instant> {
         self.next_review_at
     }
@@ -171,7 +171,7 @@ impl Part for Control {
     /// Starts the controller when this node becomes the leader, and stops it when another node does.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
-        *self = Control::default();
+        *self = ControllerHost::default();
         if cx.leads()
             && let Some(settings) = settings
         {

@@ -39,7 +39,7 @@ impl HeartbeatTimer {
     /// Node -> leader: sends a heartbeat if one is due or urgent. Returns it instead if this node is the leader.
     pub(in crate::node) fn poll_heartbeat(&mut self, cx: &mut Context) -> Option<Heartbeat> {
         let is_urgent = core::mem::take(&mut self.is_urgent);
-        if !is_urgent || cx.is_stalled() {
+        if !is_urgent || cx.is_disk_stalled() {
             return None;
         }
         let leader = cx.leader()?;

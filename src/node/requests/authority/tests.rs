@@ -353,7 +353,7 @@ fn every_message_against_every_node() {
     let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, wants_reply: false };
     let lineage = "1.0.0".parse().unwrap();
     let address = name(77);
-    let foreign = Greeting { lineage, origin: Origin::Restore, founders: None, dialed: address.clone(), address, is_response: true, knows_recipient: false };
+    let foreign = Greeting { lineage, origin: Origin::Restore, initial_voters: None, dialed: address.clone(), address, is_response: true, knows_recipient: false };
     let messages = kinds! { PeerMessage, core::convert::identity;
         PeerMessage::Formation(_) => PeerMessage::Formation(greeting), ALWAYS;
         PeerMessage::Raft(_) => PeerMessage::Raft(vote), UNLESS_REVOKED;

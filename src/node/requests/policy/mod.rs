@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use self::seen::Seen;
+use self::seen::SeenCallers;
 use crate::application::access::{Change, Policy, Sender};
 use crate::base::id::LogIndex;
 use crate::base::sorted_map::SortedMap;
@@ -36,7 +36,7 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) sender: Option<Arc<Sender>>,
     /// Key from which this process derives the mailboxes of callers.
     pub(in crate::node) secret: u64,
-    pub(in crate::node) seen: Seen,
+    pub(in crate::node) seen: SeenCallers,
 }
 
 impl LoggedPolicy {

@@ -9,13 +9,13 @@ use crate::base::shared_map::SharedMap;
 const GENERATION_SIZE: usize = 4096;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Seen {
+pub(in crate::node) struct SeenCallers {
     last: Option<Sender>,
-    names: Recent<Principal>,
-    certificates: Recent<CertificateId>,
+    names: RecentSet<Principal>,
+    certificates: RecentSet<CertificateId>,
 }
 
-impl Seen {
+impl SeenCallers {
     pub(in crate::node) fn record(&mut self, sender: &Sender) {
         if self.last.as_ref() == Some(sender) {
             return;
@@ -37,18 +37,18 @@ impl Seen {
 
 /// A set that forgets its older half when it is full.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Recent<T: Clone + Ord> {
+struct RecentSet<T: Clone + Ord> {
     newer: SharedMap<T, ()>,
     older: SharedMap<T, ()>,
 }
 
-impl<T: Clone + Ord> Default for Recent<T> {
-    fn default() -> Recent<T> {
-        Recent { newer: SharedMap::default(), older: SharedMap::default() }
+impl<T: Clone + Ord> Default for RecentSet<T> {
+    fn default() -> RecentSet<T> {
+        RecentSet { newer: SharedMap::default(), older: SharedMap::default() }
     }
 }
 
-impl<T: Clone + Ord> Recent<T> {
+impl<T: Clone + Ord> RecentSet<T> {
     fn insert(&mut self, item: T) {
         if self.newer.get(&item).is_some() {
             return;
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn only_items_that_were_unused_for_long_are_forgotten() {
-        let mut recent = Recent::default();
+        let mut recent = RecentSet::default();
         for item in 1..=3 * GENERATION_SIZE {
             recent.insert(item);
             recent.insert(0);

@@ -101,11 +101,11 @@ fn a_lease_ends_in_time_unless_a_read_in_its_second_half_renews_it() {
     let began = node.core.cx.now;
     let early = read(&mut node, began + LENGTH / 2, 2);
     assert_eq!((rounds(&early).len(), answered(early)), (0, vec![2]));
-    let late = read(&mut node, began + LENGTH - MILLISECOND, 3);
-    assert_eq!((rounds(&late).len(), answered(late.clone())), (1, vec![3]));
+    let timed_out = read(&mut node, began + LENGTH - MILLISECOND, 3);
+    assert_eq!((rounds(&timed_out).len(), answered(timed_out.clone())), (1, vec![3]));
     let too_late = read(&mut node, began + LENGTH, 4);
     assert!(answered(too_late).is_empty(), "the renewal is not confirmed yet");
-    assert_eq!(answered(confirm(&mut node, &late)), [4]);
+    assert_eq!(answered(confirm(&mut node, &timed_out)), [4]);
 }
 
 #[test]
@@ -127,19 +127,19 @@ fn leadership_transfer_disables_lease_for_rest_of_term() {
 #[test]
 fn after_a_change_of_the_members_the_lease_needs_a_new_round() {
     let mut node = leader_with_lease();
-    let late = node.core.cx.now + LENGTH - MILLISECOND;
-    let renewal = read(&mut node, late, 2);
+    let timed_out = node.core.cx.now + LENGTH - MILLISECOND;
+    let renewal = read(&mut node, timed_out, 2);
     let address = "node3:9093".parse().unwrap();
     let request = Request::AddMember { node: id(3), address, votes: true };
-    node.handle(late, Input::Request { id: RequestId::new(3), from: Caller::Operator, request });
+    node.handle(timed_out, Input::Request { id: RequestId::new(3), from: Caller::Operator, request });
     settle(&mut node);
     store(&mut node);
     assert!(node.membership().unwrap().contains(id(3)));
     confirm(&mut node, &renewal);
-    let outputs = read(&mut node, late, 4);
+    let outputs = read(&mut node, timed_out, 4);
     assert!(!rounds(&outputs).is_empty(), "the renewal began with the old members: {outputs:?}");
     assert_eq!(answered(confirm(&mut node, &outputs)), [4]);
-    assert_eq!(answered(read(&mut node, late, 5)), [5], "this round began with the new ones");
+    assert_eq!(answered(read(&mut node, timed_out, 5)), [5], "this round began with the new ones");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Carries the lineage of a sender with its messages.
 //!
-//! A *stamp* is an [extension](super::extension) with that lineage. The QUIC transport sends one at the start of each stream. An
-//! [`OpaqueMessage`](crate::node::OpaqueMessage) has no stream, so each one is encoded as a stamp that contains the message.
+//! An *announcement* is an [extension](super::extension) with that lineage. The QUIC transport sends one at the start of each stream. An
+//! [`OpaqueMessage`](crate::node::OpaqueMessage) has no stream, so each one is encoded as an announcement that contains the message.
 //! Earlier releases would drop that, so it needs feature level 7, and the messages between clusters stay bare.
 
 use serde::{Deserialize, Serialize};
@@ -14,18 +14,18 @@ use crate::node::protocol::Incoming;
 use crate::node::{CallId, Lineage, Message, Reply};
 use crate::raft::{Entry, Position};
 
-/// A message, with the ID and the lineage of its sender if it has a stamp.
+/// A message, with the ID and the lineage of its sender if it has them.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Message", into = "Message")]
 pub(in crate::node) struct MessageWithLineage {
-    pub(in crate::node) stamp: Option<(NodeId, Lineage)>,
+    pub(in crate::node) sender: Option<(NodeId, Lineage)>,
     pub(in crate::node) message: Message,
 }
 
 impl MessageWithLineage {
     #[inline]
     pub(in crate::node) fn into_incoming(self, from: NodeId) -> Incoming {
-        let lineage = self.stamp.map(|(_, lineage)| lineage);
+        let lineage = self.sender.map(|(_, lineage)| lineage);
         Incoming::Message { from, lineage, message: message::decode(from, self.message) }
     }
 }
@@ -34,22 +34,22 @@ impl From<Message> for MessageWithLineage {
     #[inline]
     fn from(message: Message) -> MessageWithLineage {
         let unpack = || {
-            let (node, lineage, [content]) = split_stamp(&message)? else { return None };
+            let (node, lineage, [content]) = decode_announcement(&message)? else { return None };
             Some(MessageWithLineage {
-                stamp: Some((node, lineage)),
+                sender: Some((node, lineage)),
                 message: codec::decode(content.command()?).ok()?,
             })
         };
-        unpack().unwrap_or(MessageWithLineage { stamp: None, message })
+        unpack().unwrap_or(MessageWithLineage { sender: None, message })
     }
 }
 
 impl From<MessageWithLineage> for Message {
-    fn from(MessageWithLineage { stamp, message }: MessageWithLineage) -> Message {
-        match stamp {
+    fn from(MessageWithLineage { sender, message }: MessageWithLineage) -> Message {
+        match sender {
             Some((node, lineage)) if !message::decode(node, message.clone()).may_cross_lineages() => {
                 let content = Entry::of_command(Position::default(), codec::encode(&message));
-                join_stamp(node, lineage, Some(content))
+                encode_announcement(node, lineage, Some(content))
             }
             Some(_) | None => message,
         }
@@ -60,27 +60,27 @@ impl From<MessageWithLineage> for Message {
 impl Message {
     /// Returns the message with which `node` names its lineage in a stream.
     pub(crate) fn of_stamp(node: NodeId, lineage: Lineage) -> Message {
-        join_stamp(node, lineage, None)
+        encode_announcement(node, lineage, None)
     }
 
     /// Returns the lineage that such a message names.
     pub(crate) fn stamp(&self) -> Option<Lineage> {
-        let (_, lineage, []) = split_stamp(self)? else { return None };
+        let (_, lineage, []) = decode_announcement(self)? else { return None };
         Some(lineage)
     }
 }
 
-fn join_stamp(node: NodeId, lineage: Lineage, content: Option<Entry>) -> Message {
-    let stamp = Entry::of_command(Position::default(), Extension::Stamp(lineage).encode());
-    let reply = Reply::Entries([stamp].into_iter().chain(content).collect());
+fn encode_announcement(node: NodeId, lineage: Lineage, content: Option<Entry>) -> Message {
+    let announcement = Entry::of_command(Position::default(), Extension::SenderLineage(lineage).encode());
+    let reply = Reply::Entries([announcement].into_iter().chain(content).collect());
     Message::Forwarded { call: CallId { node, boot: BootId::default(), number: 0 }, reply: Box::new(reply) }
 }
 
-/// Returns the sender of a stamp, its lineage, and the entries after it.
-fn split_stamp(message: &Message) -> Option<(NodeId, Lineage, &[Entry])> {
+/// Returns the sender of an announcement, its lineage, and the entries after it.
+fn decode_announcement(message: &Message) -> Option<(NodeId, Lineage, &[Entry])> {
     let Message::Forwarded { call: CallId { node, number: 0, .. }, reply } = message else { return None };
     let Reply::Entries(entries) = &**reply else { return None };
     let (first, rest) = entries.split_first()?;
-    let Extension::Stamp(lineage) = Extension::decode(first.command()?)? else { return None };
+    let Extension::SenderLineage(lineage) = Extension::decode(first.command()?)? else { return None };
     Some((*node, lineage, rest))
 }
