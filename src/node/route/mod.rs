@@ -31,6 +31,7 @@ use crate::base::primitives::to_u64;
 use crate::node::protocol::message::{PeerMessage, RepairMessage};
 use crate::node::protocol::request::Submitted;
 use crate::partition::replicas::Marks;
+use crate::partition::replicas::traffic::Traffic;
 use crate::raft::{self, Refusal, Role};
 use crate::{formation, swim};
 
@@ -330,11 +331,7 @@ impl Core<'_> {
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_disk_stalled() => {
                 cx.stats.stalled += 1
             }
-            PeerMessage::Replicas(traffic) => {
-                if let Some(replicas) = &mut state.replica_host.replicas {
-                    replicas.handle_traffic(cx.now, from, traffic);
-                }
-            }
+            PeerMessage::Replicas(traffic) => self.handle_replica_traffic(from, traffic),
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address } => {
                 state.diagnosis.on_gossip_invitation(cx, from, address);
@@ -394,6 +391,12 @@ impl Core<'_> {
             state.other_clusters.on_refused_by_leader(cx, from);
         }
         state.join.handle_notice(cx, from, notice);
+    }
+
+    fn handle_replica_traffic(&mut self, from: NodeId, traffic: Traffic) {
+        if let Some(replicas) = &mut self.state.replica_host.replicas {
+            replicas.handle_traffic(self.cx.now, from, traffic);
+        }
     }
 
     fn handle_repair_message(&mut self, from: NodeId, message: RepairMessage) {

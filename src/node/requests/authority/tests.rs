@@ -400,13 +400,19 @@ fn every_message_against_every_node() {
         PeerMessage::Greeting(_) => PeerMessage::Greeting(Box::new(foreign.clone())), ALWAYS;
     };
     for (kind, message, expected) in messages {
-        let is_taken = [STRANGER, MEMBER, REMOVED, STRANGER + 1].map(|from| {
-            cluster.events.clear();
-            cluster.input(if from == MEMBER { LEADER } else { MEMBER }, Input::Message { from: id(from), message: compat::message::encode(message.clone(), id(from), call.boot) });
-            !cluster.events.iter().any(|(_, event)| *event == Event::MessageDenied { from: id(from) })
-        });
-        assert_eq!(is_taken, expected, "{kind}");
+        assert_eq!(is_taken_from_each_node(&mut cluster, &message), expected, "{kind}");
     }
+}
+
+/// Sends a message from the node of each column, and returns whether the recipient has accepted it.
+fn is_taken_from_each_node(cluster: &mut Cluster, message: &PeerMessage) -> [bool; 4] {
+    [STRANGER, MEMBER, REMOVED, STRANGER + 1].map(|from| {
+        cluster.events.clear();
+        let message = compat::message::encode(message.clone(), id(from), BootId::new(1));
+        cluster
+            .input(if from == MEMBER { LEADER } else { MEMBER }, Input::Message { from: id(from), message });
+        !cluster.events.iter().any(|(_, event)| *event == Event::MessageDenied { from: id(from) })
+    })
 }
 
 #[test]
