@@ -183,9 +183,8 @@ impl<V> History<V> {
     /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
     pub fn trim(&mut self) {
         while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > CHANGE_BYTES_MAX {
-            let (Some((first, _)), Some((last, _))) = (self.changes.front(), self.changes.back()) else {
-                return;
-            };
+            let Some((first, _)) = self.changes.front() else { return };
+            let Some((last, _)) = self.changes.back() else { return };
             if first.at == last.at {
                 return;
             }
@@ -215,9 +214,10 @@ impl<V> History<V> {
 
     /// Returns the index of the last command, if its changes alone have more than `bytes` bytes.
     pub(crate) fn oversized_last_command(&self, bytes: usize) -> Option<LogIndex> {
-        let last = self.changes.back()?.0.at;
-        let last_changes = self.changes.iter().rev().take_while(|(change, _)| change.at == last);
-        (last_changes.map(|(_, length)| length).sum::<usize>() > bytes).then_some(last)
+        let (last, _) = self.changes.back()?;
+        let last_changes = self.changes.iter().rev().take_while(|(change, _)| change.at == last.at);
+        let last_bytes: usize = last_changes.map(|(_, length)| length).sum();
+        (last_bytes > bytes).then_some(last.at)
     }
 
     /// Returns the size of the changes in bytes.

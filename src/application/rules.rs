@@ -74,11 +74,12 @@ impl Rules {
             return Err(OtherRules::Name { cluster: name.clone(), own: self.name.clone() });
         }
         if !self.versions().contains(version) {
-            let name = name.clone();
-            let version = *version;
-            let oldest = self.oldest;
-            let latest = self.latest;
-            return Err(OtherRules::Version { name, version, oldest, latest });
+            return Err(OtherRules::Version {
+                name: name.clone(),
+                version: *version,
+                oldest: self.oldest,
+                latest: self.latest,
+            });
         }
         Ok(())
     }
@@ -126,13 +127,8 @@ impl Rules {
         }
         let oldest = members.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
         let version = match in_force {
-            None => {
-                if is_new {
-                    oldest
-                } else {
-                    1
-                }
-            }
+            None if is_new => oldest,
+            None => 1,
             Some(in_force) if in_force.name != self.name => in_force.version,
             Some(in_force) => in_force.version + 1,
         };

@@ -200,7 +200,8 @@ impl Policy {
         if self.revoked.is_empty() || *sender == Caller::Operator.into() {
             return Ok(());
         }
-        let mut candidates = revocations_of(sender).skip(usize::from(!with_name));
+        let is_checked = |revocation: &Revocation| with_name || !matches!(revocation, Revocation::Name(_));
+        let mut candidates = revocations_of(sender).filter(is_checked);
         let Some(revocation) = candidates.find(|revocation| self.revoked.get(revocation).is_some()) else {
             return Ok(());
         };
@@ -233,7 +234,8 @@ impl Policy {
             Change::Grant(client, grants) | Change::Withdraw(client, grants) => {
                 self.check_grants(client, grants)?;
                 let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { &[] };
-                self.check_grants(client, &self.edited(client, added, &[]).ok_or(PolicyError::Unrestricted)?)
+                let edited = self.edited(client, added, &[]).ok_or(PolicyError::Unrestricted)?;
+                self.check_grants(client, &edited)
             }
             Change::Revoke(revocation) if revocations_of(operator).any(|own| own == *revocation) => {
                 Err(PolicyError::OwnAccess)
@@ -244,8 +246,10 @@ impl Policy {
             {
                 Err(PolicyError::Member(node))
             }
-            Change::Revoke(revocation) if self.revoked.len() >= REVOCATIONS_MAX => {
-                self.revoked.get(revocation).map(drop).ok_or(PolicyError::Full)
+            Change::Revoke(revocation)
+                if self.revoked.len() >= REVOCATIONS_MAX && self.revoked.get(revocation).is_none() =>
+            {
+                Err(PolicyError::Full)
             }
             Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => Ok(()),
         }
@@ -315,7 +319,7 @@ impl Policy {
     }
 }
 
-/// Returns the revocations that would apply to a sender, that of its name first.
+/// Returns the revocations that would apply to a sender. That of its name comes first.
 fn revocations_of(sender: &Sender) -> impl Iterator<Item = Revocation> {
     [Revocation::Name(sender.principal)].into_iter().chain(sender.certificate.map(Revocation::Certificate))
 }

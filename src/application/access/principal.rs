@@ -60,8 +60,11 @@ impl Name {
     fn new(label: &[u8]) -> Option<Name> {
         let is_allowed = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || *byte == b'-';
         let is_label = label.iter().all(is_allowed) && !label.starts_with(b"-") && !label.ends_with(b"-");
+        if !is_label {
+            return None;
+        }
         let mut name = Name { length: u8::try_from(label.len()).ok()?, ..Name::NONE };
-        name.bytes.get_mut(..label.len()).filter(|_| is_label)?.copy_from_slice(label);
+        name.bytes.get_mut(..label.len())?.copy_from_slice(label);
         Some(name)
     }
 
@@ -143,7 +146,8 @@ impl FromStr for Principal {
     fn from_str(text: &str) -> Result<Principal, ParseError> {
         let parse = || {
             let (name, role) = match text.split_once('.') {
-                Some((name, role)) => (Name::new(name.as_bytes()).filter(|_| !name.is_empty())?, role),
+                Some(("", _)) => return None,
+                Some((name, role)) => (Name::new(name.as_bytes())?, role),
                 None => (Name::NONE, text),
             };
             let role = match role {
@@ -189,11 +193,10 @@ impl FromStr for CertificateId {
 
     fn from_str(text: &str) -> Result<CertificateId, ParseError> {
         let is_id = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        u128::from_str_radix(text, 16)
-            .ok()
-            .filter(|_| is_id)
-            .map(CertificateId)
-            .ok_or(ParseError::CertificateId)
+        if !is_id {
+            return Err(ParseError::CertificateId);
+        }
+        u128::from_str_radix(text, 16).map(CertificateId).map_err(|_| ParseError::CertificateId)
     }
 }
 

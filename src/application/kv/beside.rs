@@ -127,8 +127,9 @@ impl<S: StateMachine> WithMap<S> {
         version >= self.machine_since
     }
 
-    /// Returns whether the user's state machine can tell which keys have changed. Every history covers the future.
+    /// Returns whether the user's state machine can tell which keys have changed.
     fn reports_keys(&self) -> bool {
+        // No history has compacted an index so far in the future.
         self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
     }
 
@@ -224,7 +225,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.has_machine(self.version).then(|| self.machine.next_deadline())?
+        if self.has_machine(self.version) { self.machine.next_deadline() } else { None }
     }
 
     fn deadline_reached(&mut self, context: &Context) {
@@ -359,23 +360,33 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         let machine_since = self.machine_since;
         Some(Decoder::new(move |version, snapshot| {
             let (map, machine) = split(snapshot, version >= map_since, version >= machine_since)?;
-            let machine = machine.map(|machine| decoder.decode(version, machine)).transpose()?;
+            let machine = match machine {
+                Some(machine) => Some(decoder.decode(version, machine)?),
+                None => None,
+            };
             Ok(DecodedParts { version, map, machine })
         }))
     }
 
     fn verifier(&self) -> Option<Decoder> {
-        let verifier = self.machine.verifier().filter(|_| self.has_machine(self.version))?;
+        let verifier = self.machine.verifier()?;
+        if !self.has_machine(self.version) {
+            return None;
+        }
         let has_map = self.has_map(self.version);
         Some(Decoder::new(move |version, snapshot| {
-            verifier.decode(version, if has_map { both_parts(snapshot)?.1 } else { snapshot })
+            let machine = if has_map { split_combined(snapshot)?.machine } else { snapshot };
+            verifier.decode(version, machine)
         }))
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
         let Some(DecodedParts { version, map, machine }) = decoded.value() else { return false };
-        if machine.as_mut().is_some_and(|machine| !self.machine.exchange(machine)) {
-            return false;
+        if let Some(machine) = machine {
+            let is_exchanged = self.machine.exchange(machine);
+            if !is_exchanged {
+                return false;
+            }
         }
         if let Some(map) = map {
             core::mem::swap(&mut self.map, map);
@@ -403,7 +414,8 @@ fn split(
         return Ok((None, Some(snapshot)));
     }
     let (map, machine) = if has_machine {
-        both_parts(snapshot).map(|(map, machine)| (map, Some(machine)))?
+        let parts = split_combined(snapshot)?;
+        (parts.map, Some(parts.machine))
     } else {
         (snapshot, None)
     };
@@ -414,16 +426,22 @@ fn split(
 
 /// Returns whether a snapshot refers to a state on disk, of a [`Stored`] alone or inside a [`WithMap`].
 pub(crate) fn refers_to_database(snapshot: &[u8]) -> bool {
-    Stored::is_snapshot(both_parts(snapshot).map_or(snapshot, |(_, machine)| machine))
+    Stored::is_snapshot(split_combined(snapshot).map_or(snapshot, |parts| parts.machine))
 }
 
-/// Splits a combined snapshot into the bytes of the store and those of the user's state machine.
-fn both_parts(snapshot: &[u8]) -> Result<(&[u8], &[u8]), RestoreError> {
+/// The bytes of the store and those of the user's state machine in a combined snapshot.
+struct EncodedParts<'a> {
+    map: &'a [u8],
+    machine: &'a [u8],
+}
+
+fn split_combined(snapshot: &[u8]) -> Result<EncodedParts<'_>, RestoreError> {
     let malformed = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
     let rest = snapshot.strip_prefix(&COMBINED_PREFIX).ok_or_else(malformed)?;
     let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(malformed)?;
     let length = to_usize(u64::from_le_bytes(*length));
-    rest.split_at_checked(length).ok_or_else(malformed)
+    let (map, machine) = rest.split_at_checked(length).ok_or_else(malformed)?;
+    Ok(EncodedParts { map, machine })
 }
 
 #[cfg(test)]

@@ -283,7 +283,9 @@ impl StateMachine for KeyValue {
         tracked.last = context.index;
         tracked.history = History::begin(context.index);
         self.oversized = Oversized::default();
-        self.last_changes = self.last_changes.as_ref().map(|_| LastChanges::begin(context.index));
+        if self.has_versions() {
+            self.last_changes = Some(LastChanges::begin(context.index));
+        }
     }
 
     /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
@@ -318,7 +320,8 @@ impl StateMachine for KeyValue {
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
         // No query waits before there is a history.
-        self.history().map_or(Some(Vec::new()), |history| history.keys_after(after))
+        let Ok(history) = self.history() else { return Some(Vec::new()) };
+        history.keys_after(after)
     }
 
     fn runs_inline(&self) -> bool {

@@ -9,7 +9,14 @@ use crate::base::id::LogIndex;
 
 /// The history as it was before its last command made it drop everything. It is not part of the replicated state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Oversized(Option<(History<Entry>, LogIndex)>);
+pub(super) struct Oversized(Option<UntrimmedHistory>);
+
+#[derive(Clone, Debug)]
+struct UntrimmedHistory {
+    history: History<Entry>,
+    /// Index of its last command, which is the oversized one.
+    last: LogIndex,
+}
 
 impl PartialEq for Oversized {
     fn eq(&self, _: &Oversized) -> bool {
@@ -27,7 +34,9 @@ impl Oversized {
         bytes_max: usize,
         trim: impl FnOnce(&mut History<Entry>),
     ) {
-        let copy = history.oversized_last_command(bytes_max).map(|last| (history.clone(), last));
+        let copy = history
+            .oversized_last_command(bytes_max)
+            .map(|last| UntrimmedHistory { history: history.clone(), last });
         let before = history.len();
         trim(history);
         // Any dropped change leaves a gap behind an earlier copy, even a change of the same log entry.
@@ -42,7 +51,7 @@ impl Oversized {
         history: &'a History<Entry>,
         index: LogIndex,
     ) -> Option<impl Iterator<Item = &'a Change<Entry>>> {
-        let (copy, _) = self.0.as_ref().filter(|(_, last)| index < *last)?;
-        Some(copy.after(index).ok()?.chain(history.retained_after(index)))
+        let copy = self.0.as_ref().filter(|copy| index < copy.last)?;
+        Some(copy.history.after(index).ok()?.chain(history.retained_after(index)))
     }
 }

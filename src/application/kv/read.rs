@@ -142,9 +142,14 @@ impl KeyValue {
     pub(super) fn entries<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
         let skips_system = self.skips_system(range);
         let is_before = move |key: &Key| !skips_system || key[..] < *SYSTEM_PREFIX.as_bytes();
-        let first = self.keys.from(Bound::Included(&range.start()[..]));
-        let second = skips_system.then(|| self.keys.from(Bound::Included(SYSTEM_END.max(range.start()))));
-        let entries = first.take_while(move |(key, _)| is_before(key)).chain(second.into_iter().flatten());
+        let from_start = self.keys.from(Bound::Included(&range.start()[..]));
+        let before_system = from_start.take_while(move |(key, _)| is_before(key));
+        let after_system = if skips_system {
+            Some(self.keys.from(Bound::Included(SYSTEM_END.max(range.start()))))
+        } else {
+            None
+        };
+        let entries = before_system.chain(after_system.into_iter().flatten());
         entries.take_while(|(key, _)| range.contains(key)).map(|(key, stored)| (key, &stored.entry))
     }
 

@@ -24,14 +24,17 @@ const WITH_VERSIONS: [u8; 2] = [0xff, 2];
 const ENTRY_BYTES_MIN: usize = 2;
 
 /// Serializes only a part of each value, for the older snapshot formats.
-struct Projected<'a, T>(&'a SharedMap<Key, VersionedEntry>, fn(&VersionedEntry) -> &T);
+struct Projected<'a, T> {
+    keys: &'a SharedMap<Key, VersionedEntry>,
+    project: fn(&VersionedEntry) -> &T,
+}
 
 impl<T: Serialize> Serialize for Projected<'_, T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeMap as _;
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
-        for (key, stored) in self.0.iter() {
-            map.serialize_entry(key, (self.1)(stored))?;
+        let mut map = serializer.serialize_map(Some(self.keys.len()))?;
+        for (key, stored) in self.keys.iter() {
+            map.serialize_entry(key, (self.project)(stored))?;
         }
         map.end()
     }
@@ -58,11 +61,12 @@ impl KeyValue {
             }
             (Some(tracked), None) => {
                 bytes.extend_from_slice(&WITH_HISTORY);
-                let entries = Projected(&self.keys, |stored| &stored.entry);
+                let entries = Projected { keys: &self.keys, project: |stored| &stored.entry };
                 codec::encode_into(&(entries, tracked), bytes);
             }
             (None, None) => {
-                codec::encode_into(&Projected(&self.keys, |stored| &stored.entry.value), bytes);
+                let values = Projected { keys: &self.keys, project: |stored| &stored.entry.value };
+                codec::encode_into(&values, bytes);
             }
         }
     }

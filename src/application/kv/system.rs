@@ -26,9 +26,9 @@ pub(crate) fn queue(kind: &str, name: &str) -> String {
 pub(crate) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
     let mut parts = key.strip_prefix(SYSTEM_PREFIX.as_bytes())?.splitn(3, |byte| *byte == b'/');
     let kind = str::from_utf8(parts.next()?).ok()?;
-    let length = parts.next()?;
+    let length: usize = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
     let rest = parts.next()?;
-    let name = rest.get(..str::from_utf8(length).ok()?.parse().ok()?)?;
+    let name = rest.get(..length)?;
     let is_queue = QUEUE_KINDS.contains(&kind) && rest.get(name.len()) == Some(&b'/');
     is_queue.then_some((name, key.len() - rest.len() + name.len() + 1))
 }
@@ -51,7 +51,10 @@ pub(crate) fn groups(kind: &str, grant: &Grant) -> String {
 /// Returns the name of the group to which a key belongs.
 pub(super) fn group_of(key: &[u8]) -> Option<String> {
     let mut parts = str::from_utf8(key).ok()?.strip_prefix(SYSTEM_PREFIX)?.split('/');
-    parts.next().filter(|kind| GROUP_KINDS.contains(kind))?;
+    let kind = parts.next()?;
+    if !GROUP_KINDS.contains(&kind) {
+        return None;
+    }
     parts.next().map(unescape)
 }
 

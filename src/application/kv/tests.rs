@@ -762,7 +762,8 @@ impl Model {
         for operation in operations {
             outcomes.push(match operation {
                 Operation::Put { key, value, is_held } => {
-                    Outcome::Put(self.set(key, Some((value.clone(), session.filter(|_| *is_held)))))
+                    let holder = if *is_held { session } else { None };
+                    Outcome::Put(self.set(key, Some((value.clone(), holder))))
                 }
                 Operation::Delete(range) => {
                     let is_recent = self.is_recent;

@@ -69,8 +69,8 @@ impl KeyValue {
         for operation in operations {
             outcomes.push(match operation {
                 Operation::Put { key, value, is_held } => {
-                    let session =
-                        self.protected_session(context, &key).or(context.session.filter(|_| is_held));
+                    let requested_session = if is_held { context.session } else { None };
+                    let session = self.protected_session(context, &key).or(requested_session);
                     Outcome::Put(self.set(key, Some((value, session))))
                 }
                 Operation::Delete(range) => {
@@ -89,8 +89,9 @@ impl KeyValue {
 
     /// Runs a scan of a transaction that has passed [`check`](Self::check).
     fn scan_in(&self, context: &Context, scan: Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
-        let Some(at) = scan.at.filter(|_| context.feature_level < EXACT_SCANS) else {
-            return self.scan(&scan, bytes_left);
+        let at = match scan.at {
+            Some(at) if context.feature_level < EXACT_SCANS => at,
+            Some(_) | None => return self.scan(&scan, bytes_left),
         };
         // Releases before 0.1.4 undo only the changes after the compacted index, and all replicas must agree.
         let scan = Scan { at: Some(at.max(self.history()?.kept())), ..scan };
@@ -122,7 +123,9 @@ impl KeyValue {
             match operation {
                 Operation::Put { key, is_held: true, .. } => {
                     context.session.ok_or(Refusal::NoSession)?;
-                    held += usize::from(!is_held_already(key));
+                    if !is_held_already(key) {
+                        held += 1;
+                    }
                 }
                 Operation::Put { .. } => {}
                 Operation::Delete(range) => {
@@ -137,7 +140,10 @@ impl KeyValue {
                 Operation::Scan(_) => {}
             }
         }
-        let Some(session) = context.session.filter(|_| held > 0) else { return Ok(()) };
+        if held == 0 {
+            return Ok(());
+        }
+        let Some(session) = context.session else { return Ok(()) };
         let before = self.tracked.iter().flat_map(|tracked| tracked.held_by(session)).count();
         if before + held > Knob::SessionKeys.or(HELD_MAX) { Err(Refusal::SessionFull) } else { Ok(()) }
     }
@@ -148,21 +154,25 @@ impl KeyValue {
             let session = self.protected_session(context, key);
             self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), session)));
         } else {
-            let counted = u64::from(self.has_versions());
+            let has_versions = self.has_versions();
             let at = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
-            let mut before = None;
+            let mut previous_length = None;
             let overwrite = |stored: &mut VersionedEntry| {
-                before = Some(stored.entry.value.len());
+                previous_length = Some(stored.entry.value.len());
                 overwrite(&mut stored.entry.value, value);
                 stored.entry.modified = at;
-                stored.version += counted;
+                if has_versions {
+                    stored.version += 1;
+                }
             };
             let make =
                 || Entry { created: at, modified: at, ..untracked(Bytes::copy_from_slice(value)) }.into();
             self.keys.change_or_insert(key.into(), overwrite, make);
             self.bytes += value.len();
-            self.bytes -= before.unwrap_or_default();
-            self.bytes += if before.is_none() { key.len() } else { 0 };
+            match previous_length {
+                Some(length) => self.bytes -= length,
+                None => self.bytes += key.len(),
+            }
         }
     }
 
@@ -192,7 +202,8 @@ impl KeyValue {
             tracked.held.insert((session, key.clone()), ());
         }
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
-        let with_key = |entry: &Option<Entry>| length(entry) + entry.as_ref().map_or(0, |_| key.len());
+        let with_key =
+            |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| key.len() + entry.value.len());
         self.bytes = self.bytes + with_key(&after) - with_key(&before);
         let length = length(&before) + length(&after);
         if before.is_some() || after.is_some() {
@@ -205,7 +216,10 @@ impl KeyValue {
     fn protected_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
         let is_protected =
             context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());
-        is_protected.then(|| self.entry(key)?.session).flatten()
+        if !is_protected {
+            return None;
+        }
+        self.entry(key)?.session
     }
 
     /// Records the index of a command, and starts the history on the first call.

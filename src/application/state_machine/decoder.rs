@@ -43,7 +43,9 @@ impl Decoded {
 
     /// Swaps the decoded state with `state`. Returns `false` and changes nothing if it is not a `T`.
     pub fn swap<T: 'static>(&mut self, state: &mut T) -> bool {
-        self.value().map(|value| core::mem::swap(value, state)).is_some()
+        let Some(value) = self.value() else { return false };
+        core::mem::swap(value, state);
+        true
     }
 }
 

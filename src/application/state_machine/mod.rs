@@ -67,10 +67,14 @@ pub struct Context {
 
 impl Default for Context {
     fn default() -> Context {
-        let index = LogIndex::default();
-        let time = Duration::ZERO;
-        let session = None;
-        Context { index, time, session, feature_level: 0, version: 1, caller: None }
+        Context {
+            index: LogIndex::default(),
+            time: Duration::ZERO,
+            session: None,
+            feature_level: 0,
+            version: 1,
+            caller: None,
+        }
     }
 }
 

@@ -19,10 +19,12 @@ use crate::base::codec;
 use crate::base::features::DEPTH_LIMIT;
 use crate::base::id::LogIndex;
 
-/// Limit below that level. Releases without a limit overflowed a stack of 8 MiB before it.
+/// Limit on the nesting below feature level [`DEPTH_LIMIT`]. Releases without a limit overflowed a stack of 8 MiB before it.
 const LEGACY_DEPTH_MAX: usize = 1 << 18;
-/// Stack for each byte of a command that exceeds the limit below that level, and the least and most in total, in bytes.
-const EARLIER_STACK: (usize, usize, usize) = (4096, 16 << 20, 1 << 30);
+/// Bytes of stack for each byte of a command that needs that limit.
+const LEGACY_STACK_PER_BYTE: usize = 4096;
+const LEGACY_STACK_BYTES_MIN: usize = 16 << 20;
+const LEGACY_STACK_BYTES_MAX: usize = 1 << 30;
 
 /// Adapts a [`Replicated`] state to [`StateMachine`], the byte-level trait that a node calls.
 ///
@@ -108,8 +110,8 @@ impl<T: Replicated> Typed<T> {
         match encoding::decode_exactly(command, T::max_depth(context.version)) {
             Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
                 // An earlier release may have applied this command, so it must have the same result.
-                let (per_byte, least, most) = EARLIER_STACK;
-                stacker::grow(command.len().saturating_mul(per_byte).clamp(least, most), || {
+                let stack_bytes = command.len().saturating_mul(LEGACY_STACK_PER_BYTE);
+                stacker::grow(stack_bytes.clamp(LEGACY_STACK_BYTES_MIN, LEGACY_STACK_BYTES_MAX), || {
                     self.apply_decoded(context, encoding::decode_exactly(command, LEGACY_DEPTH_MAX).ok())
                 })
             }
@@ -131,7 +133,8 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn decode_command(version: u16, command: &[u8]) -> Option<T::Command> {
-        encoding::decode_exactly(encoding::split_command(command)?.1, T::max_depth(version)).ok()
+        let (_, encoded) = encoding::split_command(command)?;
+        encoding::decode_exactly(encoded, T::max_depth(version)).ok()
     }
 
     fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
@@ -140,10 +143,8 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
-        T::authorize_query(
-            permissions,
-            &Self::decode_query_of(permissions.version, query).ok_or_else(undecodable)?.0,
-        )
+        let (query, _) = Self::decode_query_of(permissions.version, query).ok_or_else(undecodable)?;
+        T::authorize_query(permissions, &query)
     }
 }
 
@@ -231,7 +232,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        self.decode_query(query).filter(|(query, _)| T::is_long_query(query))?;
+        let (decoded, _) = self.decode_query(query)?;
+        if !T::is_long_query(&decoded) {
+            return None;
+        }
         let copy = self.clone();
         let context = *context;
         let query = query.to_vec();
@@ -278,7 +282,9 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        decoded.value().map(|loaded| self.install(loaded)).is_some()
+        let Some(loaded) = decoded.value() else { return false };
+        self.install(loaded);
+        true
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

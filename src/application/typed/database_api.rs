@@ -114,7 +114,8 @@ pub trait DatabaseApi: Sized {
     /// Decodes a command, for [`grows`](crate::state_machine::Database::grows) or an authorizer.
     #[must_use]
     fn decode_command(command: &[u8]) -> Option<Self::Command> {
-        encoding::decode_exactly(encoding::split_command(command)?.1, DEPTH_MAX).ok()
+        let (_, encoded) = encoding::split_command(command)?;
+        encoding::decode_exactly(encoded, DEPTH_MAX).ok()
     }
 
     /// Decodes a query, for an authorizer.

@@ -18,7 +18,7 @@ const TOO_DEEP: &str = "the value is nested more deeply than `Replicated::max_de
 
 /// Decodes a value of at most `depth` levels from the start of `bytes`. Also returns the rest.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<(T, &[u8]), CodecError> {
-    let (value, used) = codec::decode_seed(Limited(PhantomData, depth), bytes)?;
+    let (value, used) = codec::decode_seed(Limited { inner: PhantomData, levels_left: depth }, bytes)?;
     Ok((value, &bytes[used..]))
 }
 
@@ -29,11 +29,15 @@ pub(super) fn is_too_deep(error: &CodecError) -> bool {
 /// Any of serde's decoding roles, with the number of levels that may still be entered.
 ///
 /// It supports what bincode does: only the methods for containers recurse.
-struct Limited<T>(T, usize);
+struct Limited<T> {
+    inner: T,
+    levels_left: usize,
+}
 
 impl<T> Limited<T> {
     fn enter<V, E: Error>(&self, visitor: V) -> Result<Limited<V>, E> {
-        self.1.checked_sub(1).map(|left| Limited(visitor, left)).ok_or_else(|| E::custom(TOO_DEEP))
+        let levels_left = self.levels_left.checked_sub(1).ok_or_else(|| E::custom(TOO_DEEP))?;
+        Ok(Limited { inner: visitor, levels_left })
     }
 }
 
@@ -41,18 +45,18 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        self.0.deserialize(Limited(deserializer, self.1))
+        self.inner.deserialize(Limited { inner: deserializer, levels_left: self.levels_left })
     }
 }
 
 macro_rules! forward {
     (leaves: $($leaf:ident)*; containers: $($container:ident($($argument:ident: $kind:ty),*))*) => {
         $(fn $leaf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.0.$leaf(visitor)
+            self.inner.$leaf(visitor)
         })*
         $(fn $container<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, D::Error> {
             let visitor = self.enter(visitor)?;
-            self.0.$container($($argument,)* visitor)
+            self.inner.$container($($argument,)* visitor)
         })*
     };
 }
@@ -73,7 +77,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
     }
 
     fn is_human_readable(&self) -> bool {
-        self.0.is_human_readable()
+        self.inner.is_human_readable()
     }
 }
 
@@ -81,35 +85,35 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.expecting(f)
+        self.inner.expecting(f)
     }
 
     fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
-        self.0.visit_unit()
+        self.inner.visit_unit()
     }
 
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
-        self.0.visit_none()
+        self.inner.visit_none()
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        self.0.visit_some(Limited(deserializer, self.1))
+        self.inner.visit_some(Limited { inner: deserializer, levels_left: self.levels_left })
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        self.0.visit_newtype_struct(Limited(deserializer, self.1))
+        self.inner.visit_newtype_struct(Limited { inner: deserializer, levels_left: self.levels_left })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(Limited(access, self.1))
+        self.inner.visit_seq(Limited { inner: access, levels_left: self.levels_left })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.0.visit_map(Limited(access, self.1))
+        self.inner.visit_map(Limited { inner: access, levels_left: self.levels_left })
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.0.visit_enum(Limited(access, self.1))
+        self.inner.visit_enum(Limited { inner: access, levels_left: self.levels_left })
     }
 }
 
@@ -117,11 +121,11 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_element_seed(Limited(seed, self.1))
+        self.inner.next_element_seed(Limited { inner: seed, levels_left: self.levels_left })
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.0.size_hint()
+        self.inner.size_hint()
     }
 }
 
@@ -129,15 +133,15 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_key_seed(Limited(seed, self.1))
+        self.inner.next_key_seed(Limited { inner: seed, levels_left: self.levels_left })
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_value_seed(Limited(seed, self.1))
+        self.inner.next_value_seed(Limited { inner: seed, levels_left: self.levels_left })
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.0.size_hint()
+        self.inner.size_hint()
     }
 }
 
@@ -146,7 +150,9 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<A> {
     type Variant = Limited<A::Variant>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
-        self.0.variant_seed(seed).map(|(tag, variant)| (tag, Limited(variant, self.1)))
+        self.inner
+            .variant_seed(seed)
+            .map(|(tag, variant)| (tag, Limited { inner: variant, levels_left: self.levels_left }))
     }
 }
 
@@ -154,15 +160,15 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
-        self.0.unit_variant()
+        self.inner.unit_variant()
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.newtype_variant_seed(Limited(seed, self.1))
+        self.inner.newtype_variant_seed(Limited { inner: seed, levels_left: self.levels_left })
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, A::Error> {
-        self.0.tuple_variant(length, Limited(visitor, self.1))
+        self.inner.tuple_variant(length, Limited { inner: visitor, levels_left: self.levels_left })
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -170,7 +176,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.0.struct_variant(fields, Limited(visitor, self.1))
+        self.inner.struct_variant(fields, Limited { inner: visitor, levels_left: self.levels_left })
     }
 }
 

@@ -135,7 +135,8 @@ pub(super) fn split_command(bytes: &[u8]) -> Option<(u16, &[u8])> {
 /// Decodes a query, with or without its prefix.
 pub(super) fn decode_query<Q: DeserializeOwned>(bytes: &[u8], depth: usize) -> Option<(Q, Option<Mode>)> {
     let (query, rest) = depth::decode(query_of_own(bytes).unwrap_or(bytes), depth).ok()?;
-    Some((query, if rest.is_empty() { None } else { Some(codec::decode(rest).ok()?) }))
+    let mode = if rest.is_empty() { None } else { Some(codec::decode(rest).ok()?) };
+    Some((query, mode))
 }
 
 /// Decodes a value of at most `depth` levels that uses all of `bytes`.

@@ -68,19 +68,26 @@ impl SnapshotFormat {
     ///
     /// Returns [`RestoreError`] if the bytes are not exactly one value of this type.
     pub fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, RestoreError> {
-        let Some(mut rest) = bytes.strip_prefix(&CBOR_PREFIX).filter(|_| self == SnapshotFormat::Cbor) else {
-            return codec::decode_state(bytes).map_err(|error| {
-                RestoreError(format!(
-                    "the state has another type, or uses a serde feature that bincode cannot decode, such as \
+        if self == SnapshotFormat::Cbor
+            && let Some(cbor) = bytes.strip_prefix(&CBOR_PREFIX)
+        {
+            return decode_cbor(cbor);
+        }
+        codec::decode_state(bytes).map_err(|error| {
+            RestoreError(format!(
+                "the state has another type, or uses a serde feature that bincode cannot decode, such as \
                      `skip_serializing_if`, `tag`, `untagged` or `serde_json::Value`, and needs \
                      `SnapshotFormat::Cbor` ({error})"
-                ))
-            });
-        };
-        let state = ciborium::from_reader(&mut rest)
-            .map_err(|error| RestoreError(format!("the state in CBOR has another type ({error})")))?;
-        rest.is_empty()
-            .then_some(state)
-            .ok_or_else(|| RestoreError(format!("{} bytes follow the state", rest.len())))
+            ))
+        })
     }
+}
+
+fn decode_cbor<T: DeserializeOwned>(mut rest: &[u8]) -> Result<T, RestoreError> {
+    let state = ciborium::from_reader(&mut rest)
+        .map_err(|error| RestoreError(format!("the state in CBOR has another type ({error})")))?;
+    if !rest.is_empty() {
+        return Err(RestoreError(format!("{} bytes follow the state", rest.len())));
+    }
+    Ok(state)
 }

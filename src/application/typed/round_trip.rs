@@ -56,7 +56,7 @@ pub(super) fn check<T: Replicated>(
     if has_same_fields && has_varying_encoding(version, &T::load(version, snapshot)?) {
         return Ok(verified);
     }
-    let offset = reencoded.iter().zip(snapshot).take_while(|(reencoded, first)| reencoded == first).count();
+    let offset = reencoded.iter().zip(snapshot).take_while(|(new, old)| new == old).count();
     Err(RestoreError(format!(
         "it decodes to a different value, whose encoding differs from byte {offset} on, and has {} bytes instead of {}; \
          look for floats that the format does not restore exactly (serde_json needs its feature `float_roundtrip`), an \

@@ -163,7 +163,10 @@ impl Restorer {
                     self.anchored_time = time;
                 }
                 Part::Head(head) => {
-                    let version = self.anchored_version.map_or_else(|| version_at(head.index), Ok)?;
+                    let version = match self.anchored_version {
+                        Some(version) => version,
+                        None => version_at(head.index)?,
+                    };
                     engine.discard_spool()?;
                     engine.begin_copy(head, version, self.anchored_time, None)?;
                     if self.anchored_version.is_some() {
@@ -207,8 +210,17 @@ impl Engine {
         }
         if self.is_installing() {
             self.position.distrust();
-            // No later start may install a file that the database has refused.
-            while self.install_chunk().or_else(|error| self.discard_spool().and(Err(error)))? {}
+            loop {
+                match self.install_chunk() {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    Err(error) => {
+                        // No later start may install a file that the database has refused.
+                        self.discard_spool()?;
+                        return Err(error);
+                    }
+                }
+            }
             if !self.position.is_trusted() {
                 return Err("the restored file cannot be read back".into());
             }
@@ -232,7 +244,10 @@ impl DatabaseHandle {
     /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
     pub(crate) fn archive_after(&self, snapshot: LogIndex) -> Result<Option<Archive>, CallError> {
         let open = |engine: &mut Engine| {
-            engine.is_current().then(|| Archive::of(engine, engine.header.base)).transpose()
+            if !engine.is_current() {
+                return Ok(None);
+            }
+            Archive::of(engine, engine.header.base).map(Some)
         };
         let Some(mut archive) = self.read(open)? else { return Ok(None) };
         catch_failure(|| archive.skip_to(snapshot))?;
@@ -256,11 +271,10 @@ impl DatabaseHandle {
     /// Gives the importer's state a revision, as if one call at this index had produced it.
     pub(crate) fn name_import(&self, index: LogIndex, version: u16) -> Result<(), CallError> {
         self.with(|engine| {
-            let Some(importer) =
-                engine.importer.as_mut().filter(|_| engine.import_phase == ImportPhase::Loaded)
-            else {
+            if engine.import_phase != ImportPhase::Loaded {
                 return Ok(());
-            };
+            }
+            let Some(importer) = &mut engine.importer else { return Ok(()) };
             // An import can fail, and a file is not replaced within a transaction.
             if engine.settings.copy_method == CopyMethod::File && engine.header.head.calls > 0 {
                 return Err("an import needs an empty database; move this one away".into());
@@ -285,8 +299,10 @@ impl DatabaseHandle {
             } else if !engine.empty_file()? {
                 return Err("it is still being read".into());
             }
-            if core::mem::take(&mut engine.import_phase) == ImportPhase::Loaded
-                && let (Some(mut importer), Some(database)) = (engine.importer.take(), &mut engine.database)
+            let import_phase = core::mem::take(&mut engine.import_phase);
+            if import_phase == ImportPhase::Loaded
+                && let Some(mut importer) = engine.importer.take()
+                && let Some(database) = &mut engine.database
             {
                 let version = engine.position.snapshot_version();
                 if version > 1 {

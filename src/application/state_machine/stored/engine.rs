@@ -122,7 +122,12 @@ impl Engine {
         let view = self.committed_view()?;
         let Some((_, header)) = view.journal(HEADER_RECORD)? else {
             let mut has_rows = false;
-            view.rows_as(1, None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
+            view.rows_as(1, None, &mut |_, _| {
+                // The scan ends at the second row.
+                let is_first = !has_rows;
+                has_rows = true;
+                is_first
+            })?;
             drop(view);
             if has_rows {
                 return Err(DatabaseError::NotEmpty.into());
@@ -130,19 +135,30 @@ impl Engine {
             self.initialize()?;
             return self.write(Vec::new(), false);
         };
-        if let Some((format, _)) = journal::verify_checksum(&header).filter(|(format, _)| *format != FORMAT) {
+        if let Some((format, _)) = journal::verify_checksum(&header)
+            && format != FORMAT
+        {
             return Err(DatabaseError::Format(format).into());
         }
         self.header = unseal(&header).unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
         let anchor: Option<Anchor> = view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| unseal(&record));
-        let last = journal::record_after(&**view, self.header.head.calls.saturating_sub(1))?;
-        let time = last.as_ref().and_then(|record| Some(record.calls.last()?.time));
-        self.time = time.or(anchor.as_ref().map(|anchor| anchor.time)).unwrap_or_default();
-        let last = last.and_then(|record| Some(record.calls.last()?.version));
-        // A corrupt record may have raised the rows beyond the version in the anchor.
-        let anchor = anchor.filter(|_| last.is_some() || self.header.base == self.header.head.calls);
-        self.version = last.or(anchor.as_ref().map(|anchor| anchor.version));
-        self.anchored_snapshots = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
+        let last_record = journal::record_after(&**view, self.header.head.calls.saturating_sub(1))?;
+        if let Some(last_call) = last_record.as_ref().and_then(|record| record.calls.last()) {
+            self.time = last_call.time;
+            self.version = Some(last_call.version);
+            self.anchored_snapshots = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
+            return Ok(());
+        }
+        self.time = anchor.as_ref().map(|anchor| anchor.time).unwrap_or_default();
+        let is_journal_empty = self.header.base == self.header.head.calls;
+        if is_journal_empty && let Some(anchor) = anchor {
+            self.version = Some(anchor.version);
+            self.anchored_snapshots = anchor.snapshots;
+        } else {
+            // A corrupt record may have raised the rows beyond the version in the anchor.
+            self.version = None;
+            self.anchored_snapshots.clear();
+        }
         Ok(())
     }
 
@@ -254,10 +270,13 @@ impl Engine {
 
     /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded.
     pub(super) fn importing_machine(&mut self) -> Result<&mut dyn StateMachine, RestoreError> {
-        let importer = self.importer.as_mut().filter(|_| self.import_phase != ImportPhase::Off);
-        let importer = importer.ok_or_else(|| RestoreError(IN_MEMORY.to_owned()))?;
-        self.import_phase = ImportPhase::Loaded;
-        Ok(importer.machine())
+        if self.import_phase != ImportPhase::Off
+            && let Some(importer) = &mut self.importer
+        {
+            self.import_phase = ImportPhase::Loaded;
+            return Ok(importer.machine());
+        }
+        Err(RestoreError(IN_MEMORY.to_owned()))
     }
 
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.
@@ -327,8 +346,9 @@ impl Engine {
         let Some(OpenTransaction { before, calls, bytes }) = self.transaction.take() else {
             return if sync && self.unsynced_bytes > 0 { self.write(Vec::new(), true) } else { Ok(()) };
         };
+        let has_dropped_readers = self.drop_costly_readers();
         // Some engines reuse the pages of a view only after a sync.
-        let sync = self.drop_costly_readers() || sync;
+        let sync = sync || has_dropped_readers;
         let mut changes = self.trim()?;
         let record = seal(&Record { before, after: self.header.head, calls });
         self.header.journal_bytes += length_of(&record);
@@ -409,7 +429,7 @@ impl Engine {
         let allowance = self.allowance();
         let retained = self.header.journal_bytes;
         let space = if self.space.is_low_after(0) { allowance.space } else { u64::MAX };
-        // One that has a view is judged as a reader.
+        // The limits of readers apply to one that has a view.
         let is_costly = |_: &NodeId, receiver: &mut Receiver| {
             let limit = allowance.bytes.saturating_add(receiver.credit).min(space);
             receiver.calls < oldest && receiver.copy.is_none() && retained > limit

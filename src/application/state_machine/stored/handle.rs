@@ -12,7 +12,7 @@ use super::error::DatabaseError;
 use super::incoming::IncomingTransfer;
 use super::journal::{Phase, StateGap, length_of, seal};
 use super::messages::{Fragment, Request};
-use super::readers::DatabaseReader;
+use super::readers::{DatabaseReader, Retention};
 use super::source::{RowDigest, Service, hash_rows};
 use super::transfer_source::EncodedChunk;
 use crate::application::state_machine::CallError;
@@ -216,7 +216,9 @@ impl DatabaseHandle {
             if reader.is_dropped() {
                 return Ok(None);
             }
-            digest.inspect(|digest| handle.lock().header.size = digest.bytes).map(Some)
+            let digest = digest?;
+            handle.lock().header.size = digest.bytes;
+            Ok(Some(digest))
         })
     }
 }
@@ -242,7 +244,8 @@ impl Engine {
         self.commit(self.space.needs_sync())?;
         // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
         let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
-        let sync = self.drop_costly_readers() || (is_out_of_space && self.views.can_release_pages());
+        let has_dropped_readers = self.drop_costly_readers();
+        let sync = has_dropped_readers || (is_out_of_space && self.views.can_release_pages());
         // A database that has not been checked may belong to another cluster.
         let trimmed = if self.position.is_usable() { self.trim()? } else { Vec::new() };
         if sync || !trimmed.is_empty() {
@@ -323,16 +326,16 @@ impl Engine {
         report.size = self.header.size;
         report.wants_snapshot =
             self.position.is_usable() && self.position.revision().calls > 0 && !self.is_identified;
-        let in_journal = self
-            .transfer_source
-            .trim_waits_for
-            .map(|node| (self.header.journal_bytes, DatabaseReader::Transfer(node)));
-        let oldest = self.readers.oldest().max(in_journal).filter(|(bytes, _)| *bytes > 0);
+        let in_journal = self.transfer_source.trim_waits_for.map(|node| Retention {
+            bytes: self.header.journal_bytes,
+            reader: DatabaseReader::Transfer(node),
+        });
+        let oldest = self.readers.oldest().max(in_journal).filter(|retention| retention.bytes > 0);
         resources.usage = DatabaseUsage {
             free_bytes: self.space.free(),
             journal_bytes: self.header.journal_bytes,
-            oldest_reader: oldest.map(|(_, reader)| reader),
-            retained_bytes: oldest.map_or(0, |(bytes, _)| bytes),
+            oldest_reader: oldest.map(|retention| retention.reader),
+            retained_bytes: oldest.map_or(0, |retention| retention.bytes),
             dropped_readers: self.readers.dropped,
         };
         resources.is_full = self.space.update_is_full();

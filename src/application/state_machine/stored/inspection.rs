@@ -1,4 +1,4 @@
-//! What the simulator reads from a database to judge it, and how it makes one diverge.
+//! What the simulator reads from a database to check it, and how it makes one diverge.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,8 @@ impl Stored {
         let has_space = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.header.size);
         // After a failure, the header can describe commits that never reach the disk.
         let is_whole = engine.failure.is_none() && engine.header.phase == Phase::Complete;
-        has_space && engine.position.is_trusted() && is_whole && engine.header.head.calls > 0
+        let has_state = is_whole && engine.header.head.calls > 0;
+        has_space && has_state && engine.position.is_trusted()
     }
 
     /// Returns whether a log that ends at `last` leads from the restored snapshot to the rows.
@@ -63,7 +64,8 @@ impl Stored {
         let view = engine.committed_view().ok()?;
         let mut from = 1;
         let mut bytes = 0;
-        let head = unseal::<Header>(&view.journal(HEADER_RECORD).ok()??.1)?.head.calls;
+        let (_, header) = view.journal(HEADER_RECORD).ok()??;
+        let head = unseal::<Header>(&header)?.head.calls;
         // The last committed record always stays.
         while let Some((number, record)) = view.journal(from).ok()?.filter(|(number, _)| *number < head)
             && unseal::<Record>(&record)?.after.index <= engine.checkpoint

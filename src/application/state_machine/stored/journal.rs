@@ -29,6 +29,9 @@ pub(super) const HEADER_RECORD: u64 = 0;
 /// Number of the record that holds the anchor. Release 0.1.3 never reads it.
 pub(super) const ANCHOR_RECORD: u64 = i64::MAX.unsigned_abs();
 
+/// Approximate length of a call in a record without its command and its answer, in bytes.
+const CALL_OVERHEAD_BYTES: usize = 32;
+
 /// Identifies a state by the calls that have produced it. States of different clusters have different revisions.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Revision {
@@ -42,7 +45,8 @@ pub(super) struct Revision {
 
 impl Revision {
     pub(super) fn after(self, call: &Call) -> Revision {
-        let (number, command) = match &call.kind {
+        // The tag tells the kinds of calls apart.
+        let (tag, command) = match &call.kind {
             CallKind::Command(command) => (0, &command[..]),
             CallKind::SessionEnd(session) => (session.value(), &[][..]),
             CallKind::Raise => (u64::MAX, &[][..]),
@@ -50,7 +54,7 @@ impl Revision {
             CallKind::Recovery => (u64::MAX - 2, &[][..]),
         };
         let time = saturating_u64(call.time.as_nanos());
-        let head = [self.chain, call.index.value(), time, number].map(u64::to_le_bytes);
+        let head = [self.chain, call.index.value(), time, tag].map(u64::to_le_bytes);
         let chain = xxh3_64_with_seed(command, xxh3_64(head.as_flattened()));
         Revision { calls: self.calls + 1, chain, index: call.index }
     }
@@ -90,7 +94,8 @@ impl Call {
         let context = self.context();
         match &self.kind {
             CallKind::Command(command) => {
-                database.apply(&context, command).map(|answer| self.answer = answer)
+                self.answer = database.apply(&context, command)?;
+                Ok(())
             }
             CallKind::SessionEnd(session) => database.session_ended(&context, *session),
             CallKind::Raise => database.raised(&context),
@@ -120,7 +125,7 @@ impl Call {
     /// Returns its approximate length in a record.
     pub(super) fn length(&self) -> usize {
         let command = if let CallKind::Command(command) = &self.kind { command.len() } else { 0 };
-        command + self.answer.len() + 32
+        command + self.answer.len() + CALL_OVERHEAD_BYTES
     }
 }
 
@@ -217,8 +222,9 @@ pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option
 
 /// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
 pub(super) fn record_after(view: &dyn View, calls: u64) -> DatabaseResult<Option<Record>> {
-    let contains_call = |record: &Record| (record.before.calls..record.after.calls).contains(&calls);
-    Ok(view.journal(calls.saturating_add(1))?.and_then(|(_, bytes)| unseal(&bytes)).filter(contains_call))
+    let Some((_, bytes)) = view.journal(calls.saturating_add(1))? else { return Ok(None) };
+    let record: Option<Record> = unseal(&bytes);
+    Ok(record.filter(|record| (record.before.calls..record.after.calls).contains(&calls)))
 }
 
 /// Returns whether the journal leads from a revision to the head, with all of its records intact.

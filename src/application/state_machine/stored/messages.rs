@@ -54,7 +54,10 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
-        self.method.map_or_else(|| seal(self), |method| seal_as(FORMAT_WITH_METHOD, &(self, method))).into()
+        match self.method {
+            Some(method) => seal_as(FORMAT_WITH_METHOD, &(self, method)).into(),
+            None => seal(self).into(),
+        }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Request> {
@@ -96,7 +99,12 @@ pub(super) struct RowsChunk {
 impl RowsChunk {
     /// Returns the key after which the next chunk begins.
     pub(super) fn end(&self) -> Option<Bytes> {
-        self.rows.last().map(|(key, _)| key).or(self.after.as_ref()).map(|key| Bytes::copy_from_slice(key))
+        let key = match self.rows.last() {
+            Some((key, _)) => key,
+            None => self.after.as_ref()?,
+        };
+        // A copy, so that the key does not keep the whole chunk in memory.
+        Some(Bytes::copy_from_slice(key))
     }
 }
 

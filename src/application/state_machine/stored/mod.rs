@@ -229,7 +229,10 @@ impl Stored {
 
     fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
         let open = |engine: &mut Engine| {
-            engine.is_current().then(|| engine.reader(DatabaseReader::Query)).transpose()
+            if !engine.is_current() {
+                return Ok(None);
+            }
+            engine.reader(DatabaseReader::Query).map(Some)
         };
         let reader = self.handle.read(open);
         let query = Bytes::copy_from_slice(query);
@@ -305,7 +308,8 @@ impl StateMachine for Stored {
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
-        self.handle.with(waits).unwrap_or_default().then(Bytes::new)
+        let is_waiting = self.handle.with(waits).unwrap_or(false);
+        is_waiting.then(Bytes::new)
     }
 
     fn query(&self, query: &[u8]) -> Bytes {

@@ -50,6 +50,13 @@ pub(super) struct Allowance {
     pub(super) space: u64,
 }
 
+/// The bytes that were written since a reader began.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Retention {
+    pub(super) bytes: u64,
+    pub(super) reader: DatabaseReader,
+}
+
 /// The view of one reader, which the engine can take away.
 pub(super) struct Reader {
     pub(super) revision: Revision,
@@ -102,6 +109,7 @@ impl Reader {
             self.read_bytes.fetch_add(length_of(key) + length_of(value), Ordering::Relaxed);
             !self.deadline.has_passed() && visit(key, value)
         })?;
+        // A reader that was dropped meanwhile has not seen all rows.
         self.view().map(drop)
     }
 
@@ -183,13 +191,13 @@ impl Readers {
         let before = self.dropped;
         for registration in core::mem::take(&mut self.open) {
             let Some(reader) = registration.reader.upgrade() else { continue };
-            let lost = registration
-                .usable_bytes
-                .zip(usable_bytes)
-                .map_or(0, |(before, now)| before.saturating_sub(now));
-            let is_within = self.written_bytes - registration.written_before
-                <= allowance.bytes.saturating_add(reader.credit())
-                && lost <= allowance.space;
+            let lost_space = match (registration.usable_bytes, usable_bytes) {
+                (Some(before), Some(now)) => before.saturating_sub(now),
+                (None, _) | (_, None) => 0,
+            };
+            let retained = self.written_bytes - registration.written_before;
+            let is_within =
+                retained <= allowance.bytes.saturating_add(reader.credit()) && lost_space <= allowance.space;
             if !is_within && !reader.is_dropped() {
                 reader.revoke();
                 self.record_dropped(registration.purpose);
@@ -210,7 +218,9 @@ impl Readers {
             self.open.iter_mut().filter(|registration| registration.purpose == DatabaseReader::Query)
         {
             let age = now.saturating_since(*registration.first_seen_at.get_or_insert(now));
-            if let Some(reader) = registration.reader.upgrade().filter(|_| age >= timeout) {
+            if age >= timeout
+                && let Some(reader) = registration.reader.upgrade()
+            {
                 reader.deadline.expire();
             }
         }
@@ -223,9 +233,9 @@ impl Readers {
         }
     }
 
-    /// Returns the oldest reader, and the bytes that were written since it began.
-    pub(super) fn oldest(&self) -> Option<(u64, DatabaseReader)> {
+    /// Returns what the oldest reader retains.
+    pub(super) fn oldest(&self) -> Option<Retention> {
         let oldest = self.open.iter().find(|registration| registration.is_open())?;
-        Some((self.written_bytes - oldest.written_before, oldest.purpose))
+        Some(Retention { bytes: self.written_bytes - oldest.written_before, reader: oldest.purpose })
     }
 }

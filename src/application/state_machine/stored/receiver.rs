@@ -47,8 +47,9 @@ impl Engine {
             }
             (None, Phase::Complete | Phase::Corrupt) => ReceiverState::Nothing,
         };
-        let method = Some(self.settings.copy_method)
-            .filter(|method| *method == CopyMethod::File || feature_level >= COPY_METHODS);
+        let copy_method = self.settings.copy_method;
+        let names_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
+        let method = names_method.then_some(copy_method);
         Request {
             receiver_state,
             calls_needed,
@@ -92,7 +93,7 @@ impl Engine {
 
     /// Makes the calls up to the node's revision. Later ones come through the log.
     fn receive_calls(&mut self, after: Revision, calls: Vec<Call>, length: u64) -> DatabaseResult<bool> {
-        if (&self.header.phase, self.header.head) != (&Phase::Complete, after) {
+        if self.header.phase != Phase::Complete || self.header.head != after {
             return Ok(false);
         }
         if !self.check_space(length, self.space.reusable) {
@@ -100,10 +101,8 @@ impl Engine {
             self.incoming.wants_copy = true;
             return Ok(false);
         }
-        for call in calls
-            .into_iter()
-            .take(usize::try_from(self.position.revision().calls.saturating_sub(after.calls))?)
-        {
+        let missing_calls = usize::try_from(self.position.revision().calls.saturating_sub(after.calls))?;
+        for call in calls.into_iter().take(missing_calls) {
             self.append(call)?;
             let is_synced = self.space.unsynced_bytes == 0;
             if is_synced && self.space.shortfall(0, self.space.reusable).is_some() {
@@ -130,11 +129,10 @@ impl Engine {
             self.incoming.estimate = None;
             self.discard_spool()?;
             let has_state = self.header.phase == Phase::Complete && self.header.head.calls > 0;
-            if let Some(directory) = self
-                .space
-                .directory
-                .as_deref()
-                .filter(|_| has_state && self.incoming.in_place != Some(chunk.revision))
+            let replaces_in_place = self.incoming.in_place == Some(chunk.revision);
+            if has_state
+                && !replaces_in_place
+                && let Some(directory) = self.space.directory.as_deref()
             {
                 let mut spool = Spool::create(
                     directory,
@@ -158,7 +156,10 @@ impl Engine {
         let Some(spool) = &mut self.incoming.spool else {
             // The first chunk releases the space of the old rows.
             let fits = chunk.after.is_none() || self.check_space(length, self.space.reusable);
-            return Ok(fits && self.store_rows(Some(source), version, time, chunk)?);
+            if !fits {
+                return Ok(false);
+            }
+            return self.store_rows(Some(source), version, time, chunk);
         };
         if spool.revision != chunk.revision || spool.content != SpoolContent::Rows(chunk.after.clone()) {
             return Ok(false);
@@ -214,8 +215,8 @@ impl Engine {
         if needs_pages && self.space.reusable == 0 {
             self.measure_reusable()?;
         }
-        let earlier_shortage =
-            self.incoming.missing_bytes.filter(|_| bytes < self.incoming.stopped_at_bytes && !chunk.is_last);
+        let is_before_last_stop = bytes < self.incoming.stopped_at_bytes && !chunk.is_last;
+        let earlier_shortage = if is_before_last_stop { self.incoming.missing_bytes } else { None };
         let fits = self.check_space(needed, size + self.header.journal_bytes + self.space.reusable);
         if fits {
             self.incoming.missing_bytes = earlier_shortage;
@@ -280,10 +281,13 @@ impl Engine {
             self.incoming.spool = Some(spool);
         }
         if !self.check_space(length_of(&chunk.bytes), 0) {
-            return self.discard_spool().map(|()| false);
+            self.discard_spool()?;
+            return Ok(false);
         }
-        let is_next = |spool: &&mut Spool| spool.content == content && spool.end.offset == chunk.offset;
-        let Some(spool) = self.incoming.spool.as_mut().filter(is_next) else { return Ok(false) };
+        let Some(spool) = &mut self.incoming.spool else { return Ok(false) };
+        if spool.content != content || spool.end.offset != chunk.offset {
+            return Ok(false);
+        }
         spool.append(self.space.directory()?, &chunk.bytes)?;
         spool.completed_for = (spool.end.offset >= chunk.file.length).then_some(self.position.revision());
         spool.save(self.space.directory()?)?;
@@ -356,7 +360,7 @@ impl Engine {
         database.install_file(&ReceivedFile::new(COPY_FILE, &|to| directory.rename(COPY_FILE, to)))?;
         self.incoming.wants_copy = false;
         self.load()?;
-        if (self.header.head, &self.header.phase) != (expected, &Phase::Complete) {
+        if self.header.head != expected || self.header.phase != Phase::Complete {
             return Err(
                 "`install_file` has not opened the received file; is it in `Stored::directory`?".into()
             );
@@ -366,9 +370,10 @@ impl Engine {
 
     /// Continues with the spool of an earlier process, or deletes it.
     pub(super) fn resume_spool(&mut self) -> DatabaseResult<()> {
-        let Some(directory) = self.space.directory.as_deref().filter(|_| !self.has_loaded_spool) else {
+        if self.has_loaded_spool {
             return Ok(());
-        };
+        }
+        let Some(directory) = self.space.directory.as_deref() else { return Ok(()) };
         self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
         let is_for_this_history = spool

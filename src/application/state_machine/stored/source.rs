@@ -131,11 +131,12 @@ impl Engine {
 impl ReadPlan {
     /// Returns the most bytes that one message carries, for chunks of about `bytes` bytes.
     pub(super) fn message_bytes(&self, bytes: usize) -> usize {
-        2 * if matches!(self, ReadPlan::File { .. }) {
+        let chunk_bytes = if matches!(self, ReadPlan::File { .. }) {
             bytes.next_multiple_of(FILE_UNIT_BYTES)
         } else {
             bytes
-        }
+        };
+        2 * chunk_bytes
     }
 
     /// Reads a chunk of about `bytes` bytes, and returns it as one fragment.
@@ -194,12 +195,13 @@ pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> 
     let mut length = 0;
     let mut is_last = true;
     reader.rows(after.as_deref(), |key, value| {
-        is_last = length < bytes;
-        if is_last {
-            length += key.len() + value.len() + size_of::<(Bytes, Bytes)>();
-            rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        if length >= bytes {
+            is_last = false;
+            return false;
         }
-        is_last
+        length += key.len() + value.len() + size_of::<(Bytes, Bytes)>();
+        rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        true
     })?;
     Ok(RowsChunk { revision: reader.revision, after, rows, is_last })
 }

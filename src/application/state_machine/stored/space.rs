@@ -134,13 +134,14 @@ impl Space {
     /// Returns how many bytes a transfer lacks to store `bytes` more, if `freed` are released first.
     pub(super) fn shortfall(&self, bytes: u64, freed: u64) -> Option<u64> {
         let needed = bytes.saturating_add(self.reserve / 4);
-        needed.checked_sub(self.free?.saturating_add(freed)).filter(|missing| *missing > 0)
+        let available = self.free?.saturating_add(freed);
+        (needed > available).then(|| needed - available)
     }
 
     /// Decides whether the disk is full. Leaving that state takes a little more space, so that it does not flap.
     pub(super) fn update_is_full(&mut self) -> bool {
-        self.is_full =
-            self.free.is_some() && self.headroom() <= if self.is_full { self.reserve / 8 } else { 0 };
+        let threshold = if self.is_full { self.reserve / 8 } else { 0 };
+        self.is_full = self.free.is_some() && self.headroom() <= threshold;
         if !self.is_full {
             self.ration.used = 0;
             self.uncharged = 0;
@@ -171,8 +172,9 @@ impl Space {
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.
     pub(super) fn window(&self) -> Option<u64> {
-        self.free
-            .map(|_| (self.headroom().saturating_sub(self.unsynced_bytes) / 2).max(self.reserve / 16).max(1))
+        let half_of_headroom = self.headroom().saturating_sub(self.unsynced_bytes) / 2;
+        let window = half_of_headroom.max(self.reserve / 16).max(1);
+        self.free.is_some().then_some(window)
     }
 
     fn headroom(&self) -> u64 {

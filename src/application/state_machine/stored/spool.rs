@@ -175,6 +175,9 @@ impl Spool {
                 to_usize(u64::from_le_bytes(length)).saturating_add(LENGTH_BYTES)
             }
         };
-        (1..=rest).contains(&length).then(|| directory.read(COPY_FILE, offset, length)).transpose()
+        if length == 0 || length > rest {
+            return Ok(None);
+        }
+        directory.read(COPY_FILE, offset, length).map(Some)
     }
 }

@@ -48,7 +48,8 @@ impl DatabaseHandle {
             }
             engine.resume_spool()?;
             while engine.install_chunk()? {}
-            Ok(engine.find_gap(last)?.filter(|_| !engine.is_fallback()))
+            let gap = engine.find_gap(last)?;
+            Ok(if engine.is_fallback() { None } else { gap })
         })
     }
 
