@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::rng::Seed;
 use crate::base::sorted_map::SortedMap;
-use crate::cluster_state::session::ClusterTime;
+use crate::cluster_state::time::ClusterTime;
 use crate::raft::MEMBERS_MAX;
 
 /// Maximum number of generations in a [`Coexistence`]. The earliest one makes room for another.

@@ -7,3 +7,4 @@ pub(crate) mod enrollment;
 pub mod ledger;
 pub(crate) mod lineage;
 pub mod session;
+mod time;

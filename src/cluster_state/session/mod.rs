@@ -92,6 +92,7 @@ use crate::base::shared_map::SharedMap;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{codec, payload};
 use crate::cluster_state::directory::Listing;
+pub use crate::cluster_state::time::ClusterTime;
 use crate::partition::metadata::{self, Delta, Outcome, Refusal};
 use crate::raft::Position;
 
@@ -115,30 +116,6 @@ pub const ANSWERS_MAX: usize = 1024;
 pub const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Minimum and maximum lifetime (TTL) of a session. A requested lifetime is clamped to this range.
 pub const LIFETIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
-
-/// The replicated clock in the log, in milliseconds since bootstrap. It pauses while there is no leader.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
-pub struct ClusterTime(u64);
-
-impl ClusterTime {
-    /// Returns this time plus `elapsed`, saturating on overflow.
-    #[must_use]
-    pub fn after(self, elapsed: Duration) -> ClusterTime {
-        let millis = saturating_u64(elapsed.as_millis());
-        ClusterTime(self.0.saturating_add(millis))
-    }
-
-    /// Returns the first time at which `elapsed` has passed since bootstrap.
-    pub(crate) fn reaching(elapsed: Duration) -> ClusterTime {
-        ClusterTime(saturating_u64(elapsed.as_nanos().div_ceil(1_000_000)))
-    }
-
-    /// Returns the cluster time that has passed since bootstrap.
-    #[must_use]
-    pub fn elapsed(self) -> Duration {
-        Duration::from_millis(self.0)
-    }
-}
 
 /// The session ID and sequence number by which a retried command is deduplicated.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
