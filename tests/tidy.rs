@@ -7,6 +7,7 @@
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
 //! * The drivers use only the documented interface of a node, and few items are hidden.
+//! * No `let` packs several variables, and no `filter` ignores its value.
 //! * Each file begins with a description of its purpose.
 //! * Each mutant still applies.
 //! * `.ci/run` runs every test target, and the hosted workflows run each of its stages.
@@ -127,8 +128,11 @@ fn sans_io_modules_are_pure() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources() {
         let is_core = part_of(&path).is_some_and(|part| !WITH_IO.contains(&part.as_str()));
+        if !is_core {
+            continue;
+        }
         // A test may give a node the state of an application that ignores these rules.
-        let mut lines = code(&text).filter(|_| is_core);
+        let mut lines = code(&text);
         while let Some((number, line)) = lines.next() {
             if is_test(&path) && line.starts_with("#[expect(clippy::disallowed_types") {
                 lines.next();
@@ -158,6 +162,37 @@ fn no_placeholders_debug_macros_or_ignored_tests() {
                     complaints.push(format!("{}:{number}: {banned}: {instead}", path.display()));
                 }
             }
+        }
+    }
+    complain(&complaints);
+}
+
+/// Returns whether a statement packs several variables into one `let`, as in `let (a, b) = (x, y)`.
+fn is_packed_let(statement: &str) -> bool {
+    let Some((_, binding)) = statement.rsplit_once("let (") else { return false };
+    let Some((pattern, value)) = binding.split_once(") =") else { return false };
+    let only_binds = !pattern.contains(['(', '{', '[', '=']) && !pattern.contains("::");
+    only_binds && value.trim_start().starts_with('(') && value.ends_with(')') && !pattern.contains("..")
+}
+
+#[test]
+fn statements_are_plain() {
+    assert!(is_packed_let("let (a, mut b) =\n (f(x), y)") && !is_packed_let("let (a, b) = f(x, y)"));
+    let mut complaints = Vec::new();
+    for (path, text) in all_sources() {
+        // The programs of earlier releases stay as they were written.
+        if path.ends_with("tidy.rs") || path.starts_with(root().join("tests/released")) {
+            continue;
+        }
+        for statement in text.split(';') {
+            let problem = if statement.contains(".filter(|_|") {
+                "write the condition of `.filter(|_| …)` as an `if`"
+            } else if is_packed_let(statement) {
+                "give each variable its own `let`"
+            } else {
+                continue;
+            };
+            complaints.push(format!("{}: {problem}: {}", path.display(), statement.trim()));
         }
     }
     complain(&complaints);
@@ -430,7 +465,10 @@ fn private_doors() -> BTreeMap<String, bool> {
                 is_interface = !is_for_tests && types.iter().any(|name| line.contains(name));
             }
             let method = line.strip_prefix("    pub fn ").or_else(|| line.strip_prefix("    pub(crate) fn "));
-            let (Some(method), true) = (method, is_interface) else { continue };
+            if !is_interface {
+                continue;
+            }
+            let Some(method) = method else { continue };
             let name = method.split(['(', '<']).next().unwrap_or_default().to_owned();
             if line.contains("pub(crate)") || preamble(&lines, index).any(|line| line == "#[doc(hidden)]") {
                 doors.insert(name, method.contains("(&self"));

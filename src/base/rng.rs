@@ -98,7 +98,8 @@ impl Stream {
     ///                 bytes[position] ^= 1 << choices.below(8);
     ///             }
     ///             if !choices.chance(1, 8) {
-    ///                 let (from, via) = (records[sender].id, records[sender].address);
+    ///                 let from = records[sender].id;
+    ///                 let via = records[sender].address;
     ///                 members[1 - sender].handle(now, Input::Datagram { from, via, bytes });
     ///             }
     ///         }

@@ -71,8 +71,10 @@ fn check_backup(path: &Path) -> DatabaseResult<()> {
 }
 
 async fn run(file: &NodeFile, directory: &Path, schema: usize) -> DatabaseResult<String> {
-    let migrations = MIGRATIONS.get(..schema).filter(|_| schema > 0);
-    let migrations = migrations.ok_or(format!("the schema has the versions 1 to {}", MIGRATIONS.len()))?;
+    if !(1..=MIGRATIONS.len()).contains(&schema) {
+        return Err(format!("the schema has the versions 1 to {}", MIGRATIONS.len()).into());
+    }
+    let migrations = &MIGRATIONS[..schema];
     let mut terminate = signal(SignalKind::terminate())?;
     let (store, _lock) = open(directory, migrations)?;
     let node = RaftNode::from_file(&file.path, state_in(directory, store)?).await?;

@@ -422,7 +422,9 @@ async fn proxy(to: SocketAddr, packets_back: usize) -> SocketAddr {
             if from != to {
                 speaker = Some(from);
                 let _ = socket.send_to(&buffer[..length], to).await;
-            } else if let (Some(speaker), true) = (speaker, left > 0) {
+            } else if left > 0
+                && let Some(speaker) = speaker
+            {
                 left -= 1;
                 let _ = socket.send_to(&buffer[..length], speaker).await;
             }

@@ -71,7 +71,7 @@ fn answer(question: &[u8], names: &Names) -> Option<Vec<u8>> {
     let kind = question.get(at..at + 2)?;
     let found = names.find(&labels.join("."));
     let unknown = u8::from(found.is_none()) * 3;
-    let addresses = found.filter(|_| kind == IPV4).unwrap_or_default();
+    let addresses = if kind == IPV4 { found.unwrap_or_default() } else { Vec::new() };
     let mut answer = question[..2].to_vec();
     // A recursive answer, and the numbers of questions and answers.
     answer.extend([0x81, 0x80 | unknown, 0, 1, 0, u8::try_from(addresses.len()).ok()?, 0, 0, 0, 0]);
