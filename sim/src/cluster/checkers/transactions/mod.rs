@@ -34,7 +34,7 @@ pub struct Transactions {
 }
 
 /// Checks that a page is the beginning of these entries, and names the next key unless it has all of them.
-pub(crate) fn begins(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
+pub(crate) fn is_first_page_of(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
     entries.starts_with(&page.entries)
         && entries.get(page.entries.len()).map(|(key, _)| key) == page.next.as_ref()
 }
@@ -43,7 +43,7 @@ pub(crate) fn begins(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
 pub(crate) fn agrees(found: &Transacted, expected: &Transacted) -> bool {
     let is_same = |pair| match pair {
         (Outcome::Scanned(found), Outcome::Scanned(all)) => {
-            found == all || (found.at == all.at && begins(&found, &all.entries))
+            found == all || (found.at == all.at && is_first_page_of(&found, &all.entries))
         }
         (found, expected) => found == expected,
     };

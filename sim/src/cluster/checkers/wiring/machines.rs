@@ -131,7 +131,7 @@ impl Checkers {
         self.databases.allow_missing_state(node);
     }
 
-    /// Records the rows of a survivor whose log does not lead to them. [`continues_alone`](Self::continues_alone) follows.
+    /// Records the rows of a survivor whose log does not lead to them. [`Self::continues_alone`] follows.
     pub(crate) fn adopts_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
         let Some(rows) = rows else { return };
         let Some(until) = durable.continues_at() else { return };

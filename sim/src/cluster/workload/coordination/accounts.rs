@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::keys::Keys;
 use crate::cluster::app::formats::UNMODELLED;
-use crate::cluster::checkers::transactions::begins;
+use crate::cluster::checkers::transactions::is_first_page_of;
 use crate::cluster::checkers::{Observation, Rule, When};
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::stage::{Actor, random_lifetime};
@@ -200,12 +200,12 @@ impl Accountant<'_> {
         let read = (range, self.keys.page_in_store(page.clone()));
         if at.is_none() {
             actor.claim(window, read.clone(), |(range, page), state| {
-                Some(begins(page, &state.entries(range)?))
+                Some(is_first_page_of(page, &state.entries(range)?))
             });
         }
         // Before the first transaction, a page has no index.
         actor.claim(When::At(page.at), read, |(range, page), state| {
-            Some(!state.has_history || begins(page, &state.entries(range)?))
+            Some(!state.has_history || is_first_page_of(page, &state.entries(range)?))
         });
         self.learn(page);
     }
