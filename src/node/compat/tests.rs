@@ -252,7 +252,7 @@ fn extensions_of_level_7_keep_their_bytes() {
     let hashes = vec![(INDEX, Hashes { answers: None, state: Some(9) })];
     let poll = HashPoll { versions: (1, 2), hashes, is_outvoted: true, is_reply: false };
     let generation = "1.7.8".parse::<crate::node::Lineage>().unwrap().generation();
-    let sighting = Sighting { generation, beside: [id(2)].into(), displaced: Some(id(3)) };
+    let sighting = Sighting { generation, coexisting: [id(2)].into(), displaced: Some(id(3)) };
     let asked_at = Instant::from_nanos(9);
     let query = DiskQuery { asked_at, led: vec![PARTITION], incoming: vec![(PARTITION, 8)] };
     let log = LogReport { bytes: 8, end: Offset::new(4), is_damaged: true };

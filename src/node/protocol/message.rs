@@ -146,7 +146,7 @@ pub(crate) struct Greeting {
 pub(crate) struct Sighting {
     pub(crate) generation: Generation,
     /// The members whose places it cannot take.
-    pub(crate) beside: BTreeSet<NodeId>,
+    pub(crate) coexisting: BTreeSet<NodeId>,
     /// A member whose place it seems to have taken. The sender halts unless the recipient objects.
     pub(crate) displaced: Option<NodeId>,
 }

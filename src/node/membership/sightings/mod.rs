@@ -147,7 +147,7 @@ impl Sightings {
 
     /// Handles what another member knows, and responds if this node knows more.
     pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
-        let Sighting { generation, beside: coexisting, displaced } = report;
+        let Sighting { generation, coexisting, displaced } = report;
         let Some(watch) = self.watch(cx, generation) else { return };
         if let Some(member) = displaced {
             watch.reported = Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
@@ -158,7 +158,7 @@ impl Sightings {
         self.coexistence.note(generation, coexisting.iter().copied().chain(departed).filter(is_known));
         let known = self.coexisting_members(cx, generation);
         if !known.is_subset(&coexisting) && cx.can_send() {
-            send(cx, from, Sighting { generation, beside: &known | &coexisting, displaced: None });
+            send(cx, from, Sighting { generation, coexisting: &known | &coexisting, displaced: None });
         }
         self.update_expects_halt(cx);
     }
@@ -297,13 +297,13 @@ impl Sightings {
             && cx.cluster_state.coexistence().beside(generation).count() < coexisting.len();
         if displaced.is_some() {
             for member in reached_members(cx) {
-                send(cx, member, Sighting { generation, beside: coexisting.clone(), displaced });
+                send(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
         } else if is_unrecorded && cx.leads() {
             let entry = ControlEntry::RanBeside(generation, coexisting).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
         } else if is_unrecorded && let Some(leader) = cx.leader() {
-            send(cx, leader, Sighting { generation, beside: coexisting, displaced });
+            send(cx, leader, Sighting { generation, coexisting, displaced });
         }
     }
 }

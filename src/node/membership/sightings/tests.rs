@@ -213,7 +213,7 @@ fn node_that_starts_alone_knows_a_copy_from_the_uncommitted_end_of_its_log() {
 fn halt_that_arrives_with_its_first_report_can_still_be_refuted() {
     let mut cluster = three();
     let by = later_lineage(&cluster);
-    let report = Sighting { generation: by.generation(), beside: [id(2)].into(), displaced: Some(id(1)) };
+    let report = Sighting { generation: by.generation(), coexisting: [id(2)].into(), displaced: Some(id(1)) };
     cluster.stop(2);
     deliver(&mut cluster, 2, 3, PeerMessage::Sighting(Box::new(report)));
     deliver(&mut cluster, 2, 3, PeerMessage::Superseded(by));

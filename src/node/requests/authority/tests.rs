@@ -393,7 +393,7 @@ fn every_message_against_every_node() {
         PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
         PeerMessage::EqualAges => PeerMessage::EqualAges, UNLESS_REMOVED;
         PeerMessage::Unreached(_) => PeerMessage::Unreached(Default::default()), UNLESS_REMOVED;
-        PeerMessage::Sighting(_) => PeerMessage::Sighting(Box::new(Sighting { generation: Default::default(), beside: Default::default(), displaced: None })), OF_MEMBERS;
+        PeerMessage::Sighting(_) => PeerMessage::Sighting(Box::new(Sighting { generation: Default::default(), coexisting: Default::default(), displaced: None })), OF_MEMBERS;
         PeerMessage::Superseded(_) => PeerMessage::Superseded(foreign.lineage), OF_MEMBERS;
         PeerMessage::Unknown => PeerMessage::Unknown, UNLESS_REMOVED;
         // This comes last, because its senders are foreign afterwards.
@@ -405,7 +405,7 @@ fn every_message_against_every_node() {
 }
 
 /// Sends a message from the node of each column, and returns whether the recipient has accepted it.
-fn is_taken_from_each_node(cluster: &mut Cluster, message: &PeerMessage) -> [bool; 4] {
+fn is_taken_from_each_node(cluster: &mut Cluster<KeyValue>, message: &PeerMessage) -> [bool; 4] {
     [STRANGER, MEMBER, REMOVED, STRANGER + 1].map(|from| {
         cluster.events.clear();
         let message = compat::message::encode(message.clone(), id(from), BootId::new(1));
