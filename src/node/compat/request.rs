@@ -151,20 +151,6 @@ impl Request {
     pub fn is_export(&self) -> bool {
         matches!(self, Request::QueryStale { query } if matches!(Tagged::decode(query), Some(Tagged::Export(..))))
     }
-
-    /// Returns whether this request changes the access policy, a join token, the sessions of others, or a replication factor.
-    pub(crate) fn appends_control_entry(&self) -> bool {
-        let Request::QueryStale { query } = self else { return false };
-        matches!(
-            Tagged::decode(query),
-            Some(
-                Tagged::ChangePolicy(_)
-                    | Tagged::EndSessions(_)
-                    | Tagged::SetFactor(_)
-                    | Tagged::Enroll(EnrollmentRequest::Change(_))
-            )
-        )
-    }
 }
 
 impl Change {

@@ -431,8 +431,11 @@ fn other_replies_are_not_decoded_as_exports() {
 fn only_a_stale_query_carries_a_change_of_access() {
     let revocation = access::Revocation::Name("shop.client".parse().unwrap());
     let query = NodeRequest::ChangePolicy(access::Change::Revoke(revocation)).encode();
-    assert!(Request::QueryStale { query: query.clone() }.appends_control_entry());
-    assert!(!Request::Query { query }.appends_control_entry());
+    let is_change = |request: Request| {
+        matches!(RemoteRequest::from(request), RemoteRequest::Node(NodeRequest::ChangePolicy(_)))
+    };
+    assert!(is_change(Request::QueryStale { query: query.clone() }));
+    assert!(!is_change(Request::Query { query }));
 }
 
 #[test]

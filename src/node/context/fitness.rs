@@ -81,7 +81,7 @@ impl Context {
     pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
         if self.is_voter(node) {
             let expires_at = self.now + self.election_timeout() / 2;
-            self.reports.peers.entry(node).or_default().throttles_until = Some(expires_at);
+            self.reports.throttle(node, expires_at);
         }
         if self.is_member(node) {
             let expires_at = self.report_expiry();

@@ -11,6 +11,8 @@ use crate::node::protocol::fitness::Fitness;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reports {
     pub(super) peers: SortedMap<NodeId, PeerReport>,
+    /// The earliest `throttles_until` of all peers. Each step reads it.
+    first_throttling_expiry: Option<Instant>,
     /// Commit index at the last review of the leadership. A follower that has it is caught up.
     pub(in crate::node) caught_up_at: LogIndex,
 }
@@ -22,7 +24,7 @@ pub(super) struct PeerReport {
     /// Time until which the member's state machine counts as behind, if the member reports no fitness.
     pub(super) behind_until: Option<Instant>,
     /// Time until which the same message of a voter counts for the throttle. It is earlier, so that commands resume soon.
-    pub(super) throttles_until: Option<Instant>,
+    throttles_until: Option<Instant>,
     /// Time until which a member that reports no fitness counts as lacking its state, because it has requested a chunk.
     pub(super) fetching_until: Option<Instant>,
 }
@@ -44,13 +46,26 @@ impl Reports {
 
     /// Returns the time at which the next such report expires, if there is one.
     pub(in crate::node) fn next_throttling_expiry(&self) -> Option<Instant> {
-        self.peers.values().filter_map(|report| report.throttles_until).min()
+        self.first_throttling_expiry
+    }
+
+    pub(super) fn throttle(&mut self, node: NodeId, until: Instant) {
+        self.peers.entry(node).or_default().throttles_until = Some(until);
+        self.update_throttling_expiry();
     }
 
     pub(in crate::node) fn expire_throttling(&mut self, now: Instant) {
+        if self.first_throttling_expiry.is_none_or(|expiry| now < expiry) {
+            return;
+        }
         for report in self.peers.values_mut() {
             report.throttles_until.take_if(|until| *until <= now);
         }
+        self.update_throttling_expiry();
+    }
+
+    fn update_throttling_expiry(&mut self) {
+        self.first_throttling_expiry = self.peers.values().filter_map(|report| report.throttles_until).min();
     }
 
     /// Forgets the expired reports that determine the fitness of a member.
