@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::folder::{Bytes as _, Folder, SystemFolder};
 use crate::application::state_machine::Stored;
-use crate::application::state_machine::stored::{BALLAST, Directory};
+use crate::application::state_machine::stored::{BALLAST_FILE, Directory};
 
 impl Stored {
     /// Names the directory of the database. No other node may use it.
@@ -32,8 +32,8 @@ impl Stored {
     /// The error of the file system, with the path.
     pub fn prepare_directory(path: impl AsRef<Path>) -> io::Result<()> {
         let directory = FolderDirectory(SystemFolder::of_others(path.as_ref()));
-        if directory.free_bytes() < directory.length(BALLAST)? {
-            directory.remove(BALLAST)?;
+        if directory.free_bytes() < directory.length(BALLAST_FILE)? {
+            directory.remove(BALLAST_FILE)?;
         }
         #[cfg(target_os = "linux")]
         for name in directory.with_path_in_error("", Folder::list)? {
@@ -88,7 +88,7 @@ impl<F: Folder> Directory for FolderDirectory<F> {
     fn length(&self, name: &str) -> io::Result<Option<u64>> {
         self.with_path_in_error(name, |folder| {
             // Unlike opening the file, this fails if the directory is missing.
-            let exists = folder.list()?.iter().any(|found| found == name);
+            let exists = folder.list()?.iter().any(|other| other == name);
             if !exists {
                 return Ok(None);
             }

@@ -245,7 +245,7 @@ impl SystemFolder {
         let is_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
         // Its last holder may have renamed or removed it in the meantime.
         let inode = file.metadata()?.ino();
-        let is_same_file = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
+        let is_same_file = fs::metadata(&path).is_ok_and(|metadata| metadata.ino() == inode);
         Ok((is_free && is_same_file).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
     }
 
@@ -389,8 +389,8 @@ impl Folder for SystemFolder {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let found = rustix::fs::statvfs(&self.path).ok()?;
-        Some(found.f_bavail.saturating_mul(found.f_frsize))
+        let stats = rustix::fs::statvfs(&self.path).ok()?;
+        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn place(&self) -> String {

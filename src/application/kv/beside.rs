@@ -5,7 +5,7 @@ use core::time::Duration;
 use bytes::{BufMut, Bytes};
 
 use super::KeyValue;
-use super::own::{OWN_COMMAND, OWN_QUERY, command_of_own, own_query, query_of_own};
+use super::own::{OWN_COMMAND, OWN_QUERY, own_query, strip_own_command, strip_own_query};
 use crate::application::access::Authorizer;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
@@ -138,7 +138,7 @@ impl<S: StateMachine> WithMap<S> {
     }
 
     fn route_query<'a>(&self, query: &'a [u8]) -> Destination<'a> {
-        self.route(self.version, query, query_of_own(query))
+        self.route(self.version, query, strip_own_query(query))
     }
 
     /// Calls only the parts that the active version includes. The other one is not in snapshots, so it must not change.
@@ -177,7 +177,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        match self.route(context.version, command, command_of_own(command)) {
+        match self.route(context.version, command, strip_own_command(command)) {
             Destination::Map(command) => self.map.apply_in(context, command),
             Destination::Machine(command) => {
                 self.last_machine_change = context.index;
@@ -187,7 +187,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        match self.route(context.version, command, command_of_own(command)) {
+        match self.route(context.version, command, strip_own_command(command)) {
             Destination::Map(command) => self.map.try_apply(context, command),
             Destination::Machine(command) => {
                 self.last_machine_change = context.index;
@@ -207,7 +207,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
                 since,
                 permissions.version,
                 bytes,
-                command_of_own(bytes),
+                strip_own_command(bytes),
             ) {
                 Destination::Map(command) => map.command(permissions, command),
                 Destination::Machine(command) => machine.command(permissions, command),
@@ -216,7 +216,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
                 since,
                 permissions.version,
                 bytes,
-                query_of_own(bytes),
+                strip_own_query(bytes),
             ) {
                 Destination::Map(query) => map_queries.query(permissions, query),
                 Destination::Machine(query) => machine_queries.query(permissions, query),
@@ -255,7 +255,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        match self.route(self.version, command, command_of_own(command)) {
+        match self.route(self.version, command, strip_own_command(command)) {
             Destination::Map(command) => self.map.grows(command),
             Destination::Machine(command) => self.machine.grows(command),
         }

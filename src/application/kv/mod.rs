@@ -77,8 +77,8 @@ use self::command::{ReceivedCommand, encode_value};
 use self::key::Key;
 use self::last_changes::LastChanges;
 use self::oversized::Oversized;
-pub(crate) use self::own::{command_of_own, query_of_own};
 pub use self::own::{own_command, own_query};
+pub(crate) use self::own::{strip_own_command, strip_own_query};
 pub use self::range::Range;
 use self::transaction::encode_answer;
 pub use self::transaction::{

@@ -27,11 +27,11 @@ fn with_prefix(prefix: &[u8], bytes: &[u8]) -> Bytes {
 }
 
 /// Strips the prefix of [`own_command`], or returns `None` if it is missing.
-pub(crate) fn command_of_own(command: &[u8]) -> Option<&[u8]> {
+pub(crate) fn strip_own_command(command: &[u8]) -> Option<&[u8]> {
     command.strip_prefix(&[OWN_COMMAND])
 }
 
 /// Strips the prefix of [`own_query`], or returns `None` if it is missing.
-pub(crate) fn query_of_own(query: &[u8]) -> Option<&[u8]> {
+pub(crate) fn strip_own_query(query: &[u8]) -> Option<&[u8]> {
     query.strip_prefix(OWN_QUERY)
 }

@@ -335,7 +335,7 @@ impl Query {
 /// A single-key query for such a key would be misinterpreted, so read it with [`Command::Get`](super::command::Command::Get).
 #[must_use]
 pub fn looks_like_a_query(key: &[u8]) -> bool {
-    key.starts_with(QUERY_PREFIX) || super::query_of_own(key).is_some()
+    key.starts_with(QUERY_PREFIX) || super::strip_own_query(key).is_some()
 }
 
 /// Encodes the answer to a transaction or a query.

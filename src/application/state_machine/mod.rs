@@ -118,7 +118,7 @@ impl Default for QueryContext {
 }
 
 /// Longest command, in bytes, that [`StateMachine::grows`] assumes by default not to grow the state.
-pub(super) const SHORT_COMMAND: usize = 1024;
+pub(super) const SHORT_COMMAND_BYTES: usize = 1024;
 
 /// A deterministic, replicated state machine whose commands, queries and snapshots are bytes.
 ///
@@ -310,7 +310,7 @@ pub trait StateMachine {
     /// data. By default, commands longer than 1 KiB count as growing, so implement this if shorter ones add data.
     #[must_use]
     fn grows(&self, command: &[u8]) -> bool {
-        command.len() > SHORT_COMMAND
+        command.len() > SHORT_COMMAND_BYTES
     }
 
     /// Returns the key prefix that a query waits for, or `None` if the query can be answered immediately.

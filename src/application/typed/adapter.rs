@@ -10,10 +10,10 @@ use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED_PREFIX};
 use super::format::is_cbor;
 use super::{Replicated, SnapshotFormat, depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
-use crate::application::kv::command_of_own;
+use crate::application::kv::strip_own_command;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Encoding, Frozen, QueryContext, RestoreError, Rules,
-    SHORT_COMMAND, StateMachine, Verified,
+    SHORT_COMMAND_BYTES, StateMachine, Verified,
 };
 use crate::base::codec;
 use crate::base::features::DEPTH_LIMIT;
@@ -182,7 +182,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        let command = command_of_own(command).unwrap_or(command);
+        let command = strip_own_command(command).unwrap_or(command);
         match command.strip_prefix(&[TYPED_PREFIX]) {
             Some(command) => self.execute(context, command),
             None => Ok(self.state.apply_untyped(context, command)),
@@ -192,7 +192,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn grows(&self, command: &[u8]) -> bool {
         match Self::decode_command(self.version, command) {
             Some(command) => self.state.grows(&command),
-            None => command.len() > SHORT_COMMAND,
+            None => command.len() > SHORT_COMMAND_BYTES,
         }
     }
 

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Replicated, depth};
-use crate::application::kv::{command_of_own, own_command, own_query, query_of_own};
+use crate::application::kv::{own_command, own_query, strip_own_command, strip_own_query};
 use crate::application::state_machine::Rules;
 use crate::base::codec::{self, CodecError};
 
@@ -127,14 +127,14 @@ pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<Mode>) -> Result
 
 /// Returns the version that a typed command needs, and its encoded value. `WithMap` may have removed its prefix.
 pub(super) fn split_command(bytes: &[u8]) -> Option<(u16, &[u8])> {
-    let command = command_of_own(bytes).unwrap_or(bytes).strip_prefix(&[TYPED_PREFIX])?;
+    let command = strip_own_command(bytes).unwrap_or(bytes).strip_prefix(&[TYPED_PREFIX])?;
     let (needed_version, used) = codec::decode_prefix(command).ok()?;
     Some((needed_version, &command[used..]))
 }
 
 /// Decodes a query, with or without its prefix.
 pub(super) fn decode_query<Q: DeserializeOwned>(bytes: &[u8], depth: usize) -> Option<(Q, Option<Mode>)> {
-    let (query, rest) = depth::decode(query_of_own(bytes).unwrap_or(bytes), depth).ok()?;
+    let (query, rest) = depth::decode(strip_own_query(bytes).unwrap_or(bytes), depth).ok()?;
     let mode = if rest.is_empty() { None } else { Some(codec::decode(rest).ok()?) };
     Some((query, mode))
 }

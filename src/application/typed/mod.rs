@@ -20,7 +20,7 @@ pub use self::database_api::{DatabaseApi, OnDatabase};
 pub use self::format::SnapshotFormat;
 use crate::application::access::{Denial, Permissions};
 use crate::application::state_machine::{
-    ApplyError, Context, QueryContext, RestoreError, Rules, SHORT_COMMAND,
+    ApplyError, Context, QueryContext, RestoreError, Rules, SHORT_COMMAND_BYTES,
 };
 use crate::base::codec;
 use crate::base::id::LogIndex;
@@ -129,7 +129,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// data. By default, commands whose encoding is longer than 1 KiB count as growing.
     #[must_use]
     fn grows(&self, command: &Self::Command) -> bool {
-        codec::is_longer_than(command, SHORT_COMMAND).unwrap_or(true)
+        codec::is_longer_than(command, SHORT_COMMAND_BYTES).unwrap_or(true)
     }
 
     /// Checks that a restricted client may send a command.

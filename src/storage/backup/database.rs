@@ -50,7 +50,7 @@ fn restore_and_check(
 ) -> Result<(), BackupError> {
     database.check_directory()?;
     let last = durable.restore_snapshot(machine)?;
-    match database.gap_of_survivor(last).map_err(DatabaseError::from)? {
+    match database.find_survivor_gap(last).map_err(DatabaseError::from)? {
         Some(gap) => Err(DatabaseError::Gap(gap).into()),
         None => Ok(()),
     }

@@ -6,7 +6,7 @@ use std::io::Read;
 use super::error::{BackupError, Gap};
 use super::format::{BackupFrame, Head, Reader, record_bytes};
 use super::summary::Contents;
-use crate::application::state_machine::stored::{DatabaseHandle, IN_MEMORY};
+use crate::application::state_machine::stored::{DatabaseHandle, STATE_IN_MEMORY_ERROR};
 use crate::application::state_machine::{RestoreError, Rules, StateMachine, Stored};
 use crate::base::id::{ClusterId, Offset, PartitionId, PeerName, TopicId, WriteId};
 use crate::base::primitives::to_u64;
@@ -175,7 +175,7 @@ impl<R: Read> Backup<R> {
         }
         // A wrapper can add the database in a later version.
         if !has_database && cluster_state.version() >= *rules.versions().end() {
-            return Err(unloadable(RestoreError(IN_MEMORY.to_owned())));
+            return Err(unloadable(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
         }
         Ok(())
     }
@@ -414,7 +414,7 @@ mod tests {
             Backup { unchecked_rules: unchecked, ..Backup::read(writer.out.as_slice()).unwrap() }
                 .check_database()
         };
-        assert!(check(version).unwrap_err().to_string().contains(IN_MEMORY));
+        assert!(check(version).unwrap_err().to_string().contains(STATE_IN_MEMORY_ERROR));
         check(version + 1).unwrap();
     }
 }

@@ -82,9 +82,9 @@ impl RedbStorage {
         change: &Change,
     ) -> Result<(), StorageError> {
         let (topic, number) = key(change.partition);
-        let found = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
-        let found = found.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
-        let Extent { mut start, mut end, mut high_watermark } = found.unwrap_or_default();
+        let stored = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
+        let stored = stored.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
+        let Extent { mut start, mut end, mut high_watermark } = stored.unwrap_or_default();
         match &change.what {
             What::Append(batch) => {
                 self.put_batch(batches, (topic, number), batch)?;
@@ -115,7 +115,7 @@ impl RedbStorage {
                 return Ok(());
             }
         }
-        if found.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
+        if stored.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
             return Ok(());
         }
         let record = encode_record(&checksum_key(topic, number, 0), &Extent { start, end, high_watermark });
@@ -199,23 +199,23 @@ impl RedbStorage {
         let before = self.last_batch(&batches, (topic, number), read.from.value().saturating_add(1))?;
         let first = before.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
         let range = (topic, number, first.value())..=(topic, number, u64::MAX);
-        let mut found: Vec<Batch> = Vec::new();
+        let mut batches_read: Vec<Batch> = Vec::new();
         let mut remaining_bytes = read.bytes;
         for record in batches.range(range).map_err(|error| self.storage_error(error))? {
             let (key, value) = record.map_err(|error| self.storage_error(error))?;
             let batch = match self.decode_batch(key.value(), value.value()) {
                 // The read that begins at a damaged batch fails, so that the node knows which one to repair.
-                Err(_) if !found.is_empty() => break,
+                Err(_) if !batches_read.is_empty() => break,
                 opened => opened?,
             };
             let length = batch.records.len();
-            if !found.is_empty() && (length > remaining_bytes || batch.end() > read.until) {
+            if !batches_read.is_empty() && (length > remaining_bytes || batch.end() > read.until) {
                 break;
             }
             remaining_bytes = remaining_bytes.saturating_sub(length);
-            found.push(batch);
+            batches_read.push(batch);
         }
-        Ok(found)
+        Ok(batches_read)
     }
 
     /// Replaces those of these batches whose stored values are damaged.

@@ -57,8 +57,9 @@ pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Optio
     while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
         replay.snapshot_index_min = replay.snapshot_index_min.max(released.highest_index);
     }
-    let expected: Vec<u64> = replay.full.iter().map(|full| full.number).chain([last.number + 1]).collect();
-    if !numbers.starts_with(&expected) {
+    let expected_segments: Vec<u64> =
+        replay.full.iter().map(|full| full.number).chain([last.number + 1]).collect();
+    if !numbers.starts_with(&expected_segments) {
         return None;
     }
     let continues = match Successor::after(folder, last.number, owner)? {
@@ -94,13 +95,13 @@ pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
 fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_max: u64) -> Option<u64> {
     let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
     let mut replay = load(folder, owner, &numbers).unwrap_or_default();
-    for (replayed_count, written) in full.iter().skip(replay.full.len()).enumerate() {
-        let number = written.number;
+    for (replayed_count, expected) in full.iter().skip(replay.full.len()).enumerate() {
+        let number = expected.number;
         // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
         if replayed_count >= to_usize(segments_max) && replay.has_last_record() {
             break;
         }
-        if written.is_gap() {
+        if expected.is_gap() {
             let Ok(Some(gap)) = Gap::load(folder, "", number, owner) else { return None };
             replay.apply_gap(number, &gap);
             continue;
@@ -109,7 +110,7 @@ fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_ma
             LoadedSegment::load_zeroing_lost(folder, &segment_name(number), number, owner).ok()?;
         let replayed =
             replay.replay_segment(&mut content, || Successor::after(folder, number, owner)).ok()?.full;
-        if replayed.end != written.end {
+        if replayed.end != expected.end {
             return None;
         }
         replay.full.push_back(replayed);

@@ -370,11 +370,11 @@ pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64
         let Some(header) = RecordHeader::decode(bytes).filter(|header| header.serial > serial) else {
             return false;
         };
-        let written_for = offsets.find(&header);
+        let original_offset = offsets.find(&header);
         // Few other bytes get this far, so that few bodies are read in vain.
-        let is_possible = written_for < length && written_for.is_multiple_of(ALIGNMENT);
+        let is_possible = original_offset < length && original_offset.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
-        is_possible && content.segment.is_valid_body(written_for, header, body)
+        is_possible && content.segment.is_valid_body(original_offset, header, body)
     };
     // A write that has replaced the first record can begin in the padding of the segment's header.
     let from = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };

@@ -31,7 +31,7 @@ impl SegmentLog {
             }
             match self.write_gap(number) {
                 Err(error) if is_full(&error) => break,
-                written => written?,
+                result => result?,
             }
             self.folder.sync()?;
             self.discard(number)?;
@@ -65,7 +65,7 @@ impl SegmentLog {
         metrics::counter!("rivven_damage_found_total").increment(1);
         match self.write_gap(number) {
             Err(error) if is_full(&error) => Ok(()),
-            written => written.and_then(|()| self.folder.sync()),
+            result => result.and_then(|()| self.folder.sync()),
         }
     }
 

@@ -247,9 +247,9 @@ impl Index {
     }
 
     /// Applies a change that is not an append.
-    fn change(&mut self, partition: PartitionId, what: &What) {
+    fn change(&mut self, partition: PartitionId, change: &What) {
         let Index { logs, live } = self;
-        match what {
+        match change {
             What::Append(_) => {}
             What::Restart(start) => {
                 let before = logs.insert(partition, Log::new(*start));

@@ -259,7 +259,7 @@ pub(super) fn locate(
         location
     };
     let changes = records.iter().filter(|record| record.partition != SEAL_PARTITION);
-    changes.map(move |LogRecord { partition, operation: what }| match what {
+    changes.map(move |LogRecord { partition, operation }| match operation {
         LogOperation::Append(head) => LocatedChange::Appended(*partition, head.entry(location(head.length))),
         LogOperation::Moved(head) => LocatedChange::Moved(*partition, head.entry(location(head.length))),
         LogOperation::Change(what) => LocatedChange::Changed(*partition, what),

@@ -24,7 +24,8 @@
 //! # A full disk
 //!
 //! The disk is full for partition records when only the [reserve](spares) files are left for the next segment. Before that,
-//! the log frees as much [room] as it can. The node [measures](space) the space ahead of its writes, so none of them fails.
+//! the log [reclaims](room) as much space as it can. The node [measures](space) the space ahead of its writes, so none of
+//! them fails.
 //!
 //! # Recovery
 //!

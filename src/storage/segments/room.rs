@@ -149,8 +149,8 @@ impl SegmentLog {
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
     pub(super) fn reclaim(&mut self) -> io::Result<bool> {
         while !self.ensure_spares(0)? {
-            let before = self.spares.count();
-            while self.spares.count() <= before {
+            let previous_count = self.spares.count();
+            while self.spares.count() <= previous_count {
                 if !self.reclaim_step()? {
                     return Ok(self.spares.count() > self.reserved_files());
                 }
@@ -253,7 +253,7 @@ impl SegmentLog {
         let has_space = match self.ensure_spares(0) {
             // A reader on a read-only file system writes nothing.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
-            made => made?,
+            result => result?,
         };
         if has_space {
             return Ok(None);
@@ -277,13 +277,14 @@ impl SegmentLog {
     /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
     pub(super) fn room_for_entries(&self) -> Option<u64> {
         let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
-        let room = segments.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes());
+        let free_bytes =
+            segments.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes());
         let reserved = if segments == 0 && self.is_margin_rationed {
             self.segment_bytes / RATIONED_MARGIN_SHARE
         } else {
             self.margin()
         };
-        Some(room.saturating_sub(reserved))
+        Some(free_bytes.saturating_sub(reserved))
     }
 
     /// Checks whether a disk that was full has space for several segments now, or else for the last snapshot that failed.

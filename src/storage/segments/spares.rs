@@ -82,8 +82,8 @@ impl Spares {
     /// Finds the spare files among `names`.
     pub(super) fn find(folder: &dyn AnyFolder, names: &[String]) -> io::Result<Spares> {
         let spare = |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
-        let found = names.iter().filter(|name| name.starts_with("spare-")).map(spare);
-        let pool = Pool { files: found.collect::<io::Result<_>>()?, ..Pool::default() };
+        let spares = names.iter().filter(|name| name.starts_with("spare-")).map(spare);
+        let pool = Pool { files: spares.collect::<io::Result<_>>()?, ..Pool::default() };
         Ok(Spares(Arc::new(Mutex::new(pool))))
     }
 
@@ -227,15 +227,15 @@ pub(super) fn create_zeroed(
     creation: Creation,
     length: u64,
 ) -> io::Result<(File, &'static str)> {
-    let made = fill(folder, creation, length);
-    if made.as_ref().is_err_and(is_full) {
+    let result = fill(folder, creation, length);
+    if result.as_ref().is_err_and(is_full) {
         // A file can be removed from a disk that is only full. If this fails, there is another problem.
         match folder.remove(creation.name()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(&error)),
             Ok(()) | Err(_) => {}
         }
     }
-    Ok((made?, creation.name()))
+    Ok((result?, creation.name()))
 }
 
 fn fill(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<File> {

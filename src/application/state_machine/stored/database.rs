@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::application::access::Authorizer;
-use crate::application::state_machine::{Context, QueryContext, Rules, SHORT_COMMAND};
+use crate::application::state_machine::{Context, QueryContext, Rules, SHORT_COMMAND_BYTES};
 use crate::base::id::LogIndex;
 
 /// The result of a call of a [`Database`] or a [`View`]. The `?` operator converts any error into it.
@@ -174,7 +174,7 @@ pub trait Database: Send + 'static {
     /// See [`StateMachine::grows`](crate::StateMachine::grows).
     #[must_use]
     fn grows(&self, command: &[u8]) -> bool {
-        command.len() > SHORT_COMMAND
+        command.len() > SHORT_COMMAND_BYTES
     }
 
     /// Returns whether a query waits for the next change, for at most 5 s. It must see the open transaction.

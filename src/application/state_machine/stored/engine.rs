@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::database::{Database, DatabaseResult, JournalChange};
 use super::error::DatabaseError;
-use super::import::{AnyDatabase, IN_MEMORY, ImportPhase, Importer};
+use super::import::{AnyDatabase, ImportPhase, Importer, STATE_IN_MEMORY_ERROR};
 use super::incoming::IncomingTransfer;
 use super::journal::{
     self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT, HEADER_RECORD, Header, Phase, Record, Revision,
@@ -276,7 +276,7 @@ impl Engine {
             self.import_phase = ImportPhase::Loaded;
             return Ok(importer.machine());
         }
-        Err(RestoreError(IN_MEMORY.to_owned()))
+        Err(RestoreError(STATE_IN_MEMORY_ERROR.to_owned()))
     }
 
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.

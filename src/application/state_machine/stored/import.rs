@@ -8,7 +8,7 @@ use core::any::Any;
 use super::database::{Database, DatabaseResult};
 use crate::application::state_machine::StateMachine;
 
-pub(crate) const IN_MEMORY: &str = "it holds a state in memory, but this binary has its state on disk; to move it, restore a backup with `Stored::open_with_import`";
+pub(crate) const STATE_IN_MEMORY_ERROR: &str = "it holds a state in memory, but this binary has its state on disk; to move it, restore a backup with `Stored::open_with_import`";
 
 /// A database whose type can be recovered.
 pub(super) trait AnyDatabase: Any + Database {}

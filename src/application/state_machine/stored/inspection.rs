@@ -37,8 +37,8 @@ impl Stored {
         let engine = self.handle.lock();
         let has_space = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.header.size);
         // After a failure, the header can describe commits that never reach the disk.
-        let is_whole = engine.failure.is_none() && engine.header.phase == Phase::Complete;
-        let has_state = is_whole && engine.header.head.calls > 0;
+        let is_complete = engine.failure.is_none() && engine.header.phase == Phase::Complete;
+        let has_state = is_complete && engine.header.head.calls > 0;
         has_space && has_state && engine.position.is_trusted()
     }
 

@@ -75,14 +75,14 @@ pub use self::error::DatabaseError;
 pub use self::handle::DatabaseUsage;
 pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Round, RowHasher};
 #[cfg(feature = "storage")]
-pub(crate) use self::import::IN_MEMORY;
+pub(crate) use self::import::STATE_IN_MEMORY_ERROR;
 use self::import::TypedImporter;
 pub use self::journal::StateGap;
 use self::journal::{Call, CallKind, Revision, seal, unseal};
 pub use self::readers::DatabaseReader;
 pub(crate) use self::source::{RowDigest, Service};
 #[cfg(feature = "storage")]
-pub(crate) use self::space::BALLAST;
+pub(crate) use self::space::BALLAST_FILE;
 pub(crate) use self::space::disk_cost;
 use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};
 use crate::application::access::Authorizer;

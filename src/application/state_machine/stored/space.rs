@@ -24,7 +24,7 @@ use crate::base::ration::Ration;
 /// Default reserve, in bytes.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// Name of the ballast, and the bytes by which it grows in one round.
-pub(crate) const BALLAST: &str = "state.reserve";
+pub(crate) const BALLAST_FILE: &str = "state.reserve";
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which there is a ballast, in reserves.
 const BALLAST_THRESHOLD: u64 = 256;
@@ -187,7 +187,7 @@ impl Space {
         let is_needed = self.free.is_some_and(|free| free < self.reserve / 2);
         if is_needed {
             // A node works without the ballast, and the database notices a failing disk by itself.
-            let _ = self.directory().and_then(|directory| directory.remove(BALLAST));
+            let _ = self.directory().and_then(|directory| directory.remove(BALLAST_FILE));
             self.measure();
         }
         is_needed
@@ -201,10 +201,10 @@ impl Space {
             return Ok(());
         }
         let directory = self.directory()?;
-        let Some(length) = directory.length(BALLAST)? else { return directory.create(BALLAST) };
+        let Some(length) = directory.length(BALLAST_FILE)? else { return directory.create(BALLAST_FILE) };
         match (self.reserve / 2).saturating_sub(length).min(BALLAST_STEP_BYTES) {
             0 => Ok(()),
-            step => directory.write(BALLAST, length, &vec![0; to_usize(step)]),
+            step => directory.write(BALLAST_FILE, length, &vec![0; to_usize(step)]),
         }
     }
 }

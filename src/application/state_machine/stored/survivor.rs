@@ -41,7 +41,7 @@ impl Engine {
 
 impl DatabaseHandle {
     /// Returns why a stopped node whose log ends at `last` could not continue alone. It first installs a copy that has arrived.
-    pub(crate) fn gap_of_survivor(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
+    pub(crate) fn find_survivor_gap(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
         self.with(|engine| {
             if engine.find_gap(last)?.is_none() {
                 return Ok(None);
@@ -61,7 +61,7 @@ impl DatabaseHandle {
     ) -> Result<Option<StateGap>, CallError> {
         // The database has the calls of this recovery already if an earlier start was interrupted.
         let is_repeated = self.lock().header.head.index == resumes_at;
-        let gap = self.gap_of_survivor(if is_repeated { resumes_at } else { last })?;
+        let gap = self.find_survivor_gap(if is_repeated { resumes_at } else { last })?;
         self.with(|engine| {
             engine.has_recovered = true;
             if engine.is_fallback() {

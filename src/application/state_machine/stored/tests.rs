@@ -264,7 +264,7 @@ fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
     assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), checkpoint), Ok(None));
     for (has_written, gap) in [(false, None), (true, Some(StateGap::Ahead))] {
         stored.handle.maintain(Maintenance { checkpoint, has_written, ..Maintenance::default() }).unwrap();
-        assert_eq!(stored.handle.gap_of_survivor(checkpoint), Ok(gap));
+        assert_eq!(stored.handle.find_survivor_gap(checkpoint), Ok(gap));
     }
 }
 
@@ -316,7 +316,7 @@ fn forced_recovery_and_verification_agree_on_the_end_of_the_log() {
     for (last, gap) in [(4, Some(StateGap::Ahead)), (5, None)] {
         let (mut stored, snapshot) = with_records();
         stored.restore(&snapshot).unwrap();
-        assert_eq!(stored.handle.gap_of_survivor(LogIndex::new(last)), Ok(gap));
+        assert_eq!(stored.handle.find_survivor_gap(LogIndex::new(last)), Ok(gap));
         assert_eq!(stored.handle.begin_recovery(LogIndex::new(last), LogIndex::new(100)), Ok(gap));
     }
 }
@@ -328,7 +328,7 @@ fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
     stored.restore(&snapshot).unwrap();
     stored.handle.with(|engine| engine.write(vec![(4, Some(b"corrupt".to_vec()))], true)).unwrap();
     stored.handle.with(Engine::load).unwrap();
-    assert_eq!(stored.handle.gap_of_survivor(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
+    assert_eq!(stored.handle.find_survivor_gap(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
 }
 
 #[test]
@@ -381,7 +381,7 @@ fn empty_database_cannot_be_a_survivor_even_with_an_anchor() {
     let stored = after(1..=1, &[]);
     stored.handle.lock().move_to(LATER, 1);
     stored.handle.with(Engine::write_anchor).unwrap();
-    assert_eq!(stored.handle.gap_of_survivor(LATER.index), Ok(Some(StateGap::Empty)));
+    assert_eq!(stored.handle.find_survivor_gap(LATER.index), Ok(Some(StateGap::Empty)));
 }
 
 #[test]
