@@ -76,7 +76,10 @@ impl Catalog {
     }
 
     /// Returns each condition with its branches that are not in `reached`.
-    pub fn missing(&self, reached: &BTreeSet<Branch>) -> impl Iterator<Item = (&Condition, Vec<Branch>)> {
+    pub fn missing_branches(
+        &self,
+        reached: &BTreeSet<Branch>,
+    ) -> impl Iterator<Item = (&Condition, Vec<Branch>)> {
         self.0.iter().enumerate().map(|(number, condition)| {
             let branches = [Branch(number, true), Branch(number, false)];
             (condition, branches.into_iter().filter(|branch| !reached.contains(branch)).collect())

@@ -62,7 +62,7 @@ impl Mapping {
     }
 
     /// Returns the branches that the process with this profile has taken.
-    pub fn taken(&self, profile: &Path, catalog: &Catalog) -> Result<BTreeSet<Branch>> {
+    pub fn taken_branches(&self, profile: &Path, catalog: &Catalog) -> Result<BTreeSet<Branch>> {
         let profile =
             llvm_profparser::parse(profile).with_context(|| format!("cannot read {}", profile.display()))?;
         let mut taken = BTreeSet::new();

@@ -7,7 +7,7 @@ use crate::condition::{Branch, Catalog};
 use crate::diff::Diff;
 
 /// The modules above `storage`. They use threads, sockets and files, which the worlds replace.
-const WITH_IO: [&str; 4] = ["config", "driver", "quic", "testing"];
+const IO_MODULES: [&str; 4] = ["config", "driver", "quic", "testing"];
 
 #[derive(Default)]
 pub struct Report<'a> {
@@ -34,7 +34,7 @@ impl<'a> Report<'a> {
         diff: Option<&Diff>,
     ) -> Report<'a> {
         let mut report = Report::default();
-        for (condition, missing) in catalog.missing(reached) {
+        for (condition, missing) in catalog.missing_branches(reached) {
             let place = &condition.place;
             if diff.is_some_and(|diff| !diff.touches(place)) {
                 continue;
@@ -47,7 +47,7 @@ impl<'a> Report<'a> {
                 untested: tests.is_none().into(),
             };
             report.add(place.module(), counts);
-            let never = match missing[..] {
+            let missing_value = match missing[..] {
                 [] => continue,
                 [Branch(_, value)] => value.to_string(),
                 _ => "evaluated".to_owned(),
@@ -55,7 +55,7 @@ impl<'a> Report<'a> {
             let tests =
                 tests.map(|tests| format!("  # {}", Vec::from_iter(tests).join(", "))).unwrap_or_default();
             report.lines.push(format!(
-                "{}:{}: never {never} in {}{tests}",
+                "{}:{}: never {missing_value} in {}{tests}",
                 place.file, place.start.line, condition.name
             ));
         }
@@ -65,7 +65,7 @@ impl<'a> Report<'a> {
     fn add(&mut self, module: &'a str, counts: Counts) {
         self.modules.entry(module).or_default().add(counts);
         self.all.add(counts);
-        if !WITH_IO.contains(&module) {
+        if !IO_MODULES.contains(&module) {
             self.core.add(counts);
         }
     }

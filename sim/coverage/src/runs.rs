@@ -50,7 +50,7 @@ pub struct Runner<'a> {
 impl Runner<'_> {
     /// Runs the lines that have no saved result, one on each core. Returns the results of all.
     pub fn run(&self, lines: &[String]) -> Result<Vec<Outcome>> {
-        let directory = self.results()?;
+        let directory = self.prepare_results_directory()?;
         let path = |line: &String| directory.join(format!("{:016x}.json", hash(line)));
         let pending: Vec<&String> = lines.iter().filter(|line| !path(line).exists()).collect();
         let next = AtomicUsize::new(0);
@@ -73,15 +73,15 @@ impl Runner<'_> {
     }
 
     /// Returns the directory with the results of this build, and deletes those of earlier ones.
-    fn results(&self) -> Result<PathBuf> {
-        let all =
+    fn prepare_results_directory(&self) -> Result<PathBuf> {
+        let parent =
             build::directory(self.tree).join("results").join(self.program.file_name().unwrap_or_default());
-        let own = all.join(format!("{:016x}", hash(&(fs::read(self.program)?, self.catalog))));
-        if all.exists() && !own.exists() {
-            fs::remove_dir_all(&all).with_context(|| format!("cannot delete {}", all.display()))?;
+        let current = parent.join(format!("{:016x}", hash(&(fs::read(self.program)?, self.catalog))));
+        if parent.exists() && !current.exists() {
+            fs::remove_dir_all(&parent).with_context(|| format!("cannot delete {}", parent.display()))?;
         }
-        fs::create_dir_all(&own).with_context(|| format!("cannot create {}", own.display()))?;
-        Ok(own)
+        fs::create_dir_all(&current).with_context(|| format!("cannot create {}", current.display()))?;
+        Ok(current)
     }
 
     fn run_one(&self, line: &str, result: &Path) -> Result<()> {
@@ -100,7 +100,7 @@ impl Runner<'_> {
         if !status.success() {
             eprintln!("`{line}` has failed");
         }
-        let branches = self.mapping.taken(&scratch, self.catalog)?;
+        let branches = self.mapping.taken_branches(&scratch, self.catalog)?;
         let outcome = Outcome { arguments: line.to_owned(), has_passed: status.success(), branches };
         // An interruption must not leave half a result.
         crate::write(&scratch, &serde_json::to_string(&outcome)?)?;

@@ -17,7 +17,7 @@ pub fn find(tree: &Path, catalog: &Catalog, reached: &BTreeSet<Branch>) -> Resul
     for artifact in build::tests(tree)? {
         let program = &artifact.executable;
         let runner = Runner { tree, program, mapping: &Mapping::read(program)?, catalog };
-        let mut outcomes = runner.run(&tests_of(program)?)?;
+        let mut outcomes = runner.run(&test_arguments(program)?)?;
         outcomes.sort_by_key(|outcome| outcome.branches.len());
         let prefix = if artifact.target.name == "library" { "library/" } else { "" };
         for outcome in outcomes {
@@ -32,7 +32,7 @@ pub fn find(tree: &Path, catalog: &Catalog, reached: &BTreeSet<Branch>) -> Resul
 }
 
 /// Returns the arguments that run each test of a program.
-fn tests_of(program: &Path) -> Result<Vec<String>> {
+fn test_arguments(program: &Path) -> Result<Vec<String>> {
     let output = Command::new(program)
         .arg("--list")
         .env("LLVM_PROFILE_FILE", program.with_extension("profraw"))

@@ -196,13 +196,13 @@ pub async fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
     fs::read_dir(path).map(ReadDir)
 }
 
-/// Defines functions that wait for the disk, and then call their synchronous twins.
+/// Defines functions that wait for the disk, and then call their synchronous counterparts.
 macro_rules! functions {
-    ($($name:ident = $twin:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
-        #[doc = concat!("See [`fs::", stringify!($twin), "()`].")]
+    ($($name:ident = $sync_name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        #[doc = concat!("See [`fs::", stringify!($sync_name), "()`].")]
         pub async fn $name($($argument: impl AsRef<$type>),*) -> io::Result<$result> {
             wait_for_disk(false).await?;
-            fs::$twin($($argument),*)
+            fs::$sync_name($($argument),*)
         }
     )*};
 }
@@ -224,6 +224,6 @@ functions! {
 
 async fn wait_for_disk(is_sync: bool) -> io::Result<()> {
     let (context, kernel) = Context::current()?;
-    sleep(kernel.draw_latency(&context.site, is_sync)).await;
+    sleep(kernel.random_latency(&context.site, is_sync)).await;
     Ok(())
 }

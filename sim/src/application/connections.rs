@@ -66,17 +66,17 @@ pub(super) struct Connections {
 struct Table {
     listeners: SortedMap<SocketId, Listener>,
     sockets: SortedMap<SocketId, Socket>,
-    created: u64,
+    last_socket_number: u64,
     /// For each host, the number of the last socket before its latest power loss.
-    lost: SortedMap<u64, u64>,
+    last_before_power_loss: SortedMap<u64, u64>,
     last_port: u16,
-    random: Stream,
+    rng: Stream,
 }
 
 struct Listener {
     address: SocketAddr,
     backlog: VecDeque<Endpoint>,
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 #[derive(Default)]
@@ -84,13 +84,13 @@ struct Socket {
     /// `None` until the connection is established.
     peer: Option<SocketId>,
     /// Number of segments that it has sent.
-    sent: u64,
+    next_send_sequence: u64,
     /// Bytes that it has sent, and that its peer has not read.
     unread_bytes: usize,
     /// Number of segments that it has received in order.
-    received: u64,
+    next_receive_sequence: u64,
     /// Segments that have overtaken others.
-    early: SortedMap<u64, Segment>,
+    out_of_order: SortedMap<u64, Segment>,
     readable: VecDeque<Bytes>,
     has_sent_end: bool,
     has_received_end: bool,
@@ -134,14 +134,14 @@ enum Content {
 }
 
 impl Connections {
-    pub(super) fn new(messages: Messages, random: Stream) -> Connections {
+    pub(super) fn new(messages: Messages, rng: Stream) -> Connections {
         let table = Table {
             listeners: SortedMap::new(),
             sockets: SortedMap::new(),
-            created: 0,
-            lost: SortedMap::new(),
+            last_socket_number: 0,
+            last_before_power_loss: SortedMap::new(),
             last_port: EPHEMERAL_PORTS.start,
-            random,
+            rng,
         };
         Connections { messages, table: Arc::new(Mutex::new(table)) }
     }
@@ -156,7 +156,7 @@ impl Connections {
             return Err(ErrorKind::AddrInUse.into());
         }
         let id = table.next_id(host);
-        table.listeners.insert(id, Listener { address, backlog: VecDeque::new(), waiting: Vec::new() });
+        table.listeners.insert(id, Listener { address, backlog: VecDeque::new(), wakers: Vec::new() });
         Ok((id, address))
     }
 
@@ -166,8 +166,8 @@ impl Connections {
         if let Some(endpoint) = listener.backlog.pop_front() {
             return Poll::Ready(Ok(endpoint));
         }
-        if !listener.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-            listener.waiting.push(cx.waker().clone());
+        if !listener.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+            listener.wakers.push(cx.waker().clone());
         }
         Poll::Pending
     }
@@ -215,9 +215,9 @@ impl Connections {
         while buffer.remaining() > 0
             && let Some(first) = socket.readable.front_mut()
         {
-            let piece = first.split_to(first.len().min(buffer.remaining()));
-            buffer.put_slice(&piece);
-            read += piece.len();
+            let chunk = first.split_to(first.len().min(buffer.remaining()));
+            buffer.put_slice(&chunk);
+            read += chunk.len();
             socket.readable.pop_front_if(|first| first.is_empty());
         }
         if let Some(peer) = socket.peer.and_then(|peer| table.sockets.get_mut(&peer)) {
@@ -230,8 +230,8 @@ impl Connections {
     pub(super) fn poll_write(&self, id: SocketId, cx: &Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut table = lock(&self.table);
         // TCP keeps no boundaries between writes, so even a short one may arrive in two pieces.
-        let is_split = table.random.chance(1, 16);
-        let boundary = if is_split { below(&mut table.random, bytes.len() + 1) } else { 0 };
+        let is_split = table.rng.chance(1, 16);
+        let boundary = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
         let socket = table.open_socket(id)?;
         if let Some(error) = socket.error {
             return Poll::Ready(Err(error.into()));
@@ -246,8 +246,8 @@ impl Connections {
         }
         socket.unread_bytes += length;
         let (first, second) = bytes[..length].split_at(boundary.min(length));
-        for piece in first.chunks(SEGMENT_BYTES_MAX).chain(second.chunks(SEGMENT_BYTES_MAX)) {
-            self.send_segment(id, socket, Segment::Data(Bytes::copy_from_slice(piece)));
+        for chunk in first.chunks(SEGMENT_BYTES_MAX).chain(second.chunks(SEGMENT_BYTES_MAX)) {
+            self.send_segment(id, socket, Segment::Data(Bytes::copy_from_slice(chunk)));
         }
         Poll::Ready(Ok(length))
     }
@@ -275,8 +275,8 @@ impl Connections {
         } else {
             table.listeners.retain(|id, _| id.host != host);
             table.sockets.retain(|id, _| id.host != host);
-            let last = table.created;
-            table.lost.insert(host, last);
+            let last = table.last_socket_number;
+            table.last_before_power_loss.insert(host, last);
         }
     }
 
@@ -322,12 +322,12 @@ impl Connections {
 
     fn send_segment(&self, id: SocketId, socket: &mut Socket, segment: Segment) {
         let Some(to) = socket.peer else { return };
-        self.send(id, Content::Segment { to, sequence: socket.sent, segment });
-        socket.sent += 1;
+        self.send(id, Content::Segment { to, sequence: socket.next_send_sequence, segment });
+        socket.next_send_sequence += 1;
     }
 
     fn send(&self, from: SocketId, content: Content) {
-        let (host, persistence) = match &content {
+        let (host, retransmit_for) = match &content {
             Content::Connect { host, .. } => (*host, CONNECT_TIMEOUT),
             Content::Segment { to, .. } | Content::Refusal { to } => (to.host, SEND_TIMEOUT),
         };
@@ -335,7 +335,7 @@ impl Connections {
             matches!(content, Content::Connect { .. } | Content::Segment { segment: Segment::Data(_), .. });
         let text = content.describe();
         let envelope =
-            Envelope { from: lane_of(from.host), to: lane_of(host), is_from_process, persistence, text };
+            Envelope { from: lane_of(from.host), to: lane_of(host), is_from_process, retransmit_for, text };
         self.messages.send(envelope, Box::new(Packet { connections: self.clone(), from, content }));
     }
 
@@ -348,7 +348,7 @@ impl Connections {
         });
         let Some(listener) = listener else { return self.send(id, Content::Refusal { to: from }) };
         listener.backlog.push_back(Endpoint { id, local: destination, peer: source });
-        for waker in listener.waiting.drain(..) {
+        for waker in listener.wakers.drain(..) {
             waker.wake();
         }
         let mut socket = Socket { peer: Some(from), ..Socket::default() };
@@ -365,11 +365,11 @@ impl Connections {
             }
             return;
         };
-        socket.early.insert(sequence, segment);
+        socket.out_of_order.insert(sequence, segment);
         while socket.error.is_none()
-            && let Some(segment) = socket.early.remove(&socket.received)
+            && let Some(segment) = socket.out_of_order.remove(&socket.next_receive_sequence)
         {
-            socket.received += 1;
+            socket.next_receive_sequence += 1;
             match segment {
                 Segment::Accept => {
                     socket.peer = Some(from);
@@ -405,7 +405,7 @@ impl Payload for Packet {
         let table = lock(&self.connections.table);
         match self.content {
             Content::Connect { .. } => !table.sockets.contains_key(&self.from),
-            Content::Segment { .. } => table.is_lost(self.from),
+            Content::Segment { .. } => table.predates_power_loss(self.from),
             // The peer's next segment would cause another one.
             Content::Refusal { .. } => false,
         }
@@ -444,8 +444,8 @@ impl Content {
 
 impl Table {
     fn next_id(&mut self, host: u64) -> SocketId {
-        self.created += 1;
-        SocketId { host, number: self.created }
+        self.last_socket_number += 1;
+        SocketId { host, number: self.last_socket_number }
     }
 
     fn free_port(&mut self, host: u64) -> u16 {
@@ -459,7 +459,10 @@ impl Table {
     }
 
     fn listener_at(&mut self, host: u64, port: u16) -> Option<&mut Listener> {
-        let (&id, _) = self.listeners.iter().find(|(id, it)| id.host == host && it.address.port() == port)?;
+        let (&id, _) = self
+            .listeners
+            .iter()
+            .find(|(id, listener)| id.host == host && listener.address.port() == port)?;
         self.listeners.get_mut(&id)
     }
 
@@ -468,8 +471,8 @@ impl Table {
     }
 
     /// Checks whether the host of a socket has lost power since its creation.
-    fn is_lost(&self, id: SocketId) -> bool {
-        self.lost.get(&id.host).is_some_and(|last| id.number <= *last)
+    fn predates_power_loss(&self, id: SocketId) -> bool {
+        self.last_before_power_loss.get(&id.host).is_some_and(|last| id.number <= *last)
     }
 }
 

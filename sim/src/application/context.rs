@@ -101,7 +101,7 @@ impl Context {
     }
 
     /// Returns the number of hosts, without that of the test.
-    pub(super) fn hosts(&self) -> u64 {
+    pub(super) fn host_count(&self) -> u64 {
         to_u64(lock(&self.kernels).len()) - 1
     }
 
@@ -121,7 +121,7 @@ impl Context {
         if ip.is_loopback() || ip.is_unspecified() {
             return Some(caller);
         }
-        (0..=self.hosts()).find(|host| ip_address(*host) == ip)
+        (0..=self.host_count()).find(|host| ip_address(*host) == ip)
     }
 
     /// Resolves the name of a host, or parses an IP address.

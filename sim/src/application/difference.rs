@@ -16,11 +16,11 @@ const CAUSES_IN_TOKIO: &str = "\
 
 /// Describes the first difference between two runs, with its host, its time and the likely causes.
 pub(super) fn describe(first: &Outcome, second: &Outcome, seeds_std: bool) -> Option<String> {
-    let same = first.steps.iter().zip(&second.steps).take_while(|(one, other)| one == other).count();
+    let common_steps = first.steps.iter().zip(&second.steps).take_while(|(one, other)| one == other).count();
     // If one run has a step that the other one lacks, that is the earlier of the two.
     let step = [first, second]
         .into_iter()
-        .filter_map(|run| run.steps.get(same))
+        .filter_map(|run| run.steps.get(common_steps))
         .min_by_key(|step| (step.at, step.actor));
     let mut lines = Vec::new();
     if let Some(step) = step {
@@ -31,8 +31,8 @@ pub(super) fn describe(first: &Outcome, second: &Outcome, seeds_std: bool) -> Op
         ));
         let [ones, others] =
             [first, second].map(|run| run.picture.lines(step.at * 1000, (step.at + 1) * 1000));
-        let same = ones.iter().zip(&others).take_while(|(one, other)| one == other).count();
-        match [ones.get(same), others.get(same)] {
+        let common_steps = ones.iter().zip(&others).take_while(|(one, other)| one == other).count();
+        match [ones.get(common_steps), others.get(common_steps)] {
             [None, None] => lines.push(
                 "    it sends other datagrams, or its events are too long or too old to be shown".to_owned(),
             ),

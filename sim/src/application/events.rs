@@ -155,8 +155,8 @@ impl Subscriber for Collector {
 
     fn exit(&self, id: &span::Id) {
         with_spans(|spans| {
-            if let Some(place) = spans.entered.iter().rposition(|entered| *entered == id.into_u64()) {
-                spans.entered.remove(place);
+            if let Some(index) = spans.entered.iter().rposition(|entered| *entered == id.into_u64()) {
+                spans.entered.remove(index);
             }
         });
     }

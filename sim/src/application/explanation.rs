@@ -16,7 +16,7 @@ const ATTEMPTS: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
 const SHRINKING_TIME: u64 = 1_000_000;
 /// Factor by which it may take longer without nodes, which cost most of the real time.
-const WITHOUT_NODES: u64 = 5;
+const SHRINKING_FACTOR_WITHOUT_NODES: u64 = 5;
 /// Time for which a smaller plan may run beyond the original failure, in milliseconds.
 const OVERTIME: u64 = 5000;
 /// Limits of the number of plans that it tries.
@@ -39,7 +39,7 @@ pub(super) struct Nondeterminism {
 
 impl Explanation {
     /// Explains a run by itself.
-    pub(super) fn of_one_run(original: Outcome) -> Explanation {
+    pub(super) fn without_reruns(original: Outcome) -> Explanation {
         Explanation { original, shrunk: None, nondeterminism: None }
     }
 
@@ -47,11 +47,11 @@ impl Explanation {
     pub(super) fn of_seed(runner: &Runner, original: Outcome) -> Explanation {
         // Each further run would leave another thread that spins.
         if original.cause() == Some(&Cause::Watchdog) {
-            return Explanation::of_one_run(original);
+            return Explanation::without_reruns(original);
         }
         let seed = original.plan.seed;
         let original = runner.warmed_up(original, || runner.run_seed(seed));
-        let nondeterminism = repeat(runner, &original);
+        let nondeterminism = detect_nondeterminism(runner, &original);
         let shrunk = match nondeterminism.as_ref().map(|found| found.failures) {
             None => shrink(runner, &original, 1),
             Some(1) => None,
@@ -61,7 +61,7 @@ impl Explanation {
     }
 }
 
-fn repeat(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
+fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
     let second = runner.run_seed(original.plan.seed);
     let difference = difference::describe(original, &second, runner.settings.seeds_std())?;
     let further = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
@@ -82,23 +82,27 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
     let until = original.ended_at + OVERTIME;
     let fails = |plan: &Plan| {
         if *plan == original.plan {
-            return Some(((), reached(original)));
+            return Some(((), last_fault_start(original)));
         }
         let outcome = (0..attempts)
             .map(|_| runner.run_plan(plan, until))
             .find(|run| run.cause() == original.cause())?;
-        let reached = reached(&outcome);
+        let last_fault_start = last_fault_start(&outcome);
         smallest.replace(Some(outcome));
-        Some(((), reached))
+        Some(((), last_fault_start))
     };
-    let time = if runner.settings.hosts == 0 { WITHOUT_NODES * SHRINKING_TIME } else { SHRINKING_TIME };
+    let time = if runner.settings.hosts == 0 {
+        SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_TIME
+    } else {
+        SHRINKING_TIME
+    };
     let plans = (time / attempts / until).clamp(PLANS_MIN, PLANS_MAX);
     shrink_any(&original.plan, (), plans, &fails);
     smallest.take()
 }
 
 /// Returns the time in the plan at which the last fault of a run has begun.
-fn reached(outcome: &Outcome) -> Duration {
+fn last_fault_start(outcome: &Outcome) -> Duration {
     let begun = outcome
         .plan
         .faults

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::explanation::{Explanation, REPETITIONS};
-use super::invocation::{Invocation, PLAN, SEED, quote};
+use super::invocation::{Invocation, PLAN_VARIABLE, SEED_VARIABLE, quote};
 use super::journal::{Cause, Defect, Outcome};
 use super::log::seconds;
-use super::plan::{FIRST_SCRIPTED, Plan};
+use super::plan::{FIRST_SCRIPTED_ID, Plan};
 use super::summary::Summary;
 use crate::kit::faults::Window;
 use crate::kit::report::{Caption, Verdict, html};
@@ -47,10 +47,10 @@ impl Failure {
             parts.push(format!("The application is not deterministic: this failure occurs in {failures} of {REPETITIONS} runs.\n{difference}"));
         }
         if let Some(shrunk) = shrunk {
-            let left = shrunk.plan.faults.len();
-            let all = original.plan.faults.len();
+            let remaining = shrunk.plan.faults.len();
+            let total = original.plan.faults.len();
             parts.push(format!(
-                "With {left} of its {all} random faults, it fails {}",
+                "With {remaining} of its {total} random faults, it fails {}",
                 describe(defect_of(shrunk))
             ));
         }
@@ -62,10 +62,13 @@ impl Failure {
             parts.push(format!("Backtrace:\n{backtrace}"));
         }
 
-        let with_plan =
-            |path: &Path| format!("{PLAN}={} {}", quote(&path.to_string_lossy()), invocation.command);
+        let with_plan = |path: &Path| {
+            format!("{PLAN_VARIABLE}={} {}", quote(&path.to_string_lossy()), invocation.command)
+        };
         let (name, repeat) = match source {
-            Source::Seed => (format!("seed-{seed}"), format!("{SEED}={seed} {}", invocation.command)),
+            Source::Seed => {
+                (format!("seed-{seed}"), format!("{SEED_VARIABLE}={seed} {}", invocation.command))
+            }
             Source::File(path) => (format!("seed-{seed}-replay"), with_plan(path)),
             Source::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
         };
@@ -98,7 +101,7 @@ impl Failure {
         }
         let text = format!(
             "no seed has an event that contains {}, so the test has not tested that.\n{summary}\n\
-             Compare the text with your `tracing` events in the log of one seed ({SEED}={}), or let the random faults last longer.",
+             Compare the text with your `tracing` events in the log of one seed ({SEED_VARIABLE}={}), or let the random faults last longer.",
             texts.join(" or "),
             plan.seed
         );
@@ -167,7 +170,7 @@ pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
 
 fn describe_fault(plan: &Plan, window: &Window) -> String {
     let ends = if window.ends == u64::MAX { "the end".to_owned() } else { seconds(window.ends) };
-    let origin = if window.id >= FIRST_SCRIPTED { " (scripted)" } else { "" };
+    let origin = if window.id >= FIRST_SCRIPTED_ID { " (scripted)" } else { "" };
     format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), plan.describe(&window.fault))
 }
 

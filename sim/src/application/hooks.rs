@@ -75,9 +75,9 @@ pub(super) fn current_journal() -> Option<Arc<Journal>> {
 }
 
 fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
-    let place = panic.location().map(ToString::to_string).unwrap_or_default();
+    let location = panic.location().map(ToString::to_string).unwrap_or_default();
     let message = panic.payload_as_str().unwrap_or("the panic has no message");
-    let mut description = format!("panicked at {place}:\n{message}");
+    let mut description = format!("panicked at {location}:\n{message}");
     if let Some((_, hint)) = HINTS.iter().find(|(part, _)| message.contains(part)) {
         description = format!("{description}\n{hint}");
     }
@@ -95,5 +95,5 @@ fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
     let text = format!("{} {description}", journal.name_of(actor));
     let backtrace = Backtrace::capture();
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| Arc::new(backtrace));
-    journal.fail_with_backtrace(Cause::Panic(place), text, backtrace);
+    journal.fail_with_backtrace(Cause::Panic(location), text, backtrace);
 }

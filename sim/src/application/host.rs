@@ -48,11 +48,11 @@ struct Shared {
 struct State {
     random: Stream,
     handles_sigterm: bool,
-    has_sigterm: bool,
+    has_received_sigterm: bool,
     /// Whether a node uses the disk.
     has_node: bool,
     /// Why the latest node has halted.
-    halt: Option<String>,
+    halt_reason: Option<String>,
 }
 
 impl Host {
@@ -67,9 +67,9 @@ impl Host {
         let state = Mutex::new(State {
             random,
             handles_sigterm: false,
-            has_sigterm: false,
+            has_received_sigterm: false,
             has_node: false,
-            halt: None,
+            halt_reason: None,
         });
         Host(Arc::new(Shared { context, kernel, config, state, on_sigterm: Notify::new() }))
     }
@@ -165,7 +165,7 @@ impl Host {
         let shared = Arc::clone(&self.0);
         async move {
             let signal = shared.on_sigterm.notified();
-            if !lock(&shared.state).has_sigterm {
+            if !lock(&shared.state).has_received_sigterm {
                 signal.await;
             }
         }
@@ -188,14 +188,14 @@ impl Host {
     /// Delivers SIGTERM. Returns whether the process handles it.
     pub(super) fn send_sigterm(&self) -> bool {
         let mut state = lock(&self.0.state);
-        state.has_sigterm = true;
+        state.has_received_sigterm = true;
         self.0.on_sigterm.notify_waiters();
         state.handles_sigterm
     }
 
     /// Returns why the node has halted, if it has.
-    pub(super) fn halt(&self) -> Option<String> {
-        lock(&self.0.state).halt.clone()
+    pub(super) fn halt_reason(&self) -> Option<String> {
+        lock(&self.0.state).halt_reason.clone()
     }
 
     #[track_caller]
@@ -256,10 +256,10 @@ impl Host {
         {
             let mut state = lock(state);
             state.has_node = true;
-            state.halt = None;
+            state.halt_reason = None;
         }
         let probe = Probe::new(*id, *id, site.clone(), UnknownMachine);
-        let observers = (probe, (context.replicas.observer(config.id), NodeWatch(self.clone())));
+        let observers = (probe, (context.replicas.observer(config.id), NodeObserver(self.clone())));
         let sockets = site.client_sockets(*id, hardware, seed);
         let operator = credentials(Caller::Operator);
         RaftNode::start_simulated(
@@ -298,9 +298,9 @@ impl Describe for UnknownMachine {}
 impl Inspect<BoxedMachine> for UnknownMachine {}
 
 /// Tells a host when its node halts, and when it has released the disk. Fails the test if the state machine fails.
-struct NodeWatch(Host);
+struct NodeObserver(Host);
 
-impl<S> Observer<S> for NodeWatch {
+impl<S> Observer<S> for NodeObserver {
     fn output(&mut self, _now: Instant, output: &Output) {
         let Shared { context, kernel, state, .. } = &*self.0.0;
         let journal = &context.journal;
@@ -314,8 +314,8 @@ impl<S> Observer<S> for NodeWatch {
             journal.fail(Cause::Rule(Rule::Stored), text);
         }
         let Output::Event(Event::Halted { reason }) = output else { return };
-        lock(state).halt = Some(reason.to_string());
-        journal.remember(Lane::Node(*id), format!("halts: {reason}"));
+        lock(state).halt_reason = Some(reason.to_string());
+        journal.log_event(Lane::Node(*id), format!("halts: {reason}"));
         if matches!(reason, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. })
             && !kernel.hardware.database_may_fail()
         {
@@ -324,7 +324,7 @@ impl<S> Observer<S> for NodeWatch {
     }
 }
 
-impl Drop for NodeWatch {
+impl Drop for NodeObserver {
     fn drop(&mut self) {
         lock(&self.0.0.state).has_node = false;
     }

@@ -164,8 +164,8 @@ impl TurmoilCluster {
         let storage = site.disk(id, hardware, &config, seed);
         let parts = Parts { seams, gossip: None, storage, durable, clock: hardware.clock.clone() };
         let bind = SocketAddr::new(turmoil::lookup(host), PORT);
-        let own = credentials(Caller::Node(config.id), 0);
-        let builder = NodeBuilder::new(config, bind, PathBuf::new(), own);
+        let node_credentials = credentials(Caller::Node(config.id), 0);
+        let builder = NodeBuilder::new(config, bind, PathBuf::new(), node_credentials);
         let shared = Arc::clone(&self.shared);
         let host = host.to_owned();
         let sockets = move |bind: SocketAddr| shared.environment(&host, bind.port());

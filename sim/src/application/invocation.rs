@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
 /// Variable that replaces the seeds of a test.
-pub(super) const SEED: &str = "RIVVEN_SEED";
+pub(super) const SEED_VARIABLE: &str = "RIVVEN_SEED";
 /// Variable with the path of a plan to replay.
-pub(super) const PLAN: &str = "RIVVEN_PLAN";
+pub(super) const PLAN_VARIABLE: &str = "RIVVEN_PLAN";
 
 pub(super) struct Invocation {
     /// Name of the test, or of the program if this is no test.
@@ -31,7 +31,9 @@ impl Invocation {
         let stem = program.file_stem().unwrap_or_default().to_string_lossy();
         let target = stem.rsplit_once('-').map_or(&*stem, |(target, _hash)| target);
         // Cargo puts a test program into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
-        let above = |levels, name| program.ancestors().nth(levels).filter(|it| it.ends_with(name))?.parent();
+        let above = |levels, name| {
+            program.ancestors().nth(levels).filter(|directory| directory.ends_with(name))?.parent()
+        };
         let profile = above(1, "examples").or_else(|| above(1, "out").and(above(4, "build")));
         let command = match (&test, profile, package) {
             (Some(test), Some(profile), Some(package)) => {
@@ -51,7 +53,7 @@ impl Invocation {
         let root = profile.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
         let file_name = name
             .replace("::", ".")
-            .replace(|letter: char| !letter.is_alphanumeric() && !"._".contains(letter), "_");
+            .replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "_");
         Invocation { directory: root.join("rivven-sim").join(target).join(file_name), name, command }
     }
 
@@ -92,7 +94,7 @@ fn target_flag(target: &str, source: &Path) -> String {
 
 /// Quotes a word for a POSIX shell, if it needs that.
 pub(super) fn quote(word: &str) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_alphanumeric() || "_-./:".contains(letter));
+    let is_plain = word.chars().all(|character| character.is_alphanumeric() || "_-./:".contains(character));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
@@ -102,10 +104,10 @@ pub(super) fn quote(word: &str) -> String {
 ///
 /// If the variable is neither a number nor a range.
 pub(super) fn selected_seeds() -> Option<Range<u64>> {
-    let text = env::var_os(SEED).filter(|text| !text.is_empty())?.to_string_lossy().into_owned();
+    let text = env::var_os(SEED_VARIABLE).filter(|text| !text.is_empty())?.to_string_lossy().into_owned();
     let seeds = parse_seeds(text.trim()).filter(|seeds| !seeds.is_empty());
     Some(seeds.unwrap_or_else(|| {
-        panic!("{SEED} is {text:?}, but must be a seed such as 17, or a range such as 0..1000")
+        panic!("{SEED_VARIABLE} is {text:?}, but must be a seed such as 17, or a range such as 0..1000")
     }))
 }
 
@@ -126,11 +128,11 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
 ///
 /// If the file cannot be read.
 pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
-    let path = PathBuf::from(env::var_os(PLAN).filter(|path| !path.is_empty())?);
+    let path = PathBuf::from(env::var_os(PLAN_VARIABLE).filter(|path| !path.is_empty())?);
     let bytes = fs::read(&path).unwrap_or_else(|error| {
         let hint =
             if path.is_relative() { "; a relative path starts in the directory of the package" } else { "" };
-        panic!("cannot read {}, which {PLAN} names: {error}{hint}", path.display())
+        panic!("cannot read {}, which {PLAN_VARIABLE} names: {error}{hint}", path.display())
     });
     Some((path, decode(bytes)))
 }

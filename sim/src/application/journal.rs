@@ -48,7 +48,7 @@ struct State {
 /// What counts of the code that is running.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mode {
-    Everything,
+    Normal,
     /// Its panics count, but not its events: tokio drops the tasks of a process in an order that no seed controls.
     Quiet,
     /// Nothing counts, because these are the destructors of a process that was killed.
@@ -115,7 +115,7 @@ impl Journal {
         let picture = Arc::new(Mutex::new(Picture::new(PICTURE_EVENTS)));
         let state = State {
             actor: Lane::Test,
-            mode: Mode::Everything,
+            mode: Mode::Normal,
             step: None,
             progress: 0,
             waits: Vec::new(),
@@ -137,7 +137,7 @@ impl Journal {
     /// Returns the lane of the code that is running, unless its process has crashed.
     pub(super) fn actor(&self) -> Option<Lane> {
         let state = lock(&self.state);
-        matches!(state.mode, Mode::Everything | Mode::Quiet).then_some(state.actor)
+        matches!(state.mode, Mode::Normal | Mode::Quiet).then_some(state.actor)
     }
 
     /// Returns the host of the code that is running, even if its process has crashed.
@@ -170,14 +170,14 @@ impl Journal {
     }
 
     /// Runs destructors of an actor whose events and panics do not count, because a process that is killed would not run them.
-    pub(super) fn unobserved(&self, actor: Lane, work: impl FnOnce()) {
+    pub(super) fn run_as_killed(&self, actor: Lane, work: impl FnOnce()) {
         let previous = core::mem::replace(&mut lock(&self.state).actor, actor);
         self.in_mode(Mode::Killed, work);
         lock(&self.state).actor = previous;
     }
 
     /// Runs destructors whose panics count, but whose events do not.
-    pub(super) fn quietly(&self, work: impl FnOnce()) {
+    pub(super) fn run_quietly(&self, work: impl FnOnce()) {
         self.in_mode(Mode::Quiet, work);
     }
 
@@ -224,7 +224,7 @@ impl Journal {
     }
 
     pub(super) fn end_interruption(&self) {
-        lock(&self.state).mode = Mode::Everything;
+        lock(&self.state).mode = Mode::Normal;
     }
 
     /// Adds an event of a process to the trace, the timeline and the log.
@@ -251,7 +251,7 @@ impl Journal {
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
-    pub(super) fn detail(&self, lane: Lane, text: &str) {
+    pub(super) fn detail_event(&self, lane: Lane, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
         self.hash(lane, text);
         self.log(lane, text.to_owned(), true);
@@ -270,7 +270,7 @@ impl Journal {
     }
 
     /// Adds an event to the log only. Returns the number of its line, unless the run has failed.
-    pub(super) fn remember(&self, lane: Lane, text: String) -> Option<usize> {
+    pub(super) fn log_event(&self, lane: Lane, text: String) -> Option<usize> {
         self.log(lane, text, false)
     }
 
@@ -304,9 +304,9 @@ impl Journal {
     }
 
     /// Records that a fault begins or ends.
-    pub(super) fn fault(&self, window: &Window, begins: bool) {
+    pub(super) fn record_fault(&self, window: &Window, begins: bool) {
         let fault = self.with_plan(|plan| plan.describe(&window.fault));
-        self.remember(Lane::World, format!("{}: {fault}", if begins { "begins" } else { "ends" }));
+        self.log_event(Lane::World, format!("{}: {fault}", if begins { "begins" } else { "ends" }));
         let faults = &mut lock(&self.state).outcome.faults;
         if begins {
             faults.push(Window { begins: self.now(), ends: u64::MAX, ..window.clone() });

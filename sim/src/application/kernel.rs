@@ -32,18 +32,18 @@ struct State {
     /// A copy of its files for the destructors of a process that has crashed.
     scratch: Option<SimFolder>,
     has_changed_files: bool,
-    trigger: Option<Trigger>,
-    latency: Stream,
+    crash_trigger: Option<CrashTrigger>,
+    latency_rng: Stream,
 }
 
 /// A crash that waits for a change of a file.
 #[derive(Clone, Copy)]
-pub(super) struct Trigger {
+pub(super) struct CrashTrigger {
     pub(super) cut: Cut,
     /// Whether it begins to count when a file is created, truncated, renamed or removed. Appends would hide these rare changes.
     pub(super) awaits_replacement: bool,
     /// Number of changes that pass first.
-    pub(super) skipped: u64,
+    pub(super) changes_to_skip: u64,
 }
 
 impl Kernel {
@@ -54,19 +54,19 @@ impl Kernel {
             device: None,
             scratch: None,
             has_changed_files: false,
-            trigger: None,
-            latency: site.seed.stream("file latency", id),
+            crash_trigger: None,
+            latency_rng: site.seed.stream("file latency", id),
         };
         Kernel { id, name, hardware: Hardware::new(site.shape.store), state: Mutex::new(state) }
     }
 
     /// Records that the program sends or stores something.
-    pub(super) fn note_activity(&self, now: u64) {
+    pub(super) fn record_activity(&self, now: u64) {
         lock(&self.state).active_at = Some(now);
     }
 
-    pub(super) fn note_call(&self, now: u64) {
-        self.note_activity(now);
+    pub(super) fn record_call(&self, now: u64) {
+        self.record_activity(now);
         lock(&self.state).called_at = Some(now);
     }
 
@@ -104,33 +104,33 @@ impl Kernel {
     }
 
     /// Returns the time that an asynchronous operation on a file takes.
-    pub(super) fn draw_latency(&self, site: &Site, is_sync: bool) -> Duration {
-        let slow = if is_sync { lock(&site.node_faults).slow(self.id) } else { None };
-        let most = slow.unwrap_or(if is_sync { 4 } else { 1 });
-        Duration::from_millis(lock(&self.state).latency.between(1, most + 1))
+    pub(super) fn random_latency(&self, site: &Site, is_sync: bool) -> Duration {
+        let slow_sync_max = if is_sync { lock(&site.node_faults).slow(self.id) } else { None };
+        let latency_max = slow_sync_max.unwrap_or(if is_sync { 4 } else { 1 });
+        Duration::from_millis(lock(&self.state).latency_rng.between(1, latency_max + 1))
     }
 
     pub(super) fn has_changed_files(&self) -> bool {
         lock(&self.state).has_changed_files
     }
 
-    pub(super) fn set_trigger(&self, trigger: Option<Trigger>) {
-        lock(&self.state).trigger = trigger;
+    pub(super) fn set_crash_trigger(&self, crash_trigger: Option<CrashTrigger>) {
+        lock(&self.state).crash_trigger = crash_trigger;
     }
 
     /// Counts a change of a file. Returns how the process ends, if it crashes during this change.
     pub(super) fn count_change(&self, is_replacement: bool) -> Option<Cut> {
         let mut state = lock(&self.state);
         state.has_changed_files = true;
-        let trigger = state.trigger.as_mut()?;
-        trigger.awaits_replacement &= !is_replacement;
-        if trigger.awaits_replacement {
+        let crash_trigger = state.crash_trigger.as_mut()?;
+        crash_trigger.awaits_replacement &= !is_replacement;
+        if crash_trigger.awaits_replacement {
             return None;
         }
-        if trigger.skipped > 0 {
-            trigger.skipped -= 1;
+        if crash_trigger.changes_to_skip > 0 {
+            crash_trigger.changes_to_skip -= 1;
             return None;
         }
-        state.trigger.take().map(|trigger| trigger.cut)
+        state.crash_trigger.take().map(|crash_trigger| crash_trigger.cut)
     }
 }

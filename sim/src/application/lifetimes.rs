@@ -4,21 +4,21 @@
 //! process that meets no fault. One that has started has a process that lasts longer, or that succeeds.
 
 /// Time in milliseconds within which a single error counts as one of the start.
-const START: u64 = 1000;
+const FAILED_START_AGE_MAX: u64 = 1000;
 /// Difference in milliseconds between two starts that fail in the same way. A fault or a new cluster can delay the error.
-const VARIATION: u64 = 5000;
+const FAILED_START_VARIATION: u64 = 5000;
 
 /// The ages at which the processes of one host have ended, in milliseconds.
 #[derive(Default)]
 pub(super) struct Lifetimes {
     /// Number of errors that no fault explains, with the least and the greatest age at one of them.
     errors: u64,
-    shortest: u64,
-    longest: u64,
+    error_age_min: u64,
+    error_age_max: u64,
     /// The greatest age at an error after a fault.
-    longest_with_fault: u64,
+    error_after_fault_age_max: u64,
     /// The greatest age at a kill, or at the first fault of a process that has then returned an error.
-    longest_interrupted: u64,
+    interruption_age_max: u64,
     has_success: bool,
 }
 
@@ -28,27 +28,31 @@ impl Lifetimes {
     }
 
     pub(super) fn add_kill(&mut self, age: u64) {
-        self.longest_interrupted = self.longest_interrupted.max(age);
+        self.interruption_age_max = self.interruption_age_max.max(age);
     }
 
     /// Records an error. `first_fault` is the age at which the process has first met a fault.
     pub(super) fn add_error(&mut self, age: u64, first_fault: Option<u64>) {
         if let Some(first_fault) = first_fault {
-            self.longest_with_fault = self.longest_with_fault.max(age);
-            self.longest_interrupted = self.longest_interrupted.max(first_fault);
+            self.error_after_fault_age_max = self.error_after_fault_age_max.max(age);
+            self.interruption_age_max = self.interruption_age_max.max(first_fault);
             return;
         }
-        self.shortest = if self.errors == 0 { age } else { self.shortest.min(age) };
-        self.longest = self.longest.max(age);
+        self.error_age_min = if self.errors == 0 { age } else { self.error_age_min.min(age) };
+        self.error_age_max = self.error_age_max.max(age);
         self.errors += 1;
     }
 
     /// Checks whether the program has failed at each start. `age` is that of the running process.
     pub(super) fn has_never_started(&self, age: u64) -> bool {
-        let limit = if self.errors == 1 { START } else { 2 * self.shortest + VARIATION };
+        let limit = if self.errors == 1 {
+            FAILED_START_AGE_MAX
+        } else {
+            2 * self.error_age_min + FAILED_START_VARIATION
+        };
         let has_run = self.has_success
-            || self.longest.max(self.longest_with_fault) >= limit
-            || self.longest_interrupted.max(age) > self.longest;
+            || self.error_age_max.max(self.error_after_fault_age_max) >= limit
+            || self.interruption_age_max.max(age) > self.error_age_max;
         self.errors > 0 && !has_run
     }
 }

@@ -41,7 +41,7 @@ impl Log {
 
     /// Appends text to the line with this number.
     pub(super) fn extend_line(&mut self, number: usize, text: &str) {
-        if let Some(line) = number.checked_sub(self.dropped).and_then(|place| self.lines.get_mut(place)) {
+        if let Some(line) = number.checked_sub(self.dropped).and_then(|index| self.lines.get_mut(index)) {
             line.text.push_str(text);
         }
     }
@@ -84,15 +84,15 @@ impl Line {
     /// Escapes control characters, so that a text of the application stays one line and cannot steer a terminal.
     fn format(&self, label: impl Fn(Lane) -> String, length_max: usize) -> String {
         let mut text = format!("{:>10}  {:<9} ", seconds(self.at), label(self.lane));
-        let mut letters = self.text.chars();
-        for letter in letters.by_ref().take(length_max) {
-            if letter.is_control() {
-                text.extend(letter.escape_default());
+        let mut characters = self.text.chars();
+        for character in characters.by_ref().take(length_max) {
+            if character.is_control() {
+                text.extend(character.escape_default());
             } else {
-                text.push(letter);
+                text.push(character);
             }
         }
-        if letters.next().is_some() {
+        if characters.next().is_some() {
             text.push('…');
         }
         text

@@ -21,13 +21,13 @@ use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
 
 /// Interval between two attempts to send a message. It is TCP's shortest retransmission timeout on Linux.
-const RETRANSMISSION: u64 = 200;
+const RETRANSMIT_INTERVAL: u64 = 200;
 /// Longest interval, if the sender backs off.
-const RETRANSMISSION_MAX: u64 = 3200;
+const RETRANSMIT_INTERVAL_MAX: u64 = 3200;
 /// Longest time for which the call of a resource is sent again.
-const CALL_PERSISTENCE_MAX: u64 = 30_000;
+const CALL_RETRANSMIT_TIME_MAX: u64 = 30_000;
 /// Length of a message in bytes, for the faults that depend on it.
-const LENGTH: usize = 100;
+const MESSAGE_BYTES: usize = 100;
 
 /// The messages in flight in one run.
 #[derive(Clone)]
@@ -41,11 +41,11 @@ struct State {
     queue: Queue<Message>,
     sent: u64,
     /// For each host, the number of the last message before the end of its latest process.
-    ended: SortedMap<u64, u64>,
+    last_before_exit: SortedMap<u64, u64>,
     /// For each host, the number of the last message that has certainly left its process.
-    released: SortedMap<u64, u64>,
+    last_released: SortedMap<u64, u64>,
     backs_off: bool,
-    random: Stream,
+    rng: Stream,
 }
 
 /// The route of a message, and its description.
@@ -55,7 +55,7 @@ pub(super) struct Envelope {
     /// Whether a process sends it, and not its operating system. Only then can a pause hold it back.
     pub(super) is_from_process: bool,
     /// Time for which it is sent again.
-    pub(super) persistence: u64,
+    pub(super) retransmit_for: u64,
     pub(super) text: String,
 }
 
@@ -80,7 +80,7 @@ impl<F: FnOnce() + Send> Payload for F {
 
 /// The condition of a host, as far as it affects messages.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Condition {
+pub(super) enum HostState {
     Normal,
     /// A pause has begun, or waits for a message that it can hold back.
     Paused,
@@ -94,7 +94,7 @@ struct Message {
     /// Time until the next attempt, if the network drops it.
     interval: u64,
     /// Time after which it is not sent again.
-    expires: u64,
+    expires_at: u64,
     /// Describes its arrival.
     text: String,
     payload: Box<dyn Payload>,
@@ -109,7 +109,7 @@ enum Stage {
     /// The network has dropped it, and it is sent again when it is due.
     Dropped,
     /// It arrives when it is due.
-    OnItsWay,
+    InFlight,
 }
 
 impl Messages {
@@ -117,22 +117,22 @@ impl Messages {
         let state = State {
             queue: Queue::default(),
             sent: 0,
-            ended: SortedMap::new(),
-            released: SortedMap::new(),
+            last_before_exit: SortedMap::new(),
+            last_released: SortedMap::new(),
             backs_off: false,
-            random: site.seed.stream("calls", 0),
+            rng: site.seed.stream("calls", 0),
         };
         Messages { site, journal, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Sends the call of a resource, or its answer.
     pub(super) fn send_call(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
-        let persistence = lock(&self.state).random.below(CALL_PERSISTENCE_MAX);
-        self.send(Envelope { from, to, is_from_process: true, persistence, text }, payload);
+        let retransmit_for = lock(&self.state).rng.below(CALL_RETRANSMIT_TIME_MAX);
+        self.send(Envelope { from, to, is_from_process: true, retransmit_for, text }, payload);
     }
 
     pub(super) fn send(&self, envelope: Envelope, payload: Box<dyn Payload>) {
-        let Envelope { from, to, is_from_process, persistence, text } = envelope;
+        let Envelope { from, to, is_from_process, retransmit_for, text } = envelope;
         let now = self.journal.now();
         let mut state = lock(&self.state);
         state.sent += 1;
@@ -146,8 +146,8 @@ impl Messages {
             Message {
                 id,
                 stage,
-                interval: RETRANSMISSION,
-                expires: now + persistence,
+                interval: RETRANSMIT_INTERVAL,
+                expires_at: now + retransmit_for,
                 text: arrival,
                 payload,
             },
@@ -157,8 +157,8 @@ impl Messages {
     /// Sends and delivers the messages that are due, until the run fails.
     ///
     /// Returns the paused hosts that hold a message back.
-    pub(super) fn advance(&self, now: u64, condition: impl Fn(u64) -> Condition) -> BTreeSet<u64> {
-        let mut held = BTreeSet::new();
+    pub(super) fn advance(&self, now: u64, host_state: impl Fn(u64) -> HostState) -> BTreeSet<u64> {
+        let mut holding_hosts = BTreeSet::new();
         while !self.journal.has_failed()
             && let Some(message) = self.pop_due(now)
         {
@@ -167,20 +167,20 @@ impl Messages {
                 Stage::InProcess if self.is_released(sender, message.id.number) => {
                     self.transmit(now, message)
                 }
-                Stage::InProcess if self.has_ended(sender, message.id.number) => self.give_up(message),
-                Stage::InProcess if condition(sender) == Condition::Paused => {
-                    held.insert(sender);
-                    self.schedule(now + 1, Message { expires: message.expires + 1, ..message });
+                Stage::InProcess if self.predates_exit(sender, message.id.number) => self.give_up(message),
+                Stage::InProcess if host_state(sender) == HostState::Paused => {
+                    holding_hosts.insert(sender);
+                    self.schedule(now + 1, Message { expires_at: message.expires_at + 1, ..message });
                 }
                 Stage::Dropped if message.payload.is_abandoned() => {}
                 Stage::InProcess | Stage::Queued | Stage::Dropped => self.transmit(now, message),
-                Stage::OnItsWay if condition(host_of(message.id.to)) == Condition::Off => {
+                Stage::InFlight if host_state(host_of(message.id.to)) == HostState::Off => {
                     self.retransmit(now, message);
                 }
-                Stage::OnItsWay => self.deliver(message),
+                Stage::InFlight => self.deliver(message),
             }
         }
-        held
+        holding_hosts
     }
 
     /// Sets whether half of the senders double their interval after each loss, as TCP does.
@@ -192,7 +192,7 @@ impl Messages {
         if backs_off {
             return;
         }
-        let latest = self.journal.now() + RETRANSMISSION;
+        let latest = self.journal.now() + RETRANSMIT_INTERVAL;
         let mut waiting = core::mem::take(&mut state.queue);
         while let Some((due, message)) = waiting.pop() {
             let due = if matches!(message.stage, Stage::Dropped) { due.min(latest) } else { due };
@@ -204,14 +204,14 @@ impl Messages {
     pub(super) fn release(&self, host: u64) {
         let mut state = lock(&self.state);
         let last = state.sent;
-        state.released.insert(host, last);
+        state.last_released.insert(host, last);
     }
 
     /// Discards the messages that have not left a process, which has ended.
     pub(super) fn discard_unsent(&self, host: u64) {
         let mut state = lock(&self.state);
         let last = state.sent;
-        state.ended.insert(host, last);
+        state.last_before_exit.insert(host, last);
     }
 
     /// Drops all messages, which refer to this network.
@@ -221,11 +221,11 @@ impl Messages {
     }
 
     fn is_released(&self, host: u64, message: u64) -> bool {
-        lock(&self.state).released.get(&host).is_some_and(|last| message <= *last)
+        lock(&self.state).last_released.get(&host).is_some_and(|last| message <= *last)
     }
 
-    fn has_ended(&self, host: u64, message: u64) -> bool {
-        lock(&self.state).ended.get(&host).is_some_and(|last| message <= *last)
+    fn predates_exit(&self, host: u64, message: u64) -> bool {
+        lock(&self.state).last_before_exit.get(&host).is_some_and(|last| message <= *last)
     }
 
     fn pop_due(&self, now: u64) -> Option<Message> {
@@ -241,26 +241,31 @@ impl Messages {
     fn transmit(&self, now: u64, message: Message) {
         // No fault reaches the loopback interface.
         if message.id.from == message.id.to {
-            return self.schedule(now, Message { stage: Stage::OnItsWay, ..message });
+            return self.schedule(now, Message { stage: Stage::InFlight, ..message });
         }
         let from = Host(host_of(message.id.from));
         let to = Host(host_of(message.id.to));
         let effects = Arc::clone(&lock(&self.site.node_faults).effects);
-        let fate =
-            lock(&self.site.network_faults).fate(from, to, LENGTH, now * MILLISECOND, &mut lock(&effects));
+        let fate = lock(&self.site.network_faults).fate(
+            from,
+            to,
+            MESSAGE_BYTES,
+            now * MILLISECOND,
+            &mut lock(&effects),
+        );
         match fate {
             Fate::Delivered { delay, .. } => {
-                self.schedule(now + delay.div_ceil(1000), Message { stage: Stage::OnItsWay, ..message });
+                self.schedule(now + delay.div_ceil(1000), Message { stage: Stage::InFlight, ..message });
             }
             Fate::Dropped(_) => self.retransmit(now, message),
         }
     }
 
     fn retransmit(&self, now: u64, message: Message) {
-        if now < message.expires {
+        if now < message.expires_at {
             let backs_off = lock(&self.state).backs_off && message.id.number.is_multiple_of(2);
-            let wait = if backs_off { message.interval } else { RETRANSMISSION };
-            let interval = if backs_off { RETRANSMISSION_MAX.min(2 * wait) } else { wait };
+            let wait = if backs_off { message.interval } else { RETRANSMIT_INTERVAL };
+            let interval = if backs_off { RETRANSMIT_INTERVAL_MAX.min(2 * wait) } else { wait };
             self.schedule(now + wait, Message { stage: Stage::Dropped, interval, ..message });
         } else {
             self.give_up(message);
@@ -268,7 +273,7 @@ impl Messages {
     }
 
     fn give_up(&self, message: Message) {
-        self.journal.unobserved(message.id.from, || message.payload.fail());
+        self.journal.run_as_killed(message.id.from, || message.payload.fail());
     }
 
     fn deliver(&self, Message { id, text, payload, .. }: Message) {
@@ -276,8 +281,8 @@ impl Messages {
             self.journal.draw(|picture, at| picture.arrives(at, id, text));
             if let Err(text) = caught(|| payload.arrive()) {
                 // The panic hook has reported this already, unless it was `resume_unwind`.
-                let culprit = self.journal.name_of(id.to);
-                self.journal.fail(Cause::Panic(String::new()), format!("{culprit} panicked:\n{text}"));
+                let actor_name = self.journal.name_of(id.to);
+                self.journal.fail(Cause::Panic(String::new()), format!("{actor_name} panicked:\n{text}"));
             }
         });
     }

@@ -15,10 +15,10 @@ use crate::kit::search::shrink::Shrink;
 /// Version of the file format.
 const FORMAT: u64 = 1;
 /// IDs from this one on belong to scripted faults.
-pub(super) const FIRST_SCRIPTED: u64 = 1_000_000_000;
+pub(super) const FIRST_SCRIPTED_ID: u64 = 1_000_000_000;
 
 /// The faults that take an application away from the others. Most bugs of applications need one, so most faults are of these kinds.
-pub(super) const OF_PROCESSES: [FaultKind; 11] = {
+pub(super) const PROCESS_KINDS: [FaultKind; 11] = {
     use FaultKind::{Isolation, Pause, PowerLoss, Restart, RollingRestart, Unreachable};
     [
         Isolation,
@@ -35,7 +35,7 @@ pub(super) const OF_PROCESSES: [FaultKind; 11] = {
     ]
 };
 /// The other faults. Raft and leases tolerate all of them, so there is no fault of a clock and none that loses synced data.
-pub(super) const OTHERS: [FaultKind; 15] = {
+pub(super) const OTHER_KINDS: [FaultKind; 15] = {
     use FaultKind::{Bridge, Clog, Delay, DiskFills, Duplication, FailedSync, Flapping, FullDisk, Loss};
     use FaultKind::{OneWay, Partition, ReorderedWrites, Reordering, SlowSync, TornWrites};
     [
@@ -107,8 +107,8 @@ impl Plan {
         if plan.hosts != hosts {
             return Err(PlanError::Hosts { found: plan.hosts, expected: hosts });
         }
-        for (place, window) in plan.faults.iter().enumerate() {
-            let is_duplicate = plan.faults[..place].iter().any(|other| other.id == window.id);
+        for (index, window) in plan.faults.iter().enumerate() {
+            let is_duplicate = plan.faults[..index].iter().any(|other| other.id == window.id);
             let problem = if is_duplicate {
                 Some("has the ID of another one".to_owned())
             } else {
@@ -191,7 +191,7 @@ impl Plan {
 
 fn problem_of(Window { id, begins, ends, fault }: &Window, hosts: u64) -> Option<String> {
     let kind = fault.kind();
-    if !OF_PROCESSES.contains(&kind) && !OTHERS.contains(&kind) {
+    if !PROCESS_KINDS.contains(&kind) && !OTHER_KINDS.contains(&kind) {
         return Some(format!("is of the kind {kind}, which is not simulated for applications"));
     }
     if let Some(host) = fault.nodes().into_iter().find(|host| !(1..=hosts).contains(host)) {
@@ -200,7 +200,7 @@ fn problem_of(Window { id, begins, ends, fault }: &Window, hosts: u64) -> Option
     if ends < begins {
         return Some("ends before it begins".to_owned());
     }
-    (!fault.has_sound_sizes() || *id >= FIRST_SCRIPTED)
+    (!fault.has_sound_sizes() || *id >= FIRST_SCRIPTED_ID)
         .then(|| "has a number that is out of range".to_owned())
 }
 

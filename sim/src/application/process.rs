@@ -35,7 +35,7 @@ pub(super) struct Process {
     main: JoinHandle<()>,
     exit: Rc<Cell<Option<Exit>>>,
     /// Simulated time of the start in milliseconds, and what the clock of the runtime showed then.
-    started: u64,
+    started_at: u64,
     origin: Instant,
 }
 
@@ -51,7 +51,7 @@ impl Process {
         let tasks = LocalSet::new();
         let exit = Rc::new(Cell::new(None));
         let (origin, main) = {
-            let _inside = runtime.enter();
+            let _guard = runtime.enter();
             let exit = Rc::clone(&exit);
             let main = async move {
                 exit.set(Some(
@@ -67,31 +67,31 @@ impl Process {
             tasks,
             main,
             exit,
-            started: journal.now(),
+            started_at: journal.now(),
             origin,
         }
     }
 
     /// Runs the tasks at the time `now`, until all of them wait. Returns how `main` has ended, if it has.
     pub(super) fn step(&self, now: u64) -> Option<Exit> {
-        let begins = self.origin + Duration::from_millis(now - self.started);
-        let ends = begins + Duration::from_millis(1);
+        let step_start = self.origin + Duration::from_millis(now - self.started_at);
+        let step_end = step_start + Duration::from_millis(1);
         let millisecond = async {
-            let paused = begins.saturating_duration_since(Instant::now());
-            if !paused.is_zero() {
-                advance(paused).await;
+            let paused_for = step_start.saturating_duration_since(Instant::now());
+            if !paused_for.is_zero() {
+                advance(paused_for).await;
             }
             // tokio advances a paused clock when no task can run. The tasks that then wake up run in the next step.
             tokio::select! {
                 biased;
-                () = sleep_until(ends) => {}
+                () = sleep_until(step_end) => {}
                 () = poll_fn(|cx| self.journal.poll_interrupted(cx)) => {}
             }
             Instant::now()
         };
         let reached =
             self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(millisecond)));
-        if reached != ends {
+        if reached != step_end {
             let text = format!(
                 "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
                 self.journal.name_of(self.lane)
@@ -114,9 +114,9 @@ impl Process {
 
     /// Drops all tasks, and waits for the blocking ones.
     pub(super) fn end(self) {
-        let inside = self.runtime.enter();
+        let guard = self.runtime.enter();
         drop(self.tasks);
-        drop(inside);
+        drop(guard);
         drop(self.runtime);
     }
 }

@@ -70,10 +70,10 @@ impl<T: Send + 'static> Resource<T> {
         R: Debug + Send + 'static,
     {
         let resource = self.clone();
-        let place = Location::caller();
+        let location = Location::caller();
         async move {
             let deadline = Instant::now() + TIMEOUT;
-            if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, place)).await {
+            if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, location)).await {
                 return Ok(result);
             }
             // The caller must not learn earlier that a message is lost.
@@ -101,10 +101,10 @@ impl<T: Send + 'static> Resource<T> {
     /// If that never happens, the test fails at its [deadline](super::Simulation::deadline), and names this call.
     #[track_caller]
     pub fn wait_for<R>(&self, mut find: impl FnMut(&T) -> Option<R>) -> impl Future<Output = R> {
-        let place = Location::caller();
+        let location = Location::caller();
         async move {
             let journal = &self.0.context.journal;
-            let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.wait_at(place));
+            let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.wait_at(location));
             loop {
                 let changed = self.0.has_changed.notified();
                 match self.inspect(&mut find) {
@@ -118,25 +118,28 @@ impl<T: Send + 'static> Resource<T> {
     fn send<R>(
         &self,
         call: impl FnOnce(&mut T) -> R + Send + 'static,
-        place: &Location<'_>,
+        location: &Location<'_>,
     ) -> oneshot::Receiver<R>
     where
         R: Debug + Send + 'static,
     {
         let Shared { name, context, .. } = &*self.0;
         let Context { journal, messages, .. } = &**context;
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         // A process that has crashed sends nothing.
-        let Some(caller) = journal.actor() else { return answered };
-        context.kernel(host_of(caller)).note_call(journal.now());
+        let Some(caller) = journal.actor() else { return receiver };
+        context.kernel(host_of(caller)).record_call(journal.now());
         journal.count(|tally| tally.calls += 1);
         let lane = Lane::Resource(name);
-        let arrival =
-            format!("call from {} at {place}, sent at {}", journal.name_of(caller), seconds(journal.now()));
+        let arrival = format!(
+            "call from {} at {location}, sent at {}",
+            journal.name_of(caller),
+            seconds(journal.now())
+        );
         let resource = self.clone();
         let run = move || {
             let Context { journal, messages, .. } = &*resource.0.context;
-            let line = journal.remember(lane, arrival);
+            let line = journal.log_event(lane, arrival);
             let result = resource.update(call);
             let text = brief(&result);
             if let Some(line) = line {
@@ -146,11 +149,11 @@ impl<T: Send + 'static> Resource<T> {
                 lane,
                 caller,
                 format!("answer: {text}"),
-                Box::new(move || drop(answer.send(result))),
+                Box::new(move || drop(sender.send(result))),
             );
         };
-        messages.send_call(caller, lane, format!("call of {name} at {place}"), Box::new(run));
-        answered
+        messages.send_call(caller, lane, format!("call of {name} at {location}"), Box::new(run));
+        receiver
     }
 }
 

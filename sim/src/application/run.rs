@@ -16,7 +16,7 @@ use crate::kit::runtime::panics::caught;
 /// Size of the stack of a run. The state machine and futures without optimization share it.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
 /// Number of checks without progress after which the watchdog gives up. Unlike a single timeout, they outlast a suspended machine.
-const CHECKS: u32 = 20;
+const IDLE_CHECKS_MAX: u32 = 20;
 
 /// A test with its settings.
 pub(super) struct Runner {
@@ -47,10 +47,10 @@ impl Runner {
         if first.defect.is_some() && second.defect.is_none() { first } else { second }
     }
 
-    fn run(&self, plan: Plan, draws: bool, until: u64) -> Outcome {
+    fn run(&self, plan: Plan, generates_faults: bool, until: u64) -> Outcome {
         let thread = thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
         let journal = Arc::new(Journal::new(plan, &self.settings.situations));
-        let (done, outcomes) = mpsc::channel();
+        let (sender, outcomes) = mpsc::channel();
         let settings = self.settings.clone();
         let test = Arc::clone(&self.test);
         let shared = Arc::clone(&journal);
@@ -59,13 +59,16 @@ impl Runner {
             let _events = collect_events();
             let mut scheduler = None;
             // An invalid configuration ends up here.
-            let run =
-                || scheduler.insert(Scheduler::new(&settings, &test, Arc::clone(&shared), draws)).run(until);
+            let run = || {
+                scheduler
+                    .insert(Scheduler::new(&settings, &test, Arc::clone(&shared), generates_faults))
+                    .run(until)
+            };
             if let Err(text) = caught(run) {
                 shared.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
             }
             if let Some(outcome) = shared.conclude() {
-                let _ = done.send(outcome);
+                let _ = sender.send(outcome);
             }
             if let Some(scheduler) = scheduler {
                 scheduler.tear_down();
@@ -82,8 +85,8 @@ fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Ou
     let mut outcome = None;
     let mut progress = 0;
     let mut idle_checks = 0;
-    while idle_checks < CHECKS {
-        match outcomes.recv_timeout(limit / CHECKS) {
+    while idle_checks < IDLE_CHECKS_MAX {
+        match outcomes.recv_timeout(limit / IDLE_CHECKS_MAX) {
             Ok(concluded) => outcome = Some(concluded),
             Err(RecvTimeoutError::Timeout) => {
                 let before = core::mem::replace(&mut progress, journal.progress());
@@ -95,11 +98,11 @@ fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Ou
     if let Some(outcome) = outcome {
         return outcome;
     }
-    let culprit = journal
+    let actor_name = journal
         .actor()
         .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", journal.name_of(actor)));
     let text = format!(
-        "{culprit} has kept simulated time from advancing for {limit:?} of real time.\n\
+        "{actor_name} has kept simulated time from advancing for {limit:?} of real time.\n\
          Either it blocks its thread, or it loops without waiting for a timer or the network; `yield_now` is not enough.\n\
          A closure in `spawn_blocking` that does not end has the same effect.\n\
          With `seeded_std`, so does a blocking wait with a timeout, because `Instant` stands still in it.\n\

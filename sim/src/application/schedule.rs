@@ -2,7 +2,7 @@
 
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::plan::FIRST_SCRIPTED;
+use super::plan::FIRST_SCRIPTED_ID;
 use crate::kit::faults::{Fault, Window};
 
 /// Longest time for which a random pause waits for a call of a resource, or a write to a stream.
@@ -14,7 +14,7 @@ pub(super) struct Schedule {
     pending: SortedMap<(u64, u64), Window>,
     active: Vec<Window>,
     /// Number of scripted faults so far.
-    scripted: u64,
+    scripted_count: u64,
 }
 
 impl Schedule {
@@ -24,8 +24,8 @@ impl Schedule {
 
     /// Adds a scripted fault. One that `ends` at `u64::MAX` lasts until it is [ended](Self::end).
     pub(super) fn add_scripted(&mut self, begins: u64, ends: u64, fault: Fault) {
-        self.add(Window { id: FIRST_SCRIPTED + self.scripted, begins, ends, fault });
-        self.scripted += 1;
+        self.add(Window { id: FIRST_SCRIPTED_ID + self.scripted_count, begins, ends, fault });
+        self.scripted_count += 1;
     }
 
     /// Ends the chosen faults at `now`. Those that begin later are dropped.
@@ -38,8 +38,8 @@ impl Schedule {
 
     /// Returns the next fault that begins (`true`) or ends (`false`) by `now`.
     pub(super) fn next_switch(&mut self, now: u64) -> Option<(Window, bool)> {
-        if let Some(place) = self.active.iter().position(|window| window.ends <= now) {
-            return Some((self.active.remove(place), false));
+        if let Some(index) = self.active.iter().position(|window| window.ends <= now) {
+            return Some((self.active.remove(index), false));
         }
         let (_, window) = self.pending.pop_first_if(|_, first| first.begins <= now)?;
         self.active.push(window.clone());
@@ -61,26 +61,26 @@ impl Schedule {
     /// the host `has_call`, but not for long.
     pub(super) fn is_paused(&self, host: u64, now: u64, has_call: bool) -> bool {
         self.pauses(host).any(|pause| {
-            let patience = PAUSE_DELAY_MAX.min((pause.ends - pause.begins) / 4);
-            has_call || pause.id >= FIRST_SCRIPTED || now >= pause.begins + patience
+            let delay_max = PAUSE_DELAY_MAX.min((pause.ends - pause.begins) / 4);
+            has_call || pause.id >= FIRST_SCRIPTED_ID || now >= pause.begins + delay_max
         })
     }
 
     /// Checks whether a host has no power.
     pub(super) fn is_off(&self, host: u64) -> bool {
         let cuts_power =
-            |fault: &Fault| crashes(fault) == Some(host) && !matches!(fault, Fault::Restart { .. });
+            |fault: &Fault| crashed_host(fault) == Some(host) && !matches!(fault, Fault::Restart { .. });
         self.active.iter().any(|window| cuts_power(&window.fault))
     }
 
     /// Checks whether a crash keeps a host from starting its process.
     pub(super) fn is_down(&self, host: u64) -> bool {
-        self.active.iter().any(|window| crashes(&window.fault) == Some(host))
+        self.active.iter().any(|window| crashed_host(&window.fault) == Some(host))
     }
 }
 
 /// Returns the host whose process ends when this fault begins.
-pub(super) fn crashes(fault: &Fault) -> Option<u64> {
+pub(super) fn crashed_host(fault: &Fault) -> Option<u64> {
     let is_crash = matches!(
         fault,
         Fault::Restart { .. }

@@ -10,13 +10,13 @@ use super::chaos::Chaos;
 use super::context::Context;
 use super::journal::{Cause, Journal};
 use super::log::seconds;
-use super::messages::Condition;
-use super::plan::FIRST_SCRIPTED;
+use super::messages::HostState;
+use super::plan::FIRST_SCRIPTED_ID;
 use super::process::{Exit, Main, Process};
-use super::schedule::crashes;
+use super::schedule::crashed_host;
 use super::settings::{Settings, ip_address, millis};
 use super::supervisor::Supervisor;
-use super::world::{Orders, World};
+use super::world::{Controls, World};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::world::hosts::site::Site;
 use crate::kit::faults::{Cut, Fault, FaultKind, Window};
@@ -42,12 +42,17 @@ pub(super) struct Scheduler {
     /// Time in which the test must end, in milliseconds. The time of its random faults does not count.
     deadline: u64,
     /// Limit of that time.
-    faults_max: u64,
+    fault_time_max: u64,
 }
 
 impl Scheduler {
-    /// Prepares a run on this thread. It `draws` its random faults, or takes them from the plan in the journal.
-    pub(super) fn new(settings: &Settings, test: &Test, journal: Arc<Journal>, draws: bool) -> Scheduler {
+    /// Prepares a run on this thread. It `generates_faults` its random faults, or takes them from the plan in the journal.
+    pub(super) fn new(
+        settings: &Settings,
+        test: &Test,
+        journal: Arc<Journal>,
+        generates_faults: bool,
+    ) -> Scheduler {
         let seed = journal.with_plan(|plan| plan.seed);
         let root = Seed::new(seed).child("application", 0);
         set_sim_nanos(0);
@@ -59,8 +64,10 @@ impl Scheduler {
         context.enter();
         let supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root, host)));
         let hosts = (1..=settings.hosts).map(supervisor).collect();
-        let world =
-            World::new(Arc::clone(&context), Chaos::new(Arc::clone(&context), draws, settings.faults_max()));
+        let world = World::new(
+            Arc::clone(&context),
+            Chaos::new(Arc::clone(&context), generates_faults, settings.fault_time_max()),
+        );
         let test = Process::start(Lane::Test, &context, root, test(world.clone()));
         Scheduler {
             seed,
@@ -70,18 +77,18 @@ impl Scheduler {
             test,
             hosts,
             deadline: millis(settings.deadline),
-            faults_max: settings.faults_max(),
+            fault_time_max: settings.fault_time_max(),
         }
     }
 
     /// Runs until the test has ended or the run has failed, but not beyond the time `until`.
     pub(super) fn run(&mut self, until: u64) {
-        let mut calm = 0;
-        let mut chaotic = 0;
+        let mut time_without_faults = 0;
+        let mut time_with_faults = 0;
         for now in 0..until {
             set_sim_nanos(now * MILLISECOND);
             self.journal.set_now(now);
-            let held = self.deliver_messages(now);
+            let holding_hosts = self.deliver_messages(now);
             if self.has_failed() {
                 return;
             }
@@ -93,10 +100,10 @@ impl Scheduler {
                 None if self.has_failed() => return,
                 None => {}
             }
-            Arc::clone(&self.journal).step(Lane::World, || self.carry_out_orders(now));
-            let has_fault = self.world.orders.borrow().has_fault();
+            Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
+            let has_fault = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.hosts.len()) {
-                if self.world.orders.borrow().schedule.is_paused(host, now, held.contains(&host)) {
+                if self.world.controls.borrow().schedule.is_paused(host, now, holding_hosts.contains(&host)) {
                     self.host(host).skip();
                 } else {
                     self.host(host).step(now, has_fault);
@@ -105,15 +112,18 @@ impl Scheduler {
                     return;
                 }
             }
-            if self.world.orders.borrow().chaos.ends_at().is_some() {
-                chaotic += 1;
+            if self.world.controls.borrow().chaos.ends_at().is_some() {
+                time_with_faults += 1;
             } else {
-                calm += 1;
+                time_without_faults += 1;
             }
             // Each call of `random_faults` takes a little longer than its faults.
-            if calm > self.deadline || chaotic / 1000 > self.faults_max / 1000 {
+            if time_without_faults > self.deadline || time_with_faults / 1000 > self.fault_time_max / 1000 {
                 return self.journal.step(Lane::Test, || {
-                    self.journal.fail(Cause::Deadline, self.describe_standstill(calm > self.deadline))
+                    self.journal.fail(
+                        Cause::Deadline,
+                        self.describe_missed_deadline(time_without_faults > self.deadline),
+                    )
                 });
             }
         }
@@ -125,10 +135,10 @@ impl Scheduler {
             host.kill(Cut::Killed);
         }
         // The programs may hold the world.
-        let programs = core::mem::take(&mut self.world.orders.borrow_mut().programs);
-        let inside = self.test.enter();
+        let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
+        let guard = self.test.enter();
         drop(programs);
-        drop(inside);
+        drop(guard);
         self.test.end();
         self.context.connections.end_process(0, Cut::Lost);
         self.context.messages.clear();
@@ -137,15 +147,15 @@ impl Scheduler {
     /// Returns the paused hosts that hold a message back.
     fn deliver_messages(&self, now: u64) -> BTreeSet<u64> {
         // The models of the resources see the clock of the test.
-        let _inside = self.test.enter();
+        let _guard = self.test.enter();
         self.context.messages.advance(now, |host| {
-            let Orders { schedule, running, .. } = &*self.world.orders.borrow();
+            let Controls { schedule, running, .. } = &*self.world.controls.borrow();
             if schedule.is_off(host) && !running.contains(&host) {
-                Condition::Off
+                HostState::Off
             } else if schedule.pauses(host).next().is_some() {
-                Condition::Paused
+                HostState::Paused
             } else {
-                Condition::Normal
+                HostState::Normal
             }
         })
     }
@@ -155,9 +165,14 @@ impl Scheduler {
         // If there are hosts for nodes, the others are of no use without them.
         let nodes = to_usize(self.context.site.shape.nodes);
         let required = if nodes > 0 { &self.hosts[..nodes] } else { &self.hosts };
-        if self.context.hosts() > 0 && !required.iter().any(Supervisor::has_started) {
-            let has_program =
-                self.world.orders.borrow().programs.keys().any(|host| nodes == 0 || to_usize(*host) <= nodes);
+        if self.context.host_count() > 0 && !required.iter().any(Supervisor::has_started) {
+            let has_program = self
+                .world
+                .controls
+                .borrow()
+                .programs
+                .keys()
+                .any(|host| nodes == 0 || to_usize(*host) <= nodes);
             let advice = if has_program {
                 "Let time pass, for example with `World::random_faults(..).await`."
             } else {
@@ -184,46 +199,46 @@ impl Scheduler {
             }
             self.journal.fail(Cause::Rule(violation.rule), text);
         }
-        if let Some(what) = self.context.replicas.divergence() {
-            let text = format!("the replicas have diverged: {what}.\n{ADVICE}");
+        if let Some(divergence) = self.context.replicas.divergence() {
+            let text = format!("the replicas have diverged: {divergence}.\n{ADVICE}");
             self.journal.fail(Cause::Rule(Rule::StateMachineSafety), text);
         }
         self.journal.has_failed()
     }
 
-    fn carry_out_orders(&mut self, now: u64) {
-        let hosts = self.context.hosts();
+    fn apply_controls(&mut self, now: u64) {
+        let hosts = self.context.host_count();
         for added in to_u64(self.hosts.len()) + 1..=hosts {
             self.hosts.push(Supervisor::new(&self.context, added, None));
         }
-        let orders = self.world.orders.clone();
+        let controls = self.world.controls.clone();
         let is_calm = {
-            let Orders { chaos, schedule, .. } = &mut *orders.borrow_mut();
-            chaos.draw(now, schedule);
+            let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
+            chaos.generate_due(now, schedule);
             chaos.ends_at().is_none()
         };
         // No borrow of the orders may last while a process is dropped, because its destructors may use the world.
-        let next_switch = || orders.borrow_mut().schedule.next_switch(now);
+        let next_switch = || controls.borrow_mut().schedule.next_switch(now);
         while let Some((window, begins)) = next_switch() {
             self.switch(now, &window, begins);
         }
         let restarted =
-            orders.borrow().schedule.active().iter().find_map(|window| restarted_at(now, window, hosts));
+            controls.borrow().schedule.active().iter().find_map(|window| restarted_at(now, window, hosts));
         for host in 1..=hosts {
-            let is_stopped = orders.borrow().stopped.contains(&host);
-            let is_down = orders.borrow().schedule.is_down(host);
-            let program = orders.borrow().programs.get(&host).cloned();
+            let is_stopped = controls.borrow().stopped.contains(&host);
+            let is_down = controls.borrow().schedule.is_down(host);
+            let program = controls.borrow().programs.get(&host).cloned();
             let supervisor = self.host(host);
-            supervisor.end_wait(now, is_calm);
+            supervisor.complete_crash_if_due(now, is_calm);
             if is_stopped || restarted == Some(host) {
                 supervisor.terminate(now);
             } else if !is_down && let Some(program) = program {
                 supervisor.start(now, &program);
             }
             if supervisor.is_running() {
-                orders.borrow_mut().running.insert(host);
+                controls.borrow_mut().running.insert(host);
             } else {
-                orders.borrow_mut().running.remove(&host);
+                controls.borrow_mut().running.remove(&host);
                 self.context.messages.discard_unsent(host);
             }
         }
@@ -241,14 +256,14 @@ impl Scheduler {
         let context = Arc::clone(&self.context);
         let site = &context.site;
         site.switch(now, window, begins);
-        self.journal.fault(window, begins);
-        if begins && let Some(host) = crashes(fault) {
+        self.journal.record_fault(window, begins);
+        if begins && let Some(host) = crashed_host(fault) {
             let cut = if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
-            let latest = match self.world.orders.borrow().chaos.ends_at() {
-                Some(ends) if window.id < FIRST_SCRIPTED => ends.min(now + CRASH_DELAY_MAX),
+            let due = match self.world.controls.borrow().chaos.ends_at() {
+                Some(ends) if window.id < FIRST_SCRIPTED_ID => ends.min(now + CRASH_DELAY_MAX),
                 Some(_) | None => now,
             };
-            self.host(host).crash(window, cut, latest);
+            self.host(host).crash(window, cut, due);
         }
         if begins && *fault == Fault::RollingRestart {
             lock(&site.node_faults).count_operation(FaultKind::RollingRestart);
@@ -266,7 +281,7 @@ impl Scheduler {
         }
     }
 
-    fn describe_standstill(&self, is_calm: bool) -> String {
+    fn describe_missed_deadline(&self, is_calm: bool) -> String {
         let mut lines = vec![if is_calm {
             format!(
                 "the test has not ended within its deadline of {}, not counting its random faults.",
@@ -275,19 +290,19 @@ impl Scheduler {
         } else {
             format!(
                 "the test has not ended after {} of random faults, which is ten times its deadline.",
-                seconds(self.faults_max)
+                seconds(self.fault_time_max)
             )
         }];
-        lines.extend(self.journal.waits().iter().map(|place| format!("It waits at {place}.")));
-        let orders = self.world.orders.borrow();
-        if orders.programs.is_empty() {
+        lines.extend(self.journal.waits().iter().map(|location| format!("It waits at {location}.")));
+        let controls = self.world.controls.borrow();
+        if controls.programs.is_empty() {
             lines.push("It has not called `World::start`.".to_owned());
         }
-        for window in orders.schedule.active() {
+        for window in controls.schedule.active() {
             let fault = self.journal.with_plan(|plan| plan.describe(&window.fault));
             lines.push(format!("A fault is still active: {fault}."));
         }
-        lines.extend(self.hosts.iter().flat_map(Supervisor::troubles));
+        lines.extend(self.hosts.iter().flat_map(Supervisor::describe_problems));
         lines.push("If the test only needs more time, raise `Simulation::deadline`.".to_owned());
         lines.join("\n")
     }
@@ -303,6 +318,7 @@ fn restarted_at(now: u64, window: &Window, hosts: u64) -> Option<u64> {
         return None;
     }
     let share = (window.ends - window.begins).checked_div(hosts)?.max(1);
-    let passed = now - window.begins;
-    (passed.is_multiple_of(share) && passed / share < hosts).then(|| (window.id + passed / share) % hosts + 1)
+    let elapsed = now - window.begins;
+    (elapsed.is_multiple_of(share) && elapsed / share < hosts)
+        .then(|| (window.id + elapsed / share) % hosts + 1)
 }

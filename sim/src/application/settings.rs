@@ -39,7 +39,7 @@ impl Settings {
     }
 
     /// Returns the limit of the time with random faults, in milliseconds. It ends a test that injects them until it succeeds.
-    pub(super) fn faults_max(&self) -> u64 {
+    pub(super) fn fault_time_max(&self) -> u64 {
         millis(self.deadline).saturating_mul(10)
     }
 
@@ -87,13 +87,13 @@ impl Settings {
 /// Returns the configuration of node `id` before a test changes it. `addresses` are those of all nodes, from node 1 on.
 pub(super) fn initial_config(seed: Seed, id: u64, addresses: &[PeerName]) -> Config {
     let mut peers = addresses.to_vec();
-    let own = peers.remove(to_usize(id - 1));
-    let mut config = Config::new(node_id(id), own, peers.into_iter().collect());
+    let address = peers.remove(to_usize(id - 1));
+    let mut config = Config::new(node_id(id), address, peers.into_iter().collect());
     // With the defaults, no test would be long enough for a snapshot.
-    let mut stream = seed.stream("limits", 0);
+    let mut rng = seed.stream("limits", 0);
     let defaults = Limits::default();
-    config.limits.snapshot_entries = *pick(&mut stream, &[20, 200, defaults.snapshot_entries]);
-    config.limits.retained_entries = *pick(&mut stream, &[0, 20, defaults.retained_entries]);
+    config.limits.snapshot_entries = *pick(&mut rng, &[20, 200, defaults.snapshot_entries]);
+    config.limits.retained_entries = *pick(&mut rng, &[0, 20, defaults.retained_entries]);
     // There is no earlier cluster to wait for.
     config.limits.founding_delay = Duration::ZERO;
     config.partitioning = Some(Partitioning::default());

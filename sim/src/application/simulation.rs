@@ -15,7 +15,7 @@ use super::explanation::Explanation;
 use super::failure::{Failure, Source, describe_file};
 use super::invocation::{Invocation, selected_plan, selected_seeds};
 use super::journal::{Cause, Outcome};
-use super::plan::{FIRST_SCRIPTED, Plan, PlanError};
+use super::plan::{FIRST_SCRIPTED_ID, Plan, PlanError};
 use super::run::Runner;
 use super::scheduler::Test;
 use super::settings::Settings;
@@ -275,12 +275,12 @@ fn replay(
     let run = || runner.run_plan(plan, u64::MAX);
     let outcome = runner.warmed_up(run(), run);
     let has_reached_a_fault =
-        plan.faults.is_empty() || outcome.faults.iter().any(|begun| begun.id < FIRST_SCRIPTED);
+        plan.faults.is_empty() || outcome.faults.iter().any(|begun| begun.id < FIRST_SCRIPTED_ID);
     if !has_reached_a_fault && matches!(outcome.cause(), None | Some(Cause::NeverStarted)) {
         return Ok(None);
     }
     if outcome.defect.is_some() {
-        return Err(Failure::new(&Explanation::of_one_run(outcome), source, invocation));
+        return Err(Failure::new(&Explanation::without_reruns(outcome), source, invocation));
     }
     if matches!(source, Source::File(_)) {
         save_log(&outcome, &format!("seed-{}-replay", plan.seed), invocation);

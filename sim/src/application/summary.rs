@@ -43,38 +43,42 @@ impl Summary {
     /// [`sometimes`](super::Simulation::sometimes).
     #[must_use]
     pub fn seeds_with(&self, situation: &str) -> Option<u64> {
-        self.tally.situations.iter().find(|it| it.text == situation).map(|it| it.seeds)
+        self.tally
+            .situations
+            .iter()
+            .find(|candidate| candidate.text == situation)
+            .map(|candidate| candidate.seeds)
     }
 }
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tally = &self.tally;
-        write!(f, "{} passed, {} s simulated", counted(tally.seeds, "seed"), tally.simulated / 1000)?;
+        write!(f, "{} passed, {} s simulated", pluralize(tally.seeds, "seed"), tally.simulated / 1000)?;
         if tally.faults == 0 {
             f.write_str("; no faults")?;
         } else {
-            let faults = counted(tally.faults, "fault");
+            let faults = pluralize(tally.faults, "fault");
             let longest = tally.longest_fault / 1000;
             write!(f, "; {} of {faults} had an effect, for up to {longest} s", tally.effective_faults)?;
         }
-        write!(f, "; {}", counted(tally.restarts, "restart"))?;
+        write!(f, "; {}", pluralize(tally.restarts, "restart"))?;
         if tally.calls > 0 {
-            write!(f, "; {} of {} unanswered", tally.unanswered_calls, counted(tally.calls, "call"))?;
+            write!(f, "; {} of {} unanswered", tally.unanswered_calls, pluralize(tally.calls, "call"))?;
         }
         if tally.connections > 0 {
-            write!(f, "; {}", counted(tally.connections, "TCP connection"))?;
+            write!(f, "; {}", pluralize(tally.connections, "TCP connection"))?;
         }
         if tally.file_changes > 0 {
-            write!(f, "; {}", counted(tally.file_changes, "file change"))?;
+            write!(f, "; {}", pluralize(tally.file_changes, "file change"))?;
         }
         for situation in &tally.situations {
-            write!(f, "; {:?} in {}", situation.text, counted(situation.seeds, "seed"))?;
+            write!(f, "; {:?} in {}", situation.text, pluralize(situation.seeds, "seed"))?;
         }
         Ok(())
     }
 }
 
-fn counted(count: u64, noun: &str) -> String {
+fn pluralize(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

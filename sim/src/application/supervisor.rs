@@ -9,7 +9,7 @@ use rivven_cluster::rng::Seed;
 use super::context::Context;
 use super::host::Host;
 use super::journal::{Cause, Journal};
-use super::kernel::{Kernel, Trigger};
+use super::kernel::{CrashTrigger, Kernel};
 use super::lifetimes::Lifetimes;
 use super::log::seconds;
 use super::process::{Exit, Process};
@@ -30,7 +30,7 @@ pub(super) struct Supervisor {
     config: Option<Config>,
     running: Option<Running>,
     /// Number of processes so far.
-    started: u64,
+    process_count: u64,
     /// Time before which no process starts.
     restarts_at: u64,
     /// The error of the latest process that has returned one, with its time.
@@ -51,7 +51,7 @@ struct Running {
     process: Process,
     host: Host,
     /// Number of steps since SIGTERM.
-    terminating: Option<u64>,
+    steps_since_sigterm: Option<u64>,
     is_paused: bool,
     /// Number of steps so far.
     age: u64,
@@ -67,7 +67,7 @@ impl Supervisor {
             kernel: context.kernel(host),
             config,
             running: None,
-            started: 0,
+            process_count: 0,
             restarts_at: 0,
             last_error: None,
             lifetimes: Lifetimes::default(),
@@ -76,7 +76,7 @@ impl Supervisor {
     }
 
     pub(super) fn has_started(&self) -> bool {
-        self.started > 0
+        self.process_count > 0
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -88,24 +88,30 @@ impl Supervisor {
         if self.is_running() || now < self.restarts_at {
             return;
         }
-        self.started += 1;
+        self.process_count += 1;
         self.journal.event(self.lane(), Kind::Start, "the process starts");
-        if self.started > 1 {
+        if self.process_count > 1 {
             self.journal.count(|tally| tally.restarts += 1);
         }
         self.kernel.hardware.forget_faults();
         let host =
             Host::new(Arc::clone(&self.context), Arc::clone(&self.kernel), self.config.clone(), self.seed());
         let process = Process::start(self.lane(), &self.context, self.seed(), program(host.clone()));
-        self.running =
-            Some(Running { process, host, terminating: None, is_paused: false, age: 0, first_fault: None });
+        self.running = Some(Running {
+            process,
+            host,
+            steps_since_sigterm: None,
+            is_paused: false,
+            age: 0,
+            first_fault: None,
+        });
     }
 
     /// Runs the process for a millisecond, in which some fault is active if `has_fault`.
     pub(super) fn step(&mut self, now: u64, has_fault: bool) {
         let Some(running) = &mut self.running else { return };
         running.is_paused = false;
-        running.terminating = running.terminating.map(|steps| steps + 1);
+        running.steps_since_sigterm = running.steps_since_sigterm.map(|steps| steps + 1);
         if has_fault {
             running.first_fault.get_or_insert(running.age);
         }
@@ -124,14 +130,14 @@ impl Supervisor {
             }
             Some(Exit::Error(error)) => {
                 // A node that has halted has run.
-                if running.host.halt().is_none() {
+                if running.host.halt_reason().is_none() {
                     self.lifetimes.add_error(running.age, running.first_fault);
                 }
                 self.exit(now, &format!("the process exits with an error: {error}"));
                 self.journal.count(|tally| tally.observe(&error));
                 self.last_error = Some((now, error));
             }
-            None if running.terminating.is_some_and(|steps| steps > GRACE_PERIOD) => {
+            None if running.steps_since_sigterm.is_some_and(|steps| steps > GRACE_PERIOD) => {
                 let text = format!(
                     "the process of {} still runs {} s after SIGTERM",
                     self.journal.name_of(self.lane()),
@@ -156,10 +162,11 @@ impl Supervisor {
     /// Sends SIGTERM, unless the process has received it already.
     pub(super) fn terminate(&mut self, now: u64) {
         let lane = self.lane();
-        let Some(running) = self.running.as_mut().filter(|running| running.terminating.is_none()) else {
+        let Some(running) = self.running.as_mut().filter(|running| running.steps_since_sigterm.is_none())
+        else {
             return;
         };
-        running.terminating = Some(0);
+        running.steps_since_sigterm = Some(0);
         if running.host.send_sigterm() {
             self.journal.event(lane, Kind::Input, "SIGTERM");
         } else {
@@ -169,36 +176,36 @@ impl Supervisor {
         }
     }
 
-    /// Ends the process at once, or during a change of a file before the time `latest`.
+    /// Ends the process at once, or during a change of a file before the time `due`.
     ///
     /// A host that has no process can still lose its unsynced writes.
-    pub(super) fn crash(&mut self, window: &Window, cut: Cut, latest: u64) {
+    pub(super) fn crash(&mut self, window: &Window, cut: Cut, due: u64) {
         self.complete_crash();
-        self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due: latest });
-        let mut stream = self.context.site.seed.stream("crash", window.id);
-        let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < latest;
-        if can_wait && stream.chance(3, 4) {
-            let awaits_replacement = stream.chance(2, 3);
-            self.kernel.set_trigger(Some(Trigger {
+        self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due });
+        let mut rng = self.context.site.seed.stream("crash", window.id);
+        let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due;
+        if can_wait && rng.chance(3, 4) {
+            let awaits_replacement = rng.chance(2, 3);
+            self.kernel.set_crash_trigger(Some(CrashTrigger {
                 cut,
                 awaits_replacement,
-                skipped: *pick(&mut stream, &[0, 0, 1, 1, 2, 3, 4]),
+                changes_to_skip: *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]),
             }));
         } else {
             self.complete_crash();
         }
     }
 
-    /// Carries out a crash that has waited until `now`, or any if it `must_end`.
-    pub(super) fn end_wait(&mut self, now: u64, must_end: bool) {
-        if self.pending_crash.as_ref().is_some_and(|crash| must_end || crash.due <= now) {
+    /// Carries out a crash that has waited until `now`, or any if it `is_forced`.
+    pub(super) fn complete_crash_if_due(&mut self, now: u64, is_forced: bool) {
+        if self.pending_crash.as_ref().is_some_and(|crash| is_forced || crash.due <= now) {
             self.complete_crash();
         }
     }
 
     fn complete_crash(&mut self) {
         let Some(PendingCrash { window, cut, .. }) = self.pending_crash.take() else { return };
-        self.kernel.set_trigger(None);
+        self.kernel.set_crash_trigger(None);
         if self.is_running() {
             self.journal.event(self.lane(), Kind::End, "the process crashes");
             lock(&lock(&self.context.site.node_faults).effects).count(window.id, window.fault.kind());
@@ -218,10 +225,10 @@ impl Supervisor {
     }
 
     /// Describes what may be wrong with the host.
-    pub(super) fn troubles(&self) -> Vec<String> {
+    pub(super) fn describe_problems(&self) -> Vec<String> {
         let host = self.journal.name_of(self.lane());
         let mut lines = Vec::new();
-        match self.running.as_ref().map(|running| running.host.halt()) {
+        match self.running.as_ref().map(|running| running.host.halt_reason()) {
             Some(Some(halt)) => lines.push(format!(
                 "Node {} has halted ({halt}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
                 self.kernel.id
@@ -238,7 +245,7 @@ impl Supervisor {
             let at = seconds(*at);
             lines.push(format!(
                 "In {} processes of {host}, the last error was at {at}: {error}",
-                self.started
+                self.process_count
             ));
         }
         lines
@@ -250,7 +257,7 @@ impl Supervisor {
             self.lifetimes.add_kill(running.age);
         }
         self.cut_disk(cut);
-        Arc::clone(&self.journal).unobserved(self.lane(), || self.drop_process(cut));
+        Arc::clone(&self.journal).run_as_killed(self.lane(), || self.drop_process(cut));
     }
 
     fn exit(&mut self, now: u64, text: &str) {
@@ -258,7 +265,7 @@ impl Supervisor {
         let journal = Arc::clone(&self.journal);
         self.context.messages.release(self.kernel.id);
         // The destructors of its tasks can still flush their files.
-        journal.step(self.lane(), || journal.quietly(|| self.drop_process(Cut::Killed)));
+        journal.step(self.lane(), || journal.run_quietly(|| self.drop_process(Cut::Killed)));
         self.kernel.settle();
         self.cut_disk(Cut::Killed);
         self.delay_restart(now);
@@ -283,7 +290,7 @@ impl Supervisor {
 
     /// Returns the seed of the latest process.
     fn seed(&self) -> Seed {
-        self.context.site.seed.child("host", self.kernel.id).child("process", self.started)
+        self.context.site.seed.child("host", self.kernel.id).child("process", self.process_count)
     }
 
     fn lane(&self) -> Lane {

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use super::chaos::Chaos;
 use super::context::Context;
 use super::host::Host;
-use super::plan::FIRST_SCRIPTED;
+use super::plan::FIRST_SCRIPTED_ID;
 use super::process::Main;
 use super::resource::Resource;
 use super::schedule::Schedule;
@@ -44,14 +44,14 @@ pub(super) const RESTART_DELAY: Range<u64> = 100..1000;
 #[derive(Clone)]
 pub struct World {
     context: Arc<Context>,
-    pub(super) orders: Rc<RefCell<Orders>>,
+    pub(super) controls: Rc<RefCell<Controls>>,
 }
 
 /// Creates the `main` of a process.
 pub(super) type Program = Rc<dyn Fn(Host) -> Main>;
 
 /// What the test and the scheduler tell each other.
-pub(super) struct Orders {
+pub(super) struct Controls {
     /// The program of each host that has one.
     pub(super) programs: SortedMap<u64, Program>,
     pub(super) schedule: Schedule,
@@ -60,11 +60,11 @@ pub(super) struct Orders {
     /// The hosts that have one.
     pub(super) running: BTreeSet<u64>,
     pub(super) chaos: Chaos,
-    random: Stream,
-    restart_delays: Stream,
+    rng: Stream,
+    restart_delay_rng: Stream,
 }
 
-impl Orders {
+impl Controls {
     /// Checks whether a fault is active, or the test keeps a host down.
     pub(super) fn has_fault(&self) -> bool {
         !self.schedule.active().is_empty() || !self.stopped.is_empty()
@@ -73,16 +73,16 @@ impl Orders {
 
 impl World {
     pub(super) fn new(context: Arc<Context>, chaos: Chaos) -> World {
-        let orders = Orders {
+        let controls = Controls {
             programs: SortedMap::new(),
             schedule: Schedule::default(),
             stopped: BTreeSet::new(),
             running: BTreeSet::new(),
             chaos,
-            random: context.site.seed.stream("test", 0),
-            restart_delays: context.site.seed.stream("scripted crashes", 0),
+            rng: context.site.seed.stream("test", 0),
+            restart_delay_rng: context.site.seed.stream("scripted crashes", 0),
         };
-        World { context, orders: Rc::new(RefCell::new(orders)) }
+        World { context, controls: Rc::new(RefCell::new(controls)) }
     }
 
     /// Starts a program on every host of [`Simulation::new`](super::Simulation::new). It is the `main` of each process, so it runs
@@ -162,7 +162,7 @@ impl World {
     /// Returns a random number that follows from the seed.
     #[must_use]
     pub fn random(&self) -> u64 {
-        self.orders.borrow_mut().random.draw()
+        self.controls.borrow_mut().rng.draw()
     }
 
     /// Injects faults that follow from the seed, for this time. All of them have ended when this returns or is dropped.
@@ -172,7 +172,7 @@ impl World {
     /// `docs/test/services.md#faults` lists the faults. If the test fails, they are shrunk. All calls of a run together
     /// may last ten times its [deadline](super::Simulation::deadline).
     pub async fn random_faults(&self, duration: Duration) {
-        let _period = Period::begin(self, millis(duration));
+        let _period = PeriodGuard::begin(self, millis(duration));
         sleep(duration).await;
         // The scheduler ends the last faults after this step.
         sleep(Duration::from_millis(1)).await;
@@ -227,8 +227,8 @@ impl World {
     /// The host then stays down until [`restart`](Self::restart).
     pub async fn stop(&self, host: u64) {
         self.assert_exists(host);
-        self.orders.borrow_mut().stopped.insert(host);
-        while self.orders.borrow().running.contains(&host) {
+        self.controls.borrow_mut().stopped.insert(host);
+        while self.controls.borrow().running.contains(&host) {
             sleep(Duration::from_millis(1)).await;
         }
     }
@@ -236,7 +236,7 @@ impl World {
     /// [Stops](Self::stop) the process of a host, if it has one, and lets its supervisor start another one.
     pub async fn restart(&self, host: u64) {
         self.stop(host).await;
-        self.orders.borrow_mut().stopped.remove(&host);
+        self.controls.borrow_mut().stopped.remove(&host);
     }
 
     #[track_caller]
@@ -245,14 +245,17 @@ impl World {
             return host;
         }
         let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
-            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+            && name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character))
             && self.context.resolve(name).is_err();
         assert!(
             is_name,
             "{name:?} cannot name a host: begin with a letter, continue with letters, digits, `-`, `_` and `.`, and avoid \
              `test` and `localhost`"
         );
-        assert!(self.context.hosts() < NODES_MAX_LARGE, "a simulation has at most {NODES_MAX_LARGE} hosts");
+        assert!(
+            self.context.host_count() < NODES_MAX_LARGE,
+            "a simulation has at most {NODES_MAX_LARGE} hosts"
+        );
         let host = self.context.add_host(name.to_owned());
         self.context.journal.with_plan(|plan| plan.name_host(host, name));
         host
@@ -260,7 +263,7 @@ impl World {
 
     fn deploy(&self, host: u64, program: Program) {
         // Its destructor may use the world.
-        let _replaced = self.orders.borrow_mut().programs.insert(host, program);
+        let _replaced = self.controls.borrow_mut().programs.insert(host, program);
     }
 
     #[track_caller]
@@ -268,26 +271,26 @@ impl World {
         for host in fault.nodes() {
             self.assert_exists(host);
         }
-        self.orders.borrow_mut().schedule.add_scripted(self.context.journal.now(), u64::MAX, fault);
+        self.controls.borrow_mut().schedule.add_scripted(self.context.journal.now(), u64::MAX, fault);
     }
 
     #[track_caller]
     fn end_process(&self, host: u64, fault: Fault) {
         self.resume(host);
         let now = self.context.journal.now();
-        let mut orders = self.orders.borrow_mut();
-        let delay = orders.restart_delays.between(RESTART_DELAY.start, RESTART_DELAY.end);
-        orders.schedule.add_scripted(now, now + delay, fault);
+        let mut controls = self.controls.borrow_mut();
+        let delay = controls.restart_delay_rng.between(RESTART_DELAY.start, RESTART_DELAY.end);
+        controls.schedule.add_scripted(now, now + delay, fault);
     }
 
     fn end_scripted(&self, is_chosen: impl Fn(&Fault) -> bool) {
-        let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED && is_chosen(&window.fault);
-        self.orders.borrow_mut().schedule.end(self.context.journal.now(), is_chosen);
+        let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED_ID && is_chosen(&window.fault);
+        self.controls.borrow_mut().schedule.end(self.context.journal.now(), is_chosen);
     }
 
     #[track_caller]
     fn assert_exists(&self, host: u64) {
-        let hosts = self.context.hosts();
+        let hosts = self.context.host_count();
         assert!(
             (1..=hosts).contains(&host),
             "there is no host {host}: the simulation has hosts 1 to {hosts}"
@@ -297,7 +300,7 @@ impl World {
 
 impl fmt::Debug for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("World").field("hosts", &self.context.hosts()).finish_non_exhaustive()
+        f.debug_struct("World").field("hosts", &self.context.host_count()).finish_non_exhaustive()
     }
 }
 
@@ -310,21 +313,21 @@ fn boxed(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) ->
 }
 
 /// Ends a call of [`World::random_faults`] when it is dropped.
-struct Period<'a> {
+struct PeriodGuard<'a> {
     world: &'a World,
     number: u64,
 }
 
-impl Period<'_> {
-    fn begin(world: &World, length: u64) -> Period<'_> {
-        let Orders { chaos, schedule, .. } = &mut *world.orders.borrow_mut();
-        Period { world, number: chaos.begin(length, schedule) }
+impl PeriodGuard<'_> {
+    fn begin(world: &World, length: u64) -> PeriodGuard<'_> {
+        let Controls { chaos, schedule, .. } = &mut *world.controls.borrow_mut();
+        PeriodGuard { world, number: chaos.begin(length, schedule) }
     }
 }
 
-impl Drop for Period<'_> {
+impl Drop for PeriodGuard<'_> {
     fn drop(&mut self) {
-        let Orders { chaos, schedule, .. } = &mut *self.world.orders.borrow_mut();
+        let Controls { chaos, schedule, .. } = &mut *self.world.controls.borrow_mut();
         chaos.end(self.number, schedule);
     }
 }

@@ -10,7 +10,7 @@ use rivven_sim::kit::search::{each_seed, processors};
 use super::hunt::first_failure;
 
 /// One in so many seeds that have a trace runs twice.
-const REPEATED_EVERY: u64 = 16;
+const DETERMINISM_CHECK_INTERVAL: u64 = 16;
 
 /// A world whose runs are determined by a seed alone.
 pub struct Component<'a> {
@@ -73,12 +73,12 @@ impl Seeds {
         if self.hunt.is_some() {
             return first_failure(range, |seed| (world.play)(seed, false).violation).print();
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let found = Mutex::new((Counts::default(), Vec::new()));
         each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
             let mut outcome = (world.play)(seed, false);
             if outcome.trace != 0
-                && seed.is_multiple_of(REPEATED_EVERY)
+                && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL)
                 && (world.play)(seed, false) != outcome
             {
                 outcome.violation = Some("a second run of this seed differs".to_owned());
@@ -88,26 +88,31 @@ impl Seeds {
             found.1.extend(outcome.violation.map(|text| (seed, text)));
             true
         });
-        let (marks, mut broken) = found.into_inner().unwrap_or_default();
-        broken.sort_unstable();
+        let (marks, mut violations) = found.into_inner().unwrap_or_default();
+        violations.sort_unstable();
         for (name, count) in marks.iter() {
             println!("{count:>12} {name}");
         }
-        println!("{seeds} seeds in {:.1} s", began.elapsed().as_secs_f64());
-        let idle: Vec<&str> = marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-        let is_covered = idle.is_empty() || seeds < world.covering_seeds;
+        println!("{seeds} seeds in {:.1} s", started.elapsed().as_secs_f64());
+        let unreached: Vec<&str> =
+            marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
+        let is_covered = unreached.is_empty() || seeds < world.covering_seeds;
         if !is_covered {
-            println!("never happened: {}", idle.join(", "));
+            println!("never happened: {}", unreached.join(", "));
         }
-        Ok(report(world, &broken) && is_covered)
+        Ok(report(world, &violations) && is_covered)
     }
 }
 
-fn report(world: &Component<'_>, broken: &[(u64, String)]) -> bool {
-    for (seed, text) in broken {
+fn report(world: &Component<'_>, violations: &[(u64, String)]) -> bool {
+    for (seed, text) in violations {
         println!("seed {seed}: {text}");
-        println!("  replay: {} component {} --narrate --seed {seed}", super::cargo_run(), world.command);
+        println!(
+            "  replay: {} component {} --narrate --seed {seed}",
+            super::cargo_run_prefix(),
+            world.command
+        );
     }
-    println!("{}", if broken.is_empty() { "no violation" } else { "VIOLATED" });
-    broken.is_empty()
+    println!("{}", if violations.is_empty() { "no violation" } else { "VIOLATED" });
+    violations.is_empty()
 }

@@ -50,13 +50,13 @@ pub enum SmallWorldKind {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     match arguments.world {
         SmallWorldKind::Replicas => {
-            let given = parse(&arguments.allow, replica_budget)?;
-            let budgets = given.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
+            let custom = parse_budget(&arguments.allow, replica_budget)?;
+            let budgets = custom.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
             all(arguments, &budgets, replicas::small::Small::new)
         }
         SmallWorldKind::Members => {
-            let given = parse(&arguments.allow, member_budget)?;
-            let budgets = given.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
+            let custom = parse_budget(&arguments.allow, member_budget)?;
+            let budgets = custom.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
             all(arguments, &budgets, swim::small::Small::new)
         }
     }
@@ -70,11 +70,11 @@ fn all<B: Copy + core::fmt::Debug, W: SmallWorld>(
     if arguments.hunt {
         let end =
             arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX)).min(to_u64(budgets.len()) + 1);
-        let found = first_failure(arguments.from.min(end)..end, |number| {
-            let place = to_usize(number - 1);
-            explore(&world(budgets[place]), arguments.states).violation.map(|(_, text)| text)
+        let result = first_failure(arguments.from.min(end)..end, |number| {
+            let index = to_usize(number - 1);
+            explore(&world(budgets[index]), arguments.states).violation.map(|(_, text)| text)
         });
-        return found.print();
+        return result.print();
     }
     let mut is_clean = true;
     for budget in budgets {
@@ -105,10 +105,10 @@ fn parse<B: Default>(
 ) -> Result<Option<B>, String> {
     let mut budget = B::default();
     for text in allow {
-        let wrong =
+        let invalid =
             || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
-        let (name, count) = text.split_once('=').ok_or_else(wrong)?;
-        *count_of(&mut budget, name).ok_or_else(wrong)? = count.parse().map_err(|_| wrong())?;
+        let (name, count) = text.split_once('=').ok_or_else(invalid)?;
+        *count_of(&mut budget, name).ok_or_else(invalid)? = count.parse().map_err(|_| invalid())?;
     }
     Ok((!allow.is_empty()).then_some(budget))
 }

@@ -30,35 +30,35 @@ pub struct FlightArguments {
 pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Result<(bool, Caption), String> {
     let flight = load(path)?;
     let mut lines = about(path, &flight);
-    let (is_same, told, verdict) = match arguments.branch {
+    let (has_passed, result_lines, verdict) = match arguments.branch {
         None => {
             let played = replay(&flight, &mut trace);
-            (played.is_same(), ended(&flight, &played), verdict(&flight, &played))
+            (played.is_same(), describe_replay(&flight, &played), verdict(&flight, &played))
         }
         Some(input) => {
             let turn = Turn { input, then: Duration::from_secs(arguments.then) };
             let branched = branch(&flight, turn, &mut trace).map_err(|error| error.to_string())?;
             let verdict = branched.broken.clone().map(|text| Verdict { rule: "invariant".to_owned(), text });
-            (branched.broken.is_none(), turned(&branched, arguments), verdict)
+            (branched.broken.is_none(), describe_branch(&branched, arguments), verdict)
         }
     };
-    lines.extend(told);
+    lines.extend(result_lines);
     for line in &lines {
         println!("{line}");
     }
     println!("trace: {} records\ntrace-hash: {:016x}", trace.records(), trace.hash());
-    let mut command = format!("{} replay --flight {}", super::cargo_run(), path.display());
+    let mut command = format!("{} replay --flight {}", super::cargo_run_prefix(), path.display());
     if let Some(input) = arguments.branch {
         command = format!("{command} --branch {input} --then {}", arguments.then);
     }
     let title = format!("flight recording of node {}", flight.node());
-    Ok((is_same, Caption { title, command, about: lines, verdict }))
+    Ok((has_passed, Caption { title, command, about: lines, verdict }))
 }
 
 fn load(path: &Path) -> Result<Flight, String> {
-    let place = path.display();
-    let bytes = std::fs::read(path).map_err(|error| format!("cannot read {place}: {error}"))?;
-    decode_flight(&bytes).map_err(|error| format!("{place}: {error}"))
+    let file = path.display();
+    let bytes = std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}"))?;
+    decode_flight(&bytes).map_err(|error| format!("{file}: {error}"))
 }
 
 fn about(path: &Path, flight: &Flight) -> Vec<String> {
@@ -79,7 +79,7 @@ fn about(path: &Path, flight: &Flight) -> Vec<String> {
     ]
 }
 
-fn ended(flight: &Flight, played: &Played) -> Vec<String> {
+fn describe_replay(flight: &Flight, played: &Played) -> Vec<String> {
     let Played { ending, steps, outputs, unsaid } = played;
     let mut lines = vec![match ending {
         Ending::Same => format!("the replay matches the recording: {outputs} outputs in {steps} steps"),
@@ -117,7 +117,7 @@ fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
     Some(Verdict { rule: rule.to_owned(), text })
 }
 
-fn turned(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
+fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
     let Branched { lost, at, parting, unread, broken, standings: [now, then] } = branched;
     let number = arguments.branch.unwrap_or_default();
     let mut lines = vec![format!("omitting input {number} at {:.3} s: {}", at.as_secs_f64(), brief(lost))];

@@ -59,33 +59,35 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let play = |scenario: &Scenario| world::run(scenario, options());
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
-    let mut found = match &arguments.plan {
-        None => among_seeds(order),
+    let mut result = match &arguments.plan {
+        None => search_seeds(order),
         Some(path) => {
             let plan = super::load(path)?;
             let seeds = super::seed_range(order.from, order.seeds)?;
-            let fails = |seed| Some(play(&Scenario { seed, ..plan.clone() }).violation?.rule.to_string());
-            let found = first_failure(seeds, fails);
-            HuntResult { scenario: found.seed.map(|seed| Scenario { seed, ..plan }), ..found }
+            let violated_rule =
+                |seed| Some(play(&Scenario { seed, ..plan.clone() }).violation?.rule.to_string());
+            let result = first_failure(seeds, violated_rule);
+            HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..plan }), ..result }
         }
     };
     let started = Instant::now();
-    if let Some(scenario) = found.scenario.as_ref().filter(|_| arguments.runs > 0)
+    if let Some(scenario) = result.scenario.as_ref().filter(|_| arguments.runs > 0)
         && let Some(shrunk) = shrink(scenario, arguments.runs, &play)
     {
-        found.faults = Some(shrunk.scenario.faults.len());
-        found.scenario = Some(shrunk.scenario);
-        found.shrink_seconds = started.elapsed().as_secs_f64();
+        result.faults = Some(shrunk.scenario.faults.len());
+        result.scenario = Some(shrunk.scenario);
+        result.shrink_seconds = started.elapsed().as_secs_f64();
     }
-    found.print()
+    result.print()
 }
 
-fn among_seeds(order: Order) -> HuntResult {
+fn search_seeds(order: Order) -> HuntResult {
     let started = Instant::now();
     let played = AtomicU64::new(0);
     // Skipped seeds do not count.
-    let skips = order.only_on_disk || !order.only.is_empty();
-    let range = Order { seeds: order.seeds.saturating_mul(if skips { 1000 } else { 1 }), ..order.clone() };
+    let skips_seeds = order.only_on_disk || !order.only.is_empty();
+    let range =
+        Order { seeds: order.seeds.saturating_mul(if skips_seeds { 1000 } else { 1 }), ..order.clone() };
     let summary = sweep(&range, |_, _| played.fetch_add(1, Ordering::Relaxed) + 1 < order.seeds);
     let first = summary.violations.first();
     HuntResult {
@@ -103,13 +105,13 @@ fn among_seeds(order: Order) -> HuntResult {
 /// Runs seeds one by one until one fails. `play` returns the violation of a seed.
 pub fn first_failure(seeds: Range<u64>, play: impl Fn(u64) -> Option<String>) -> HuntResult {
     std::panic::set_hook(Box::new(|_| {}));
-    let began = Instant::now();
-    let found = seeds.clone().find_map(|seed| play(seed).map(|text| (seed, text)));
+    let started = Instant::now();
+    let failure = seeds.clone().find_map(|seed| play(seed).map(|text| (seed, text)));
     HuntResult {
-        seeds: found.as_ref().map_or(seeds.end, |(seed, _)| seed + 1) - seeds.start,
-        seed: found.as_ref().map(|(seed, _)| *seed),
-        rule: found.map(|(_, text)| text.lines().next().unwrap_or_default().to_owned()),
-        seconds: began.elapsed().as_secs_f64(),
+        seeds: failure.as_ref().map_or(seeds.end, |(seed, _)| seed + 1) - seeds.start,
+        seed: failure.as_ref().map(|(seed, _)| *seed),
+        rule: failure.map(|(_, text)| text.lines().next().unwrap_or_default().to_owned()),
+        seconds: started.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
         ..HuntResult::default()
     }

@@ -22,11 +22,11 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     };
     let shards = arguments.files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let count = shards.len();
-    let (order, summary, took) = merge(shards).map_err(|error| error.to_string())?;
+    let (order, summary, elapsed) = merge(shards).map_err(|error| error.to_string())?;
     println!("merged {count} shards; times are the sum over all shards");
     for (seed, violation) in &summary.violations {
         println!("seed {seed}: VIOLATION {violation}");
     }
-    super::sweep::print(&summary, &order, took, arguments.tables);
+    super::sweep::print(&summary, &order, elapsed, arguments.tables);
     Ok(summary.is_clean(order.world))
 }

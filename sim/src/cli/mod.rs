@@ -23,7 +23,7 @@ use rivven_sim::checkers::Rule;
 use rivven_sim::scenario::Scenario;
 
 /// Returns the source tree from which this binary was built.
-fn project() -> &'static Path {
+fn project_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
@@ -31,7 +31,7 @@ fn project() -> &'static Path {
 pub fn commit() -> String {
     let output = std::process::Command::new("git")
         .arg("-C")
-        .arg(project())
+        .arg(project_root())
         .args(["describe", "--always", "--exclude=*", "--dirty=, and changed since"])
         .output();
     let output = output.ok().filter(|output| output.status.success());
@@ -43,12 +43,12 @@ pub fn commit() -> String {
 
 /// Reads a scenario file, and warns of unknown fields.
 pub fn load(path: &Path) -> Result<Scenario, String> {
-    let place = path.display();
+    let file = path.display();
     let text = read(path)?;
     let text = text.trim_start_matches('\u{feff}');
-    let scenario = Scenario::parse(text).map_err(|error| format!("{place}: {error}"))?;
+    let scenario = Scenario::parse(text).map_err(|error| format!("{file}: {error}"))?;
     let warn =
-        |field: serde_ignored::Path<'_>| eprintln!("warning: {place}: the unknown field {field} is ignored");
+        |field: serde_ignored::Path<'_>| eprintln!("warning: {file}: the unknown field {field} is ignored");
     let _: Result<Scenario, _> =
         serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(text), warn);
     Ok(scenario)
@@ -65,12 +65,12 @@ pub fn save(path: &Path, text: &str) -> Result<(), String> {
 }
 
 /// Writes a file and creates its directory. An unchanged file keeps its timestamp, so cargo does not rebuild it.
-fn write_if_new(path: &Path, bytes: &[u8]) -> Result<(), String> {
-    if std::fs::read(path).is_ok_and(|found| found == bytes) {
+fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    if std::fs::read(path).is_ok_and(|existing| existing == bytes) {
         return Ok(());
     }
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(path, bytes));
+    let directory = path.parent().unwrap_or(Path::new("."));
+    let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, bytes));
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
@@ -80,7 +80,7 @@ fn ignore_flags(ignored: &[Rule]) -> String {
 }
 
 /// Returns the start of a command that runs this program. It keeps the profile, because another one takes minutes to build.
-fn cargo_run() -> &'static str {
+fn cargo_run_prefix() -> &'static str {
     let program = std::env::current_exe().unwrap_or_default();
     match program.parent().and_then(|directory| directory.file_name()?.to_str()) {
         Some("debug") => "cargo run --bin rivven-sim --",

@@ -53,10 +53,10 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
     let jobs = arguments.jobs.unwrap_or_else(processors);
     let named: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
-    let mut is_sound = true;
+    let mut has_passed = true;
     for commit in if named.is_empty() { &RELEASES[..] } else { &named } {
         let release = build(commit)?;
-        let began = Instant::now();
+        let started = Instant::now();
         let upgraded = AtomicU64::new(0);
         let failed = AtomicU64::new(0);
         each_seed(arguments.from..end, (1, 1), jobs, |seed| {
@@ -72,36 +72,36 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         });
         let upgraded = upgraded.into_inner();
         let failed = failed.into_inner();
-        let seconds = began.elapsed().as_secs_f64();
+        let seconds = started.elapsed().as_secs_f64();
         println!("{commit}: {upgraded} upgraded clusters in {seconds:.1} s, {failed} violations");
-        is_sound &= failed == 0 && upgraded > 0;
+        has_passed &= failed == 0 && upgraded > 0;
     }
-    Ok(is_sound)
+    Ok(has_passed)
 }
 
 /// Builds the program that runs a node of a release, unless it is there.
 fn build(commit: &str) -> Result<Release, String> {
-    let root = super::project();
-    let folder = root.join("target/releases").join(commit);
-    let tree = folder.join("tree");
+    let root = super::project_root();
+    let directory = root.join("target/releases").join(commit);
+    let tree = directory.join("tree");
     if !tree.join("Cargo.toml").exists() {
         std::fs::create_dir_all(&tree)
             .map_err(|error| format!("cannot create {}: {error}", tree.display()))?;
         check_out(root, commit, &tree)?;
     }
-    let write = |file: &str, text: &str| super::write_if_new(&folder.join(file), text.as_bytes());
+    let write = |file: &str, text: &str| super::write_if_changed(&directory.join(file), text.as_bytes());
     write("Cargo.toml", MANIFEST)?;
     write("examples/released_node/main.rs", include_str!("../../examples/released_node/main.rs"))?;
     write("src/cluster/releases/protocol.rs", include_str!("../cluster/releases/protocol.rs"))?;
-    if !folder.join("Cargo.lock").exists() {
-        std::fs::copy(tree.join("Cargo.lock"), folder.join("Cargo.lock"))
+    if !directory.join("Cargo.lock").exists() {
+        std::fs::copy(tree.join("Cargo.lock"), directory.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
     }
     let paths = ["src/state_machine.rs", "src/application/state_machine/mod.rs"].map(|path| tree.join(path));
     let machine = super::read(&paths[0]).or_else(|_| super::read(&paths[1]))?;
     let target = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(&folder).args([
+    cargo.current_dir(&directory).args([
         "rustc",
         "--quiet",
         "--release",
@@ -118,8 +118,8 @@ fn build(commit: &str) -> Result<Release, String> {
         }
     }
     eprintln!("building a node of {commit}");
-    succeed(&mut cargo)?;
-    let program = folder.join("released_node");
+    run_to_success(&mut cargo)?;
+    let program = directory.join("released_node");
     std::fs::copy(target.join("release/released_node"), &program).map_err(|error| error.to_string())?;
     release(program)
 }
@@ -139,16 +139,16 @@ fn check_out(root: &Path, commit: &str, tree: &Path) -> Result<(), String> {
     git.current_dir(root).args(["archive", commit]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut archive = git.spawn().map_err(|error| format!("cannot start git: {error}"))?;
     let files = archive.stdout.take().map_or_else(Stdio::null, Stdio::from);
-    let unpacked = succeed(Command::new("tar").arg("-x").arg("-C").arg(tree).stdin(files));
-    let done = archive.wait_with_output().map_err(|error| error.to_string())?;
-    if done.status.success() {
+    let unpacked = run_to_success(Command::new("tar").arg("-x").arg("-C").arg(tree).stdin(files));
+    let output = archive.wait_with_output().map_err(|error| error.to_string())?;
+    if output.status.success() {
         return unpacked;
     }
-    let text = String::from_utf8_lossy(&done.stderr).into_owned();
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
     Err(format!("git has no commit {commit}; fetch the whole history: {text}"))
 }
 
-fn succeed(command: &mut Command) -> Result<(), String> {
+fn run_to_success(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| format!("cannot start {command:?}: {error}"))?;
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy_owned(output.stderr)) }
 }

@@ -21,7 +21,7 @@ pub struct Arguments {
 /// Runs the seeds. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     match &arguments.scenario {
-        Some(name) => act(name, arguments.seeds.narrate),
+        Some(name) => run_scenario(name, arguments.seeds.narrate),
         None => arguments.seeds.run(&Component {
             command: &format!("replicas --steps {}", arguments.steps),
             play: &|seed, narrates| play(seed, arguments.steps, narrates),
@@ -32,7 +32,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 /// Runs the scenario with this name, or prints all names.
-fn act(name: &str, narrates: bool) -> Result<bool, String> {
+fn run_scenario(name: &str, narrates: bool) -> Result<bool, String> {
     if name == "list" {
         for scenario in SCENARIOS.iter() {
             println!("{}", scenario.name);

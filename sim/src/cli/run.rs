@@ -70,7 +70,7 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
     let flags = super::ignore_flags(&arguments.ignore);
-    let replay = format!("{} replay {}{flags}", super::cargo_run(), file.display());
+    let replay = format!("{} replay {}{flags}", super::cargo_run_prefix(), file.display());
     play(&super::load(file)?, &arguments.ignore, &arguments.outputs, &replay)
 }
 

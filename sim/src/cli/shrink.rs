@@ -40,13 +40,13 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let play =
         |scenario: &Scenario| world::run(scenario, Options { is_untraced: true, ..variation.options() });
     let saved = RefCell::new(Ok(()));
-    let keep = |best: &Shrunk| {
-        eprintln!("run {}: {}", best.runs, size(&best.scenario));
+    let save_best = |best: &Shrunk| {
+        eprintln!("run {}: {}", best.runs, describe_size(&best.scenario));
         *saved.borrow_mut() = super::save(&path, &best.scenario.to_text());
         saved.borrow().is_ok()
     };
     let jobs = arguments.jobs.unwrap_or_else(processors);
-    let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &play, &keep) else {
+    let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &play, &save_best) else {
         println!("no violation: there is nothing to shrink");
         return Ok(true);
     };
@@ -59,15 +59,20 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
     }
     println!("VIOLATION {}", shrunk.violation);
-    println!("after {} runs, {} are left of {}:", shrunk.runs, size(&shrunk.scenario), size(&scenario));
+    println!(
+        "after {} runs, {} are left of {}:",
+        shrunk.runs,
+        describe_size(&shrunk.scenario),
+        describe_size(&scenario)
+    );
     for window in &shrunk.scenario.faults {
         println!("  {:>6} to {:>6} ms  {}", window.begins, window.ends, window.fault);
     }
     let flags = super::ignore_flags(&variation.ignore);
-    println!("replay: {} replay {}{flags}", super::cargo_run(), path.display());
+    println!("replay: {} replay {}{flags}", super::cargo_run_prefix(), path.display());
     Ok(false)
 }
 
-fn size(Scenario { faults, shape, .. }: &Scenario) -> String {
+fn describe_size(Scenario { faults, shape, .. }: &Scenario) -> String {
     format!("{} faults, {} nodes, {} clients", faults.len(), shape.nodes, shape.clients)
 }

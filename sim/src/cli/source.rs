@@ -78,9 +78,11 @@ impl Variation {
     /// Checks that the world can have this number of nodes.
     pub fn check(&self) -> Result<(), String> {
         let world = self.world();
-        let most = Scenario::nodes_max(self.world());
-        match self.nodes.filter(|nodes| !(1..=most).contains(nodes)) {
-            Some(nodes) => Err(format!("--nodes is {nodes}, but the {world} world has 1 to {most} nodes")),
+        let nodes_max = Scenario::nodes_max(self.world());
+        match self.nodes.filter(|nodes| !(1..=nodes_max).contains(nodes)) {
+            Some(nodes) => {
+                Err(format!("--nodes is {nodes}, but the {world} world has 1 to {nodes_max} nodes"))
+            }
             None => Ok(()),
         }
     }
@@ -88,7 +90,7 @@ impl Variation {
     /// Returns the command that runs a seed again.
     pub fn replay(&self, scenario: &Scenario) -> String {
         let mut command =
-            format!("{} run --seed {} --world {}", super::cargo_run(), scenario.seed, scenario.world);
+            format!("{} run --seed {} --world {}", super::cargo_run_prefix(), scenario.seed, scenario.world);
         command.extend(self.nodes.map(|nodes| format!(" --nodes {nodes}")));
         command.extend(self.without.iter().map(|kind| format!(" --without {kind}")));
         command + &super::ignore_flags(&self.ignore)

@@ -95,7 +95,7 @@ pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let order = arguments.selection.order(arguments.seeds)?;
     let order = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..order };
-    let bar = progress(order.seeds / order.shard.1)?;
+    let bar = progress_bar(order.seeds / order.shard.1)?;
     let started = Instant::now();
     let is_cut_short = AtomicBool::new(false);
     let summary = sweep(&order, |scenario, report| {
@@ -133,16 +133,16 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 /// Prints a line for each tenth of a long sweep, if standard error is not a terminal.
-fn print_progress(done: u64, seeds: u64, took: Duration) {
+fn print_progress(done: u64, seeds: u64, elapsed: Duration) {
     let tenth = (seeds / 10).max(1);
-    if done.is_multiple_of(tenth) && took >= Duration::from_secs(30) {
-        let rate = in_float(done) / took.as_secs_f64();
+    if done.is_multiple_of(tenth) && elapsed >= Duration::from_secs(30) {
+        let rate = to_f64(done) / elapsed.as_secs_f64();
         eprintln!("{done} of {seeds} seeds, {rate:.1} seeds/s");
     }
 }
 
 /// Creates a progress bar, which is hidden if standard error is not a terminal.
-fn progress(seeds: u64) -> Result<ProgressBar, String> {
+fn progress_bar(seeds: u64) -> Result<ProgressBar, String> {
     let bar = if std::io::stderr().is_terminal() { ProgressBar::new(seeds) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left {msg}");
     bar.set_style(style.map_err(|error| error.to_string())?);
@@ -150,29 +150,29 @@ fn progress(seeds: u64) -> Result<ProgressBar, String> {
 }
 
 /// Prints the result of a sweep. It ends in five lines.
-pub fn print(summary: &Summary, order: &Order, took: Duration, has_tables: bool) {
+pub fn print(summary: &Summary, order: &Order, elapsed: Duration, shows_tables: bool) {
     let Summary { seeds, counts, violations, .. } = summary;
-    if has_tables {
+    if shows_tables {
         print_tables(summary, order.world);
     }
     if summary.is_covering() {
         print_gaps(summary, order.world);
     }
-    let wall = took.as_secs_f64();
-    let simulated = summary.simulated.as_secs_f64();
+    let real_seconds = elapsed.as_secs_f64();
+    let simulated_seconds = summary.simulated.as_secs_f64();
     println!(
-        "{seeds} seeds in {wall:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
+        "{seeds} seeds in {real_seconds:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
         order.world,
         order.from,
-        in_float(*seeds) / wall,
-        simulated / wall
+        to_f64(*seeds) / real_seconds,
+        simulated_seconds / real_seconds
     );
-    let each = |count: u64| in_float(count) / in_float((*seeds).max(1));
+    let per_seed = |count: u64| to_f64(count) / to_f64((*seeds).max(1));
     println!(
         "average per seed: {:.1} faults that had an effect, {:.1} elections, {:.1} restarts",
-        each(summary.effective_faults),
-        each(summary.elections),
-        each(summary.restarts)
+        per_seed(summary.effective_faults),
+        per_seed(summary.elections),
+        per_seed(summary.restarts)
     );
     println!("commands: {} acknowledged, {} failed, {} unknown", counts.done, counts.failed, counts.unknown);
     let marks = Mark::ALL.iter().filter(|mark| mark.is_of(order.world)).count();
@@ -227,7 +227,7 @@ fn print_tally(summary: &Summary) {
 
 /// Converts a count for rates and averages, which are rounded anyway.
 #[expect(clippy::as_conversions, reason = "there is no other way from u64 to f64")]
-fn in_float(count: u64) -> f64 {
+fn to_f64(count: u64) -> f64 {
     count as f64
 }
 

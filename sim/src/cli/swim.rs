@@ -66,12 +66,12 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         return Err(format!("--members must be at least 4, but is {members}"));
     }
     println!("{members} members, seed {seed}");
-    let mut missed = 0;
+    let mut unexpected = 0;
     let mut show = |gates: Vec<Gate>| {
         for gate in gates {
             let mark = if gate.holds { "  " } else { "!!" };
             println!("{mark} {:<66} {:<18} {}", gate.name, gate.expected, gate.measured);
-            missed += usize::from(!gate.holds);
+            unexpected += usize::from(!gate.holds);
         }
     };
     let all = Measurement::value_variants().iter();
@@ -86,19 +86,19 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     println!(
         "{}",
-        if missed == 0 {
+        if unexpected == 0 {
             "all results are as expected".to_owned()
         } else {
-            format!("{missed} results are not as expected")
+            format!("{unexpected} results are not as expected")
         }
     );
-    Ok(missed == 0)
+    Ok(unexpected == 0)
 }
 
 /// Returns the rows of one measurement.
-fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>) -> Vec<Gate> {
+fn measure(measurement: Measurement, members: usize, seed: u64, crashes: Option<usize>) -> Vec<Gate> {
     let is_large = members > 5000;
-    match what {
+    match measurement {
         Measurement::Speed => vec![speed(members, seed)],
         Measurement::Load => vec![quiet_load(members, seed)],
         Measurement::Detection => {
@@ -106,17 +106,17 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
         }
         Measurement::Mass => {
             // Each survivor suspects all others, which takes too much memory if thousands survive.
-            let shares = [1, 2, members / 10, members / 4, members / 2].into_iter();
+            let candidates = [1, 2, members / 10, members / 4, members / 2].into_iter();
             let survivors: BTreeSet<usize> =
-                shares.filter(|survivors| (1..=500).contains(survivors)).collect();
+                candidates.filter(|survivors| (1..=500).contains(survivors)).collect();
             survivors.into_iter().map(|survivors| theory::mass_failure(members, survivors, seed)).collect()
         }
         Measurement::News => vec![dissemination(members, if is_large { 3 } else { 20 }, seed)],
         Measurement::Join => join(members, seed),
         // The longer separation lets each half declare the other one dead.
         Measurement::Merge => {
-            let cuts: &[u64] = if members <= 1000 { &[60, 150] } else { &[60] };
-            cuts.iter().flat_map(|cut| merge(members, *cut, seed)).collect()
+            let partition_lengths: &[u64] = if members <= 1000 { &[60, 150] } else { &[60] };
+            partition_lengths.iter().flat_map(|seconds| merge(members, *seconds, seed)).collect()
         }
         Measurement::Churn => theory::churn(members, if is_large { 1 } else { 3 }, seed),
     }
@@ -124,27 +124,27 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
 
 /// Shortest real time of the speed measurement. A small world simulates ten seconds in a few milliseconds, which is too
 /// short to measure.
-const SPEED_TIME: Duration = Duration::from_secs(2);
+const SPEED_MEASUREMENT_MIN: Duration = Duration::from_secs(2);
 
 /// Measures how fast a quiet cluster of this size is simulated.
 fn speed(members: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(2));
-    let began = Instant::now();
+    let started = Instant::now();
     let events = world.events;
     let mut seconds = 0.0;
-    while began.elapsed() < SPEED_TIME {
+    while started.elapsed() < SPEED_MEASUREMENT_MIN {
         world.run_for(Duration::from_secs(10));
         seconds += 10.0;
     }
-    let took = began.elapsed().as_secs_f64();
-    let per_period = took * 1e6 / seconds / f64::from(saturating_u32(members));
+    let elapsed = started.elapsed().as_secs_f64();
+    let micros_per_member_period = elapsed * 1e6 / seconds / f64::from(saturating_u32(members));
     Gate {
         name: "simulated seconds per second, idle".to_owned(),
         expected: "(reported)".to_owned(),
         measured: format!(
-            "{:.0}, {} events; {per_period:.2} us per member and period, including the simulator; {}",
-            seconds / took,
+            "{:.0}, {} events; {micros_per_member_period:.2} us per member and period, including the simulator; {}",
+            seconds / elapsed,
             world.events - events,
             peak_memory()
         ),

@@ -76,7 +76,7 @@ pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
 pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
     let name = name_of(&Path::new("/").join(path))?;
-    for end in name.match_indices('/').map(|(place, _)| place).chain([name.len()]) {
+    for end in name.match_indices('/').map(|(index, _)| index).chain([name.len()]) {
         if !volume.find(&name[..end])?.is_some_and(|found| found.is_dir()) {
             create_named(&volume, &name[..end])?;
         }

@@ -152,7 +152,7 @@ impl File {
 
     /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
-        let file = self.writable(length)?;
+        let file = self.writable_file(length)?;
         let text = format!("sets the length of {} to {length}", self.0.name);
         self.0.volume.change(Change::Replacement, &text, |_| lock(file).set_length(length))
     }
@@ -175,7 +175,7 @@ impl File {
         }
     }
 
-    fn regular(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
+    fn regular_file(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
         let file = self.0.file.as_ref().ok_or_else(|| error(ErrorKind::IsADirectory, &self.0.name))?;
         if !is_permitted {
             return Err(io::Error::other(format!("{} is not open for {access}", self.0.name)));
@@ -184,17 +184,17 @@ impl File {
     }
 
     /// Returns the file for a change that extends it to `length` at most.
-    fn writable(&self, length: u64) -> io::Result<&Mutex<SimFile>> {
+    fn writable_file(&self, length: u64) -> io::Result<&Mutex<SimFile>> {
         if length > LENGTH_MAX {
             return Err(error(ErrorKind::FileTooLarge, &self.0.name));
         }
-        self.regular(self.0.options.is_writable(), "writing")
+        self.regular_file(self.0.options.is_writable(), "writing")
     }
 }
 
 impl FileExt for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let file = self.regular(self.0.options.read, "reading")?;
+        let file = self.regular_file(self.0.options.read, "reading")?;
         let length = buffer.len().min(to_usize(self.length_of(file)?.saturating_sub(offset)));
         if length > 0 {
             lock(file).read(offset, &mut buffer[..length])?;
@@ -205,7 +205,7 @@ impl FileExt for File {
     /// As on Linux, a file that is open for appending ignores the offset.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let offset = if self.0.options.append { self.metadata()?.len() } else { offset };
-        let file = self.writable(offset.saturating_add(to_u64(bytes.len())))?;
+        let file = self.writable_file(offset.saturating_add(to_u64(bytes.len())))?;
         if !bytes.is_empty() {
             let text = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.name);
             self.0.volume.change(Change::Update, &text, |_| lock(file).write(offset, bytes))?;

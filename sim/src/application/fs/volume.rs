@@ -156,7 +156,7 @@ impl Volume {
         if journal.is_quiet() {
             return work(folder);
         }
-        kernel.note_activity(journal.now());
+        kernel.record_activity(journal.now());
         journal.count(|tally| tally.file_changes += 1);
         let lane = lane_of(kernel.id);
         if let Some(cut) = kernel.count_change(change == Change::Replacement) {
@@ -172,10 +172,10 @@ impl Volume {
         }
         let result = work(folder);
         match &result {
-            Ok(()) => journal.detail(lane, text),
+            Ok(()) => journal.detail_event(lane, text),
             Err(error) => {
                 lock(&context.site.node_faults).write_failed(kernel.id);
-                journal.detail(lane, &format!("{text}: {error}"));
+                journal.detail_event(lane, &format!("{text}: {error}"));
             }
         }
         result

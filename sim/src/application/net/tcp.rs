@@ -125,7 +125,7 @@ impl TcpStream {
 
     fn send(&self, cx: &task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.context.journal.stop_if_interrupted();
-        self.context.kernel(self.endpoint.id.host).note_activity(self.context.journal.now());
+        self.context.kernel(self.endpoint.id.host).record_activity(self.context.journal.now());
         self.context.connections.poll_write(self.endpoint.id, cx, bytes)
     }
 

@@ -104,7 +104,7 @@ impl UdpSocket {
         }
         self.context.journal.stop_if_interrupted();
         let now = self.context.journal.now();
-        self.context.kernel(self.host).note_activity(now);
+        self.context.kernel(self.host).record_activity(now);
         if self.context.host_at(self.host, target.ip()) == Some(self.host) {
             // No fault reaches the loopback interface.
             let from = SocketAddr::new(target.ip(), self.address.port());
@@ -130,7 +130,7 @@ impl UdpSocket {
 
     /// Waits for a datagram, and returns its length and its sender. What exceeds the buffer is lost. This never fails.
     pub async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let _turn = self.receiver.lock().await;
+        let _guard = self.receiver.lock().await;
         let mut meta = [RecvMeta::default()];
         loop {
             poll_fn(|cx| self.socket.poll_recv(cx, &mut [IoSliceMut::new(buffer)], &mut meta)).await?;

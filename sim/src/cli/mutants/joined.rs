@@ -22,13 +22,13 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use super::list::Mutant;
 
 /// Variable that selects a mutant by its ID. Without it, the program has no mutant.
-pub const VARIABLE: &str = "RIVVEN_MUTANT";
+pub const MUTANT_VARIABLE: &str = "RIVVEN_MUTANT";
 
 /// Returns the text of a file with these mutants in it.
 pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
     let mut bodies: BTreeMap<usize, (Range<usize>, Vec<&Mutant>)> = BTreeMap::new();
     for mutant in mutants {
-        let range = mutant.place_in(text)?;
+        let range = mutant.range_in(text)?;
         let file = mutant.file.display();
         let tokens: TokenStream = text.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
         let Some(body) = body_around(tokens, &range).or(mutant.expression.then_some(range)) else {
@@ -40,52 +40,54 @@ pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
         bodies.entry(body.start).or_insert((body, Vec::new())).1.push(mutant);
     }
     let mut joined = String::new();
-    let mut copied = 0;
+    let mut copied_until = 0;
     for (body, mutants) in bodies.into_values() {
         let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
-        joined += &text[copied..body.start];
+        joined += &text[copied_until..body.start];
         joined += "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
         joined += &format!(
-            "let id = std::env::var({VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| id == *it) }});\n"
+            "let id = std::env::var({MUTANT_VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| id == *it) }});\n"
         );
         joined += "match *MUTANT {\n";
         for (number, mutant) in mutants.iter().enumerate() {
-            let range = mutant.place_in(text)?;
+            let range = mutant.range_in(text)?;
             let before = &text[body.start..range.start];
             let after = &text[range.end..body.end];
             joined += &format!("#[allow(warnings)] Some({number}) => {before}{}{after},\n", mutant.replace);
         }
         joined += &format!("_ => {}\n}} }}", &text[body.clone()]);
-        copied = body.end;
+        copied_until = body.end;
     }
-    Ok(joined + &text[copied..])
+    Ok(joined + &text[copied_until..])
 }
 
 /// Returns the position of the body of the outermost function around `range`, with its braces. `None` if there is none, or
 /// if it cannot have several bodies.
 fn body_around(tokens: TokenStream, range: &Range<usize>) -> Option<Range<usize>> {
     let mut is_function = false;
-    let mut is_single = false;
+    let mut needs_single_body = false;
     for token in tokens {
         match token {
             TokenTree::Ident(word) if word == "fn" => is_function = true,
             // The arguments are a group of their own, so an `impl` after `fn` belongs to the returned type.
-            TokenTree::Ident(word) if word == "const" || (word == "impl" && is_function) => is_single = true,
-            TokenTree::Punct(mark) if mark.as_char() == ';' => {
+            TokenTree::Ident(word) if word == "const" || (word == "impl" && is_function) => {
+                needs_single_body = true
+            }
+            TokenTree::Punct(punct) if punct.as_char() == ';' => {
                 is_function = false;
-                is_single = false;
+                needs_single_body = false;
             }
             TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
                 let body = group.span().byte_range();
                 if body.start < range.start && range.end < body.end {
-                    return match (is_function, is_single) {
+                    return match (is_function, needs_single_body) {
                         (true, true) => None,
                         (true, false) => Some(body),
                         (false, _) => body_around(group.stream(), range),
                     };
                 }
                 is_function = false;
-                is_single = false;
+                needs_single_body = false;
             }
             TokenTree::Group(_) | TokenTree::Ident(_) | TokenTree::Punct(_) | TokenTree::Literal(_) => {}
         }
@@ -128,7 +130,7 @@ mod tests {
         assert!(text.contains(r#"["not-75", "not-76"]"#));
         assert!(text.contains("(0) => { fn within() -> u32 { 9 } within() + 76 }"));
         assert!(text.contains("(1) => { fn within() -> u32 { 75 } within() + 9 }"));
-        assert_eq!(text.matches(VARIABLE).count(), 2, "each function selects once");
+        assert_eq!(text.matches(MUTANT_VARIABLE).count(), 2, "each function selects once");
         assert!(text.parse::<TokenStream>().is_ok());
     }
 

@@ -48,18 +48,18 @@ pub(super) struct Mutant {
 
 impl Mutant {
     /// Returns whether the runs of its world are scenarios.
-    pub(super) fn is_of_cluster(&self) -> bool {
+    pub(super) fn has_cluster_world(&self) -> bool {
         [WorldKind::Pure, WorldKind::Turmoil].iter().any(|world| world.to_string() == self.world)
     }
 
     /// Returns the position of the text that it replaces. A mutant that no longer fits the code is an error.
-    pub(super) fn place_in(&self, text: &str) -> Result<Range<usize>, String> {
-        let places: Vec<usize> = text.match_indices(&self.find).map(|(start, _)| start).collect();
-        let [start] = places[..] else {
+    pub(super) fn range_in(&self, text: &str) -> Result<Range<usize>, String> {
+        let starts: Vec<usize> = text.match_indices(&self.find).map(|(start, _)| start).collect();
+        let [start] = starts[..] else {
             return Err(format!(
                 "mutant {} no longer applies: its `find` text occurs {} times in {}, but must occur once",
                 self.id,
-                places.len(),
+                starts.len(),
                 self.file.display()
             ));
         };
@@ -77,7 +77,8 @@ pub(super) fn select<'a>(all: &'a [Mutant], ids: &[String]) -> Result<Vec<&'a Mu
     if ids.is_empty() {
         return Ok(all.iter().collect());
     }
-    let find =
-        |id: &String| all.iter().find(|it| it.id == *id).ok_or(format!("the list has no mutant called {id}"));
+    let find = |id: &String| {
+        all.iter().find(|mutant| mutant.id == *id).ok_or(format!("the list has no mutant called {id}"))
+    };
     ids.iter().map(find).collect()
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::joined::join;
 use super::list::Mutant;
-use crate::cli::{read, write_if_new};
+use crate::cli::{read, write_if_changed};
 
 /// Names of the files and directories that are not copied.
 const SKIPPED: [&str; 2] = [".git", "target"];
@@ -14,7 +14,7 @@ const SKIPPED: [&str; 2] = [".git", "target"];
 /// Copies the tree at `root` with these mutants in it, and returns the path of the copy.
 ///
 /// A file that has not changed keeps its timestamp, so cargo does not build it again.
-pub(super) fn copy_with(root: &Path, mutants: &[Mutant]) -> Result<PathBuf, String> {
+pub(super) fn copy_with_mutants(root: &Path, mutants: &[Mutant]) -> Result<PathBuf, String> {
     let mut by_file: BTreeMap<PathBuf, Vec<&Mutant>> = BTreeMap::new();
     for mutant in mutants {
         by_file.entry(root.join(&mutant.file)).or_default().push(mutant);
@@ -47,21 +47,21 @@ pub(super) fn build(copy: &Path) -> Result<PathBuf, String> {
 
 /// Makes `to` a copy of a file or a directory, except that the files in `replaced` get another text.
 fn mirror(from: &Path, to: &Path, replaced: &BTreeMap<PathBuf, String>) -> Result<(), String> {
-    let failed =
+    let describe_error =
         |error: std::io::Error| format!("cannot copy {} to {}: {error}", from.display(), to.display());
     if let Some(text) = replaced.get(from) {
-        return write_if_new(to, text.as_bytes());
+        return write_if_changed(to, text.as_bytes());
     }
     if !from.is_dir() {
-        return write_if_new(to, &std::fs::read(from).map_err(failed)?);
+        return write_if_changed(to, &std::fs::read(from).map_err(describe_error)?);
     }
-    std::fs::create_dir_all(to).map_err(failed)?;
-    for name in names(to).map_err(failed)?.into_iter().filter(|name| !from.join(name).exists()) {
+    std::fs::create_dir_all(to).map_err(describe_error)?;
+    for name in names(to).map_err(describe_error)?.into_iter().filter(|name| !from.join(name).exists()) {
         let stale = to.join(name);
         if stale.is_dir() { std::fs::remove_dir_all(stale) } else { std::fs::remove_file(stale) }
-            .map_err(failed)?;
+            .map_err(describe_error)?;
     }
-    for name in names(from).map_err(failed)? {
+    for name in names(from).map_err(describe_error)? {
         mirror(&from.join(&name), &to.join(&name), replaced)?;
     }
     Ok(())
@@ -80,11 +80,11 @@ mod tests {
 
     #[test]
     fn copy_follows_its_source_and_keeps_its_own_build() {
-        let folder = tempfile::tempdir().unwrap();
-        let from = folder.path().join("from");
-        let to = folder.path().join("to");
+        let directory = tempfile::tempdir().unwrap();
+        let from = directory.path().join("from");
+        let to = directory.path().join("to");
         for file in [from.join("old/mod.rs"), from.join("kept.rs"), to.join("target/build")] {
-            write_if_new(&file, b"one").unwrap();
+            write_if_changed(&file, b"one").unwrap();
         }
         mirror(&from, &to, &BTreeMap::new()).unwrap();
         std::fs::remove_dir_all(from.join("old")).unwrap();

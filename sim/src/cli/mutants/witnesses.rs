@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::list::Mutant;
 use crate::cli::hunt::HuntResult;
-use crate::cli::{read, write_if_new};
+use crate::cli::{read, write_if_changed};
 
 /// A run in the world of a mutant.
 #[derive(Clone, Deserialize, PartialEq, Serialize)]
@@ -37,11 +37,11 @@ pub(super) struct Witnesses {
 
 impl Witness {
     /// Returns the run that has detected a mutant, if one has.
-    pub(super) fn of(mutant: &Mutant, found: &HuntResult) -> Option<Witness> {
-        if mutant.is_of_cluster() {
-            found.scenario.clone().map(Box::new).map(Witness::Scenario)
+    pub(super) fn of(mutant: &Mutant, result: &HuntResult) -> Option<Witness> {
+        if mutant.has_cluster_world() {
+            result.scenario.clone().map(Box::new).map(Witness::Scenario)
         } else {
-            found.seed.map(Witness::Seed)
+            result.seed.map(Witness::Seed)
         }
     }
 }
@@ -54,9 +54,9 @@ impl Witnesses {
         for line in serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter() {
             let line: Line = line.map_err(|error| format!("{}: {error}", path.display()))?;
             let is_scenario = matches!(line.witness, Witness::Scenario(_));
-            let detected = mutants
-                .iter()
-                .filter(|it| line.mutants.contains(&it.id) && it.is_of_cluster() == is_scenario);
+            let detected = mutants.iter().filter(|mutant| {
+                line.mutants.contains(&mutant.id) && mutant.has_cluster_world() == is_scenario
+            });
             by_mutant.extend(detected.map(|mutant| (mutant.id.clone(), line.witness.clone())));
         }
         Ok(Witnesses { path, by_mutant })
@@ -81,6 +81,6 @@ impl Witnesses {
             }
         }
         let text = |line| serde_json::to_string(line).expect("a line has only plain fields") + "\n";
-        write_if_new(&self.path, lines.iter().map(text).collect::<String>().as_bytes())
+        write_if_changed(&self.path, lines.iter().map(text).collect::<String>().as_bytes())
     }
 }

@@ -13,7 +13,7 @@ use rivven_sim::scenario::Scenario;
 use tempfile::NamedTempFile;
 
 use super::arguments::Arguments;
-use super::joined::VARIABLE;
+use super::joined::MUTANT_VARIABLE;
 use super::list::Mutant;
 use super::witnesses::Witness;
 use crate::cli::hunt::HuntResult;
@@ -24,53 +24,53 @@ const ABLATION_SEEDS: u64 = 100;
 const COMPONENT_SEEDS: u64 = 200;
 
 /// Searches for failing runs in processes of that simulator, each on one thread.
-pub(super) struct Hunter<'a> {
+pub(super) struct Runner<'a> {
     simulator: PathBuf,
     arguments: &'a Arguments,
     /// The witnesses that have passed without a mutant, each with its world.
-    sound: Mutex<Vec<(String, Witness)>>,
+    passed_controls: Mutex<Vec<(String, Witness)>>,
 }
 
-impl Hunter<'_> {
-    pub(super) fn new(simulator: PathBuf, arguments: &Arguments) -> Result<Hunter<'_>, String> {
+impl Runner<'_> {
+    pub(super) fn new(simulator: PathBuf, arguments: &Arguments) -> Result<Runner<'_>, String> {
         crate::cli::seed_range(arguments.from, arguments.seeds)?;
-        Ok(Hunter { simulator, arguments, sound: Mutex::default() })
+        Ok(Runner { simulator, arguments, passed_controls: Mutex::default() })
     }
 
     /// Runs a witness with its mutant.
     pub(super) fn replay(&self, mutant: &Mutant, witness: &Witness) -> Result<HuntResult, String> {
-        self.run_witness(self.with(mutant), witness)
+        self.run_witness(self.mutant_command(mutant), witness)
     }
 
     /// Checks that a witness passes without any mutant. Otherwise its failure proves nothing.
-    pub(super) fn control(&self, mutant: &Mutant, witness: &Witness) -> Result<(), String> {
+    pub(super) fn check_control_run(&self, mutant: &Mutant, witness: &Witness) -> Result<(), String> {
         let run = (mutant.world.clone(), witness.clone());
-        if lock(&self.sound).contains(&run) {
+        if lock(&self.passed_controls).contains(&run) {
             return Ok(());
         }
-        let mut command = self.hunt(mutant);
-        command.env_remove(VARIABLE);
+        let mut command = self.base_command(mutant);
+        command.env_remove(MUTANT_VARIABLE);
         if let HuntResult { seed: Some(seed), rule: Some(rule), .. } = self.run_witness(command, witness)? {
             return Err(format!(
                 "its witness, seed {seed}, fails without any mutant; fix that first: {rule}"
             ));
         }
-        lock(&self.sound).push(run);
+        lock(&self.passed_controls).push(run);
         Ok(())
     }
 
     /// Runs the plan of a scenario with other seeds.
     pub(super) fn reseed(&self, mutant: &Mutant, scenario: &Scenario) -> Result<HuntResult, String> {
-        let mut command = self.with(mutant);
+        let mut command = self.mutant_command(mutant);
         let _file = pass_plan(&mut command, scenario)?;
         self.run(command, self.arguments.from, self.arguments.seeds.div_ceil(10))
     }
 
     /// Runs new seeds.
     pub(super) fn search(&self, mutant: &Mutant) -> Result<HuntResult, String> {
-        let mut command = self.with(mutant);
+        let mut command = self.mutant_command(mutant);
         let Arguments { from, seeds, runs, .. } = self.arguments;
-        if !mutant.is_of_cluster() {
+        if !mutant.has_cluster_world() {
             return self.run(command, 1, seeds.saturating_mul(COMPONENT_SEEDS));
         }
         command.args(["--world", &mutant.world, "--runs", &runs.to_string()]);
@@ -80,16 +80,16 @@ impl Hunter<'_> {
     }
 
     /// Runs new seeds of a cluster world without one kind of fault.
-    pub(super) fn without(&self, mutant: &Mutant, kind: FaultKind) -> Result<HuntResult, String> {
-        let mut command = self.with(mutant);
+    pub(super) fn search_without(&self, mutant: &Mutant, kind: FaultKind) -> Result<HuntResult, String> {
+        let mut command = self.mutant_command(mutant);
         command.args(["--world", &mutant.world, "--runs=0", "--without", kind.name()]);
         self.run(command, self.arguments.from, self.arguments.seeds.min(ABLATION_SEEDS))
     }
 
     /// Returns the command that hunts in the world of a mutant.
-    fn hunt(&self, mutant: &Mutant) -> Command {
+    fn base_command(&self, mutant: &Mutant) -> Command {
         let mut command = Command::new(&self.simulator);
-        if mutant.is_of_cluster() {
+        if mutant.has_cluster_world() {
             command.args(["hunt", "--jobs=1"]);
         } else {
             command.args(mutant.world.split(' ')).arg("--hunt");
@@ -98,9 +98,11 @@ impl Hunter<'_> {
     }
 
     /// The same with the mutant enabled.
-    fn with(&self, mutant: &Mutant) -> Command {
-        let mut command = self.hunt(mutant);
-        command.env(VARIABLE, &mutant.id).args(mutant.ignore.iter().map(|rule| format!("--ignore={rule}")));
+    fn mutant_command(&self, mutant: &Mutant) -> Command {
+        let mut command = self.base_command(mutant);
+        command
+            .env(MUTANT_VARIABLE, &mutant.id)
+            .args(mutant.ignore.iter().map(|rule| format!("--ignore={rule}")));
         command
     }
 
@@ -117,28 +119,29 @@ impl Hunter<'_> {
     /// Runs a hunt, and stops it at the time limit, since a mutant may hang.
     fn run(&self, mut command: Command, from: u64, seeds: u64) -> Result<HuntResult, String> {
         command.args([format!("--from={from}"), format!("--seeds={seeds}")]);
-        let failed = |error: std::io::Error| format!("cannot run {}: {error}", self.simulator.display());
-        let mut child = command.stdout(Stdio::piped()).spawn().map_err(failed)?;
+        let describe_error =
+            |error: std::io::Error| format!("cannot run {}: {error}", self.simulator.display());
+        let mut child = command.stdout(Stdio::piped()).spawn().map_err(describe_error)?;
         let started = Instant::now();
         let limit = self.arguments.minutes;
         // The output of a hunt fits into the pipe, so the child never waits for a reader.
-        while child.try_wait().map_err(failed)?.is_none() {
+        while child.try_wait().map_err(describe_error)?.is_none() {
             if started.elapsed() > limit {
-                child.kill().and_then(|()| child.wait()).map_err(failed)?;
+                child.kill().and_then(|()| child.wait()).map_err(describe_error)?;
                 return Err(format!("the search was stopped after {limit:?}"));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
-        let output = child.wait_with_output().map_err(failed)?;
+        let output = child.wait_with_output().map_err(describe_error)?;
         serde_json::from_slice(&output.stdout).map_err(|_| format!("the search ended with {}", output.status))
     }
 }
 
 /// Makes a hunt run the plan of a scenario. The file must outlive it.
 fn pass_plan(command: &mut Command, scenario: &Scenario) -> Result<NamedTempFile, String> {
-    let failed = |error: std::io::Error| format!("cannot write a temporary file: {error}");
-    let mut file = NamedTempFile::new().map_err(failed)?;
-    file.write_all(scenario.to_line().as_bytes()).map_err(failed)?;
+    let describe_error = |error: std::io::Error| format!("cannot write a temporary file: {error}");
+    let mut file = NamedTempFile::new().map_err(describe_error)?;
+    file.write_all(scenario.to_line().as_bytes()).map_err(describe_error)?;
     command.args(["--runs=0", "--plan"]).arg(file.path());
     Ok(file)
 }

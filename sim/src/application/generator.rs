@@ -25,37 +25,37 @@ use core::ops::Range;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 
-use super::plan::{OF_PROCESSES, OTHERS, Plan};
+use super::plan::{OTHER_KINDS, PROCESS_KINDS, Plan};
 use super::schedule::PAUSE_DELAY_MAX;
 use crate::kit::faults::bursts::{self, collide};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
 use crate::kit::runtime::choice::pick;
 
 /// The lengths of short faults.
-const SHORT: [Range<u64>; 4] = [5..150, 150..2000, 2000..6000, 4000..10_000];
+const SHORT_LENGTHS: [Range<u64>; 4] = [5..150, 150..2000, 2000..6000, 4000..10_000];
 /// The scale that outlasts a lease or a request of 10 s, and the failover after it.
-const LEASE_SCALE: u64 = 14_000;
+const OUTLASTS_LEASE: u64 = 14_000;
 /// The scale that outlasts the 30 s for which a producer retries.
-const RETRY_SCALE: u64 = 36_000;
+const OUTLASTS_RETRIES: u64 = 36_000;
 /// Time in which a cluster forms and its application begins to work.
-const STARTUP: u64 = 2500;
+const STARTUP_TIME: u64 = 2500;
 /// Longest time for which a long fault waits until a host is busy. A lease of 10 s expires within it.
-const RECOVERY: u64 = 12_000;
+const BUSY_HOST_TIMEOUT: u64 = 12_000;
 /// Shortest fault that a takeover ends. A pause of this length takes effect at the same time as a longer one.
 const TAKEOVER_MIN: u64 = 4 * PAUSE_DELAY_MAX;
 /// The kinds of long faults other than pauses.
-const LONG: [FaultKind; 9] = {
+const LONG_KINDS: [FaultKind; 9] = {
     use FaultKind::{DiskFills, Isolation, Partition, PowerLoss, Restart, Unreachable};
     [Isolation, Isolation, Isolation, Partition, Unreachable, Restart, PowerLoss, DiskFills, DiskFills]
 };
 
 /// The kinds of faults that interrupt the update of a file.
-const OF_FILES: [FaultKind; 4] = {
+const FILE_KINDS: [FaultKind; 4] = {
     use FaultKind::{PowerLoss, ReorderedWrites, Restart, TornWrites};
     [Restart, PowerLoss, TornWrites, ReorderedWrites]
 };
 /// The kinds of faults that take a quorum away.
-const OUTAGES: [FaultKind; 5] = {
+const OUTAGE_KINDS: [FaultKind; 5] = {
     use FaultKind::{DiskFills, Isolation, PowerLoss};
     [Isolation, Isolation, PowerLoss, DiskFills, DiskFills]
 };
@@ -76,7 +76,7 @@ pub(super) struct Targets {
 
 /// The hosts whose processes the faults may end.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Crashes {
+enum CrashScope {
     Nowhere,
     /// One host, once it is chosen.
     OneHost(Option<u64>),
@@ -91,62 +91,62 @@ struct Takeover {
     idle: Vec<u64>,
 }
 
-pub(super) struct Draw {
-    stream: Stream,
+pub(super) struct FaultGenerator {
+    rng: Stream,
     ends: u64,
     /// Longest time between the starts of two short faults.
     gap_max: u64,
     /// Shortest length of a long fault.
-    scale: u64,
+    long_length_min: u64,
     /// Whether short faults leave a quorum, without which no other host can take over.
     spares_quorum: bool,
-    crashes: Crashes,
+    crash_scope: CrashScope,
     takeover: Option<Takeover>,
-    next_short: u64,
+    next_short_at: u64,
     /// Time from which short faults rest, so that the next long one finds a busy host.
-    next_long: u64,
+    next_long_at: u64,
     /// Whether any host has been busy. Some programs never are.
     has_seen_work: bool,
     /// The faults that a new one can collide with.
     recent: Vec<Window>,
 }
 
-impl Draw {
-    pub(super) fn new(mut stream: Stream, period: &Range<u64>) -> Draw {
+impl FaultGenerator {
+    pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
         let length = period.end - period.start;
-        let startup = period.start + STARTUP.min(length / 4);
-        let (next_short, next_long) = match stream.below(8) {
+        let startup = period.start + STARTUP_TIME.min(length / 4);
+        let (next_short_at, next_long_at) = match rng.below(8) {
             0 | 1 => (period.start, period.end),
-            2 => (period.start, startup + stream.below(length / 2 + 1)),
-            _ => (period.end, startup + stream.below(length / 10 + 1)),
+            2 => (period.start, startup + rng.below(length / 2 + 1)),
+            _ => (period.end, startup + rng.below(length / 10 + 1)),
         };
-        let scale = if stream.chance(1, 2) { LEASE_SCALE } else { RETRY_SCALE };
-        Draw {
+        let long_length_min = if rng.chance(1, 2) { OUTLASTS_LEASE } else { OUTLASTS_RETRIES };
+        FaultGenerator {
             ends: period.end,
-            gap_max: *pick(&mut stream, &[500, 1500, 3000]),
+            gap_max: *pick(&mut rng, &[500, 1500, 3000]),
             // A long period is for an application with long timeouts.
-            scale: if stream.chance(1, 2) { scale.max(length / 4) } else { scale },
-            spares_quorum: stream.chance(2, 3),
-            crashes: *pick(
-                &mut stream,
-                &[Crashes::Nowhere, Crashes::OneHost(None), Crashes::Anywhere, Crashes::Anywhere],
+            long_length_min: if rng.chance(1, 2) { long_length_min.max(length / 4) } else { long_length_min },
+            spares_quorum: rng.chance(2, 3),
+            crash_scope: *pick(
+                &mut rng,
+                &[CrashScope::Nowhere, CrashScope::OneHost(None), CrashScope::Anywhere, CrashScope::Anywhere],
             ),
             takeover: None,
-            next_short,
-            next_long,
+            next_short_at,
+            next_long_at,
             has_seen_work: false,
             recent: Vec::new(),
-            stream,
+            rng,
         }
     }
 
     /// Draws the number of changes that the history for watches holds, or `None` for the limit of production.
-    pub(super) fn history(&mut self) -> Option<NonZeroU16> {
-        NonZeroU16::new(*pick(&mut self.stream, &[0, 0, 2, 8, 32]))
+    pub(super) fn random_history_limit(&mut self) -> Option<NonZeroU16> {
+        NonZeroU16::new(*pick(&mut self.rng, &[0, 0, 2, 8, 32]))
     }
 
     pub(super) fn is_due(&self, now: u64) -> bool {
-        now < self.ends && (self.next_short.min(self.next_long) <= now || self.takeover.is_some())
+        now < self.ends && (self.next_short_at.min(self.next_long_at) <= now || self.takeover.is_some())
     }
 
     /// Shortens the long fault in the plan if another host has just taken over. Returns its IDs and its new end.
@@ -156,19 +156,20 @@ impl Draw {
         targets: &Targets,
         plan: &mut Plan,
     ) -> Option<(Range<u64>, u64)> {
-        let Takeover { ids, during, mut idle } = self.takeover.take().filter(|it| now < it.during.end)?;
+        let Takeover { ids, during, mut idle } =
+            self.takeover.take().filter(|takeover| now < takeover.during.end)?;
         let has_taken_over = idle.extract_if(.., |host| targets.busy.contains(host)).count() > 0;
         if !has_taken_over || now < during.start + TAKEOVER_MIN {
             self.takeover = Some(Takeover { ids, during, idle });
             return None;
         }
         // The first request of the successor takes a few milliseconds.
-        let ends = during.end.min(now + self.stream.between(1, 4));
+        let ends = during.end.min(now + self.rng.between(1, 4));
         for window in plan.faults.iter_mut().chain(&mut self.recent).filter(|window| ids.contains(&window.id))
         {
             window.ends = ends;
         }
-        self.next_short = self.next_short.min(ends);
+        self.next_short_at = self.next_short_at.min(ends);
         self.plan_next_long(ends);
         Some((ids, ends))
     }
@@ -177,36 +178,36 @@ impl Draw {
     pub(super) fn add_due(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         self.recent.retain(|window| window.ends + 1000 > now);
         self.has_seen_work |= !targets.busy.is_empty();
-        if now < self.next_long {
-            if self.next_short <= now {
+        if now < self.next_long_at {
+            if self.next_short_at <= now {
                 self.add_short(now, targets, plan);
             }
             return;
         }
-        let patience = if self.has_seen_work { RECOVERY } else { STARTUP };
-        let has_time = now < self.next_long + patience && now + LEASE_SCALE < self.ends;
+        let timeout = if self.has_seen_work { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
+        let has_time = now < self.next_long_at + timeout && now + OUTLASTS_LEASE < self.ends;
         if !(targets.busy.is_empty() && has_time) {
             self.add_long(now, targets, plan);
         }
     }
 
     fn add_long(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        let length = self.scale + self.stream.below(self.scale / 3);
+        let length = self.long_length_min + self.rng.below(self.long_length_min / 3);
         // Whatever the fault has held back must arrive before the test checks its results.
         let ends = (now + length).min(self.ends - (self.ends - now) / 50);
         // Only after a pause does a process act on what it knew before. Only an outage exhausts the retries of a call.
-        let is_outage = ends - now >= RETRY_SCALE && self.stream.chance(2, 3);
-        let is_pause = !is_outage && self.stream.chance(5, 8);
-        let kinds = if is_outage { &OUTAGES[..] } else { &LONG };
-        let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.stream, kinds) };
-        let kind = self.permitted(kind);
+        let is_outage = ends - now >= OUTLASTS_RETRIES && self.rng.chance(2, 3);
+        let is_pause = !is_outage && self.rng.chance(5, 8);
+        let kinds = if is_outage { &OUTAGE_KINDS[..] } else { &LONG_KINDS };
+        let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
+        let kind = self.permitted_kind(kind);
         let first = self.choose_host(kind, targets, 7);
-        let hosts = if self.is_confined(kind) {
+        let hosts = if self.is_confined_to_one_host(kind) {
             hosts_from(first, 1, targets.hosts)
         } else if kind == FaultKind::DiskFills {
             // Clients do not notice one full disk.
             hosts_from(first, targets.voters(), targets.voters())
-        } else if is_outage || (!is_pause && self.stream.chance(1, 4)) {
+        } else if is_outage || (!is_pause && self.rng.chance(1, 4)) {
             hosts_from(first, targets.voters() / 2 + 1, targets.voters())
         } else {
             hosts_from(first, 1, targets.hosts)
@@ -217,17 +218,17 @@ impl Draw {
             let fault = if kind == FaultKind::Partition {
                 Fault::Partition { island: vec![host] }
             } else {
-                self.draw_fault(kind, host, targets)
+                self.random_fault(kind, host, targets)
             };
             is_added |= self.add(plan, now..ends, fault);
         }
         if !is_added {
             return;
         }
-        self.next_short =
-            if !is_outage && self.stream.chance(1, 2) { self.stream.between(now, ends) } else { ends };
+        self.next_short_at =
+            if !is_outage && self.rng.chance(1, 2) { self.rng.between(now, ends) } else { ends };
         self.plan_next_long(ends);
-        if !is_outage && !ends_process(kind) && self.stream.chance(1, 2) {
+        if !is_outage && !ends_process(kind) && self.rng.chance(1, 2) {
             let idle = (1..=targets.hosts).filter(|host| !targets.busy.contains(host)).collect();
             self.takeover =
                 Some(Takeover { ids: first_id..to_u64(plan.faults.len()) + 1, during: now..ends, idle });
@@ -235,24 +236,25 @@ impl Draw {
     }
 
     fn plan_next_long(&mut self, previous_ends: u64) {
-        let next = previous_ends + self.stream.between(4000, 12_000);
-        self.next_long = if next + LEASE_SCALE < self.ends { next } else { self.ends };
+        let next = previous_ends + self.rng.between(4000, 12_000);
+        self.next_long_at = if next + OUTLASTS_LEASE < self.ends { next } else { self.ends };
     }
 
     fn add_short(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.next_short = now + self.stream.between(50, self.gap_max);
-        let others = source(targets).kinds(|kind| OTHERS.contains(&kind));
-        let kinds = if self.stream.chance(2, 3) { &OF_PROCESSES[..] } else { &others };
+        self.next_short_at = now + self.rng.between(50, self.gap_max);
+        let others = parameter_source(targets).kinds(|kind| OTHER_KINDS.contains(&kind));
+        let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &others };
         // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief ones leave time for the next.
-        let tests_files = targets.has_files && self.crashes != Crashes::Nowhere && self.stream.chance(1, 2);
-        let kind = *pick(&mut self.stream, if tests_files { &OF_FILES } else { kinds });
-        let kind = self.permitted(kind);
-        let lengths = if tests_files { &SHORT[0] } else { pick(&mut self.stream, &SHORT) };
-        let ends = (now + self.stream.between(lengths.start, lengths.end)).min(self.ends);
-        let hits_several = !self.is_confined(kind) && self.stream.chance(1, 8);
-        let count = if hits_several { self.stream.between(1, targets.hosts + 1) } else { 1 };
+        let tests_files =
+            targets.has_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
+        let kind = *pick(&mut self.rng, if tests_files { &FILE_KINDS } else { kinds });
+        let kind = self.permitted_kind(kind);
+        let lengths = if tests_files { &SHORT_LENGTHS[0] } else { pick(&mut self.rng, &SHORT_LENGTHS) };
+        let ends = (now + self.rng.between(lengths.start, lengths.end)).min(self.ends);
+        let hits_several = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
+        let count = if hits_several { self.rng.between(1, targets.hosts + 1) } else { 1 };
         for host in hosts_from(self.choose_host(kind, targets, 4), count, targets.hosts) {
-            let fault = self.draw_fault(kind, host, targets);
+            let fault = self.random_fault(kind, host, targets);
             if !self.spares_quorum || self.leaves_quorum(now, &fault, targets) {
                 self.add(plan, now..ends, fault);
             }
@@ -260,48 +262,47 @@ impl Draw {
     }
 
     /// Replaces a kind of fault that would end a process which this seed spares.
-    fn permitted(&self, kind: FaultKind) -> FaultKind {
-        match self.crashes {
-            Crashes::Nowhere if ends_process(kind) => FaultKind::Isolation,
-            Crashes::OneHost(_) if kind == FaultKind::RollingRestart => FaultKind::PowerLoss,
-            Crashes::Nowhere | Crashes::OneHost(_) | Crashes::Anywhere => kind,
+    fn permitted_kind(&self, kind: FaultKind) -> FaultKind {
+        match self.crash_scope {
+            CrashScope::Nowhere if ends_process(kind) => FaultKind::Isolation,
+            CrashScope::OneHost(_) if kind == FaultKind::RollingRestart => FaultKind::PowerLoss,
+            CrashScope::Nowhere | CrashScope::OneHost(_) | CrashScope::Anywhere => kind,
         }
     }
 
     /// Checks whether faults of this kind may hit only one host in this seed.
-    fn is_confined(&self, kind: FaultKind) -> bool {
-        ends_process(kind) && self.crashes != Crashes::Anywhere
+    fn is_confined_to_one_host(&self, kind: FaultKind) -> bool {
+        ends_process(kind) && self.crash_scope != CrashScope::Anywhere
     }
 
     /// Chooses the host of a fault. In so many of eight cases, it is a busy one.
-    fn choose_host(&mut self, kind: FaultKind, targets: &Targets, eighths: u64) -> u64 {
-        if let Crashes::OneHost(Some(host)) = self.crashes
+    fn choose_host(&mut self, kind: FaultKind, targets: &Targets, busy_eighths: u64) -> u64 {
+        if let CrashScope::OneHost(Some(host)) = self.crash_scope
             && ends_process(kind)
         {
             return host;
         }
-        let prefers_caller =
-            kind == FaultKind::Unreachable || (!ends_process(kind) && self.stream.chance(1, 2));
+        let prefers_caller = kind == FaultKind::Unreachable || (!ends_process(kind) && self.rng.chance(1, 2));
         let host = if prefers_caller && !targets.callers.is_empty() {
-            *pick(&mut self.stream, &targets.callers)
-        } else if !targets.busy.is_empty() && self.stream.chance(eighths, 8) {
-            *pick(&mut self.stream, &targets.busy)
+            *pick(&mut self.rng, &targets.callers)
+        } else if !targets.busy.is_empty() && self.rng.chance(busy_eighths, 8) {
+            *pick(&mut self.rng, &targets.busy)
         } else {
-            self.stream.between(1, targets.hosts + 1)
+            self.rng.between(1, targets.hosts + 1)
         };
-        if self.is_confined(kind) {
-            self.crashes = Crashes::OneHost(Some(host));
+        if self.is_confined_to_one_host(kind) {
+            self.crash_scope = CrashScope::OneHost(Some(host));
         }
         host
     }
 
-    fn draw_fault(&mut self, kind: FaultKind, host: u64, targets: &Targets) -> Fault {
+    fn random_fault(&mut self, kind: FaultKind, host: u64, targets: &Targets) -> Fault {
         if kind == FaultKind::RollingRestart {
             Fault::RollingRestart
         } else if kind == FaultKind::DiskFills && host > targets.nodes {
             Fault::FullDisk { node: host }
         } else {
-            source(targets).draw(&mut self.stream, kind, host)
+            parameter_source(targets).draw(&mut self.rng, kind, host)
         }
     }
 
@@ -357,13 +358,13 @@ fn ends_process(kind: FaultKind) -> bool {
 }
 
 /// Returns the source of the parameters of faults, which is that of the turmoil world.
-fn source(targets: &Targets) -> bursts::Plan {
+fn parameter_source(targets: &Targets) -> bursts::Plan {
     bursts::Plan::new(WorldKind::Turmoil, targets.hosts, targets.hosts, 0)
 }
 
 /// Returns `count` hosts from `first` on, in a circle of the hosts 1 to `last`.
 fn hosts_from(first: u64, count: u64, last: u64) -> impl Iterator<Item = u64> {
-    (first - 1..first - 1 + count).map(move |place| place % last + 1)
+    (first - 1..first - 1 + count).map(move |index| index % last + 1)
 }
 
 #[cfg(test)]
@@ -376,11 +377,11 @@ mod tests {
 
     fn plan_of(seed: u64, targets: &Targets, period: Range<u64>) -> Plan {
         let mut plan = Plan::empty(seed, targets.hosts);
-        let mut draw = Draw::new(Seed::new(seed).stream("faults", 0), &period);
-        plan.history = draw.history();
+        let mut generator = FaultGenerator::new(Seed::new(seed).stream("faults", 0), &period);
+        plan.history = generator.random_history_limit();
         for now in period {
-            if draw.is_due(now) {
-                draw.add_due(now, targets, &mut plan);
+            if generator.is_due(now) {
+                generator.add_due(now, targets, &mut plan);
             }
         }
         plan
@@ -399,7 +400,7 @@ mod tests {
             assert_eq!(Plan::parse(&plan.to_text(), hosts).unwrap(), plan);
             kinds.extend(plan.faults.iter().map(|window| window.fault.kind()));
         }
-        assert_eq!(kinds, OF_PROCESSES.into_iter().chain(OTHERS).collect());
+        assert_eq!(kinds, PROCESS_KINDS.into_iter().chain(OTHER_KINDS).collect());
     }
 
     #[test]
