@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::condition::Place;
+use crate::place::Place;
 
 pub struct Diff(BTreeMap<String, Vec<Range<usize>>>);
 
@@ -64,7 +64,7 @@ fn git(tree: &Path, arguments: &[&str]) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::condition::Position;
+    use crate::place::Position;
 
     #[test]
     fn condition_is_touched_if_any_of_its_lines_is_new() {

@@ -14,6 +14,7 @@ mod build;
 mod condition;
 mod diff;
 mod mapping;
+mod place;
 mod report;
 mod runs;
 mod source;

@@ -7,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 use llvm_profparser::coverage_mapping::read_object_file;
 use llvm_profparser::{Counter, CounterType, ExprKind, Expression, RegionKind};
 
-use crate::condition::{Branch, Catalog, Place, Position};
+use crate::condition::{Branch, Catalog};
+use crate::place::{Place, Position};
 
 /// Version of LLVM's raw profiles. The parser only distinguishes versions that are older than any supported rustc.
 const VERSION: u64 = 11;

@@ -107,7 +107,8 @@ impl fmt::Display for Report<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::condition::{Condition, Place, Position};
+    use crate::condition::Condition;
+    use crate::place::{Place, Position};
 
     #[test]
     fn condition_needs_both_values_and_a_test_does_not_lower_the_share() {

@@ -7,7 +7,7 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Arm, Block, Expr, ExprIf, Ident, ImplItemFn, ItemFn, Local, Macro, Stmt, TraitItemFn};
 
-use crate::condition::{Place, Position};
+use crate::place::{Place, Position};
 
 /// Macros that assert or log, besides those with `assert` in their names.
 const DIAGNOSTICS: [&str; 7] = ["panic", "unreachable", "trace", "debug", "info", "warn", "error"];
