@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::envelope::{self, Tagged};
 use super::exchange;
 use crate::application::access::Change;
-use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::node::Request;
 #[cfg(feature = "driver-core")]
 use crate::node::protocol::request::Purpose;
