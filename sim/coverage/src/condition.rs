@@ -22,7 +22,9 @@ pub struct Branch(pub usize, pub bool);
 
 /// The conditions of the library in the order of their places, without assertions and logging.
 #[derive(Hash)]
-pub struct Catalog(pub Vec<Condition>);
+pub struct Catalog {
+    pub conditions: Vec<Condition>,
+}
 
 impl Catalog {
     pub fn new(tree: &Path, places: BTreeSet<&Place>) -> Result<Catalog> {
@@ -42,11 +44,11 @@ impl Catalog {
                 conditions.push(Condition { place: place.clone(), name });
             }
         }
-        Ok(Catalog(conditions))
+        Ok(Catalog { conditions })
     }
 
     pub fn number(&self, place: &Place) -> Option<usize> {
-        self.0.binary_search_by(|condition| condition.place.cmp(place)).ok()
+        self.conditions.binary_search_by(|condition| condition.place.cmp(place)).ok()
     }
 
     /// Returns each condition with its branches that are not in `reached`.
@@ -54,7 +56,7 @@ impl Catalog {
         &self,
         reached: &BTreeSet<Branch>,
     ) -> impl Iterator<Item = (&Condition, Vec<Branch>)> {
-        self.0.iter().enumerate().map(|(number, condition)| {
+        self.conditions.iter().enumerate().map(|(number, condition)| {
             let branches = [Branch(number, true), Branch(number, false)];
             (condition, branches.into_iter().filter(|branch| !reached.contains(branch)).collect())
         })

@@ -9,7 +9,10 @@ use anyhow::{Context, Result, ensure};
 
 use crate::place::Place;
 
-pub struct Diff(BTreeMap<String, Vec<Range<usize>>>);
+pub struct Diff {
+    /// The added or edited lines of each file.
+    changed_lines: BTreeMap<String, Vec<Range<usize>>>,
+}
 
 impl Diff {
     /// Compares the working tree with a revision. Files that git does not track yet are new.
@@ -19,13 +22,13 @@ impl Diff {
         let patch = git(tree, &[&options[..], &["--end-of-options", revision, "--", "src"]].concat())?;
         let mut diff = Diff::parse(&patch).context("cannot parse the output of `git diff`")?;
         for file in git(tree, &["ls-files", "--others", "--exclude-standard", "src"])?.lines() {
-            diff.0.entry(file.to_owned()).or_default().push(0..usize::MAX);
+            diff.changed_lines.entry(file.to_owned()).or_default().push(0..usize::MAX);
         }
         Ok(diff)
     }
 
     fn parse(patch: &str) -> Option<Diff> {
-        let mut diff = Diff(BTreeMap::new());
+        let mut diff = Diff { changed_lines: BTreeMap::new() };
         let mut file = "";
         for line in patch.lines() {
             if let Some(name) = line.strip_prefix("+++ ") {
@@ -34,7 +37,8 @@ impl Diff {
                 let added = line.split(' ').nth(2)?;
                 let (first, count) = added.split_once(',').unwrap_or((added, "1"));
                 let first: usize = first.parse().ok()?;
-                diff.0.entry(file.to_owned()).or_default().push(first..first + count.parse::<usize>().ok()?);
+                let count: usize = count.parse().ok()?;
+                diff.changed_lines.entry(file.to_owned()).or_default().push(first..first + count);
             }
         }
         Some(diff)
@@ -42,15 +46,12 @@ impl Diff {
 
     /// Returns the changed source files.
     pub fn files(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str).filter(|file| file.ends_with(".rs"))
+        self.changed_lines.keys().map(String::as_str).filter(|file| file.ends_with(".rs"))
     }
 
     pub fn touches(&self, place: &Place) -> bool {
-        self.0
-            .get(&place.file)
-            .into_iter()
-            .flatten()
-            .any(|added| place.lines().any(|line| added.contains(&line)))
+        let Some(ranges) = self.changed_lines.get(&place.file) else { return false };
+        ranges.iter().any(|range| place.lines().any(|line| range.contains(&line)))
     }
 }
 

@@ -100,11 +100,13 @@ fn run(arguments: &Arguments) -> Result<bool> {
         println!("FAILED: rivven-sim {}", outcome.arguments);
     }
     for file in diff.iter().flat_map(Diff::files) {
-        if catalog.0.iter().all(|condition| condition.place.file != file) {
+        if catalog.conditions.iter().all(|condition| condition.place.file != file) {
             println!("not measured: {file} has no conditions that the simulator links");
         }
     }
-    if let Some(percent) = arguments.at_most.filter(|percent| !report.is_within(*percent)) {
+    if let Some(percent) = arguments.at_most
+        && !report.is_within(percent)
+    {
         println!(
             "FAILED: more than {percent}% of the conditions of the sans-IO layers and `storage` are unreached"
         );

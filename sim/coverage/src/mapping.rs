@@ -14,7 +14,9 @@ use crate::place::{Place, Position};
 const VERSION: u64 = 11;
 
 /// The functions of a program that have conditions of the library. A generic one occurs once for each instance.
-pub struct Mapping(Vec<Function>);
+pub struct Mapping {
+    functions: Vec<Function>,
+}
 
 struct Function {
     name_hash: u64,
@@ -55,11 +57,11 @@ impl Mapping {
             }
         }
         ensure!(!functions.is_empty(), context());
-        Ok(Mapping(functions))
+        Ok(Mapping { functions })
     }
 
     pub fn places(&self) -> BTreeSet<&Place> {
-        self.0.iter().flat_map(|function| &function.regions).map(|region| &region.place).collect()
+        self.functions.iter().flat_map(|function| &function.regions).map(|region| &region.place).collect()
     }
 
     /// Returns the branches that the process with this profile has taken.
@@ -67,7 +69,7 @@ impl Mapping {
         let profile =
             llvm_profparser::parse(profile).with_context(|| format!("cannot read {}", profile.display()))?;
         let mut taken = BTreeSet::new();
-        for function in &self.0 {
+        for function in &self.functions {
             let Some(record) = profile.find_record_by_hash(function.name_hash) else { continue };
             for region in &function.regions {
                 let Some(number) = catalog.number(&region.place) else { continue };

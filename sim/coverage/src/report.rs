@@ -39,12 +39,13 @@ impl<'a> Report<'a> {
             if diff.is_some_and(|diff| !diff.touches(place)) {
                 continue;
             }
+            // `None` if no test takes one of the missing branches.
             let tests: Option<BTreeSet<&str>> =
                 missing.iter().map(|branch| tests.get(branch).map(String::as_str)).collect();
             let counts = Counts {
                 conditions: 1,
-                unreached: (!missing.is_empty()).into(),
-                untested: tests.is_none().into(),
+                unreached: usize::from(!missing.is_empty()),
+                untested: usize::from(tests.is_none()),
             };
             report.add(place.module(), counts);
             let missing_value = match missing[..] {
@@ -117,7 +118,8 @@ mod tests {
             place: Place { file: file.to_owned(), start: at, end: at },
             name: "f: it".to_owned(),
         };
-        let catalog = Catalog(["src/raft/a.rs", "src/wire.rs", "src/quic/a.rs"].map(condition).into());
+        let catalog =
+            Catalog { conditions: ["src/raft/a.rs", "src/wire.rs", "src/quic/a.rs"].map(condition).into() };
         let reached = [Branch(0, true), Branch(0, false), Branch(1, false)].into();
         let report = Report::new(&catalog, &reached, &[(Branch(1, true), "t".to_owned())].into(), None);
         assert_eq!(

@@ -8,7 +8,7 @@ use rivven_cluster::knobs::{Knob, Knobs};
 use rivven_cluster::primitives::lock;
 
 use super::context::Context;
-use super::generator::{FaultGenerator, Targets};
+use super::generator::{FaultGenerator, ShortenedFault, Targets};
 use super::schedule::Schedule;
 use crate::kit::faults::Window;
 use crate::kit::report::Lane;
@@ -20,7 +20,7 @@ pub(super) struct Chaos {
     context: Arc<Context>,
     /// Whether the faults are drawn, and not taken from a given plan.
     generates_faults: bool,
-    /// No run gets further in its plan.
+    /// Limit of the time with random faults in one run, in milliseconds.
     fault_time_max: u64,
     /// Time in the plan at which the next call begins.
     planned_until: u64,
@@ -91,9 +91,10 @@ impl Chaos {
         let context = &self.context;
         for period in &mut self.active {
             let time = period.planned.start + (now - period.started_at);
-            let Some(generator) = period.generator.as_mut().filter(|generator| generator.is_due(time)) else {
+            let Some(generator) = &mut period.generator else { continue };
+            if !generator.is_due(time) {
                 continue;
-            };
+            }
             let hosts = context.host_count();
             if hosts == 0 {
                 continue;
@@ -102,9 +103,8 @@ impl Chaos {
             let callers = (1..=hosts).filter(|host| context.kernel(*host).has_just_called(now)).collect();
             let has_files = (1..=hosts).any(|host| context.kernel(host).has_changed_files());
             let targets = Targets { hosts, nodes: context.site.shape.nodes, busy, callers, has_files };
-            if let Some((ids, ends)) =
-                context.journal.with_plan(|plan| generator.end_at_takeover(time, &targets, plan))
-            {
+            let shortened = context.journal.with_plan(|plan| generator.end_at_takeover(time, &targets, plan));
+            if let Some(ShortenedFault { ids, ends }) = shortened {
                 schedule.end(now + (ends - time), |window| ids.contains(&window.id));
             }
             let new_faults = context.journal.with_plan(|plan| {

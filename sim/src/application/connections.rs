@@ -229,7 +229,7 @@ impl Connections {
 
     pub(super) fn poll_write(&self, id: SocketId, cx: &Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut table = lock(&self.table);
-        // TCP keeps no boundaries between writes, so even a short one may arrive in two pieces.
+        // TCP keeps no boundaries between writes, so even a short one may arrive in two chunks.
         let is_split = table.rng.chance(1, 16);
         let boundary = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
         let socket = table.open_socket(id)?;
@@ -291,7 +291,8 @@ impl Connections {
         }
         let Ok(socket) = table.open_socket(id) else { return };
         socket.is_closed = true;
-        if core::mem::take(&mut socket.readable).is_empty() {
+        let unread = core::mem::take(&mut socket.readable);
+        if unread.is_empty() {
             self.send_end(id, socket);
         } else {
             self.reset(id, socket, ErrorKind::ConnectionAborted);
@@ -342,10 +343,8 @@ impl Connections {
     fn on_connect(&self, from: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
         let mut table = lock(&self.table);
         let id = table.next_id(host);
-        let listener = table.listener_at(host, destination.port()).filter(|listener| {
-            let ip = listener.address.ip();
-            ip.is_unspecified() || ip.is_loopback() == destination.ip().is_loopback()
-        });
+        let listener =
+            table.listener_at(host, destination.port()).filter(|listener| listener.accepts(destination));
         let Some(listener) = listener else { return self.send(id, Content::Refusal { to: from }) };
         listener.backlog.push_back(Endpoint { id, local: destination, peer: source });
         for waker in listener.wakers.drain(..) {
@@ -473,6 +472,14 @@ impl Table {
     /// Checks whether the host of a socket has lost power since its creation.
     fn predates_power_loss(&self, id: SocketId) -> bool {
         self.last_before_power_loss.get(&id.host).is_some_and(|last| id.number <= *last)
+    }
+}
+
+impl Listener {
+    /// Checks whether it is bound to the interface of `destination`.
+    fn accepts(&self, destination: SocketAddr) -> bool {
+        let ip = self.address.ip();
+        ip.is_unspecified() || ip.is_loopback() == destination.ip().is_loopback()
     }
 }
 

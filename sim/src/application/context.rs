@@ -82,10 +82,10 @@ impl Context {
 
     /// Returns the run of the present thread, and the host whose code is running.
     pub(super) fn current() -> io::Result<(Arc<Context>, Arc<Kernel>)> {
-        let context = CURRENT.try_with(|current| current.borrow().clone()).ok().flatten().ok_or_else(|| {
+        let Ok(Some(context)) = CURRENT.try_with(|current| current.borrow().clone()) else {
             let text = "simulated sockets and files exist only in the tasks of a `Simulation`, and in `spawn_blocking`";
-            io::Error::new(ErrorKind::Unsupported, text)
-        })?;
+            return Err(io::Error::new(ErrorKind::Unsupported, text));
+        };
         context.journal.stop_if_interrupted();
         let kernel = context.kernel(context.journal.host());
         Ok((context, kernel))

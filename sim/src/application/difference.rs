@@ -29,22 +29,7 @@ pub(super) fn describe(first: &Outcome, second: &Outcome, seeds_std: bool) -> Op
             seconds(step.at),
             first.plan.name_of(step.actor)
         ));
-        let [ones, others] =
-            [first, second].map(|run| run.picture.lines(step.at * 1000, (step.at + 1) * 1000));
-        let common_steps = ones.iter().zip(&others).take_while(|(one, other)| one == other).count();
-        match [ones.get(common_steps), others.get(common_steps)] {
-            [None, None] => lines.push(
-                "    it sends other datagrams, or its events are too long or too old to be shown".to_owned(),
-            ),
-            events => {
-                for (run, event) in ["one run:", "another:"].into_iter().zip(events) {
-                    lines.push(format!(
-                        "    {run:<8} {}",
-                        event.map_or("no further event", |event| event.trim_start())
-                    ));
-                }
-            }
-        }
+        lines.extend(describe_events(first, second, step.at));
     } else if first.cause() != second.cause() || first.ended_at != second.ended_at {
         let at = seconds(first.ended_at.min(second.ended_at));
         lines.push(format!(
@@ -61,4 +46,22 @@ pub(super) fn describe(first: &Outcome, second: &Outcome, seeds_std: bool) -> Op
         lines.push(CAUSES_IN_TOKIO.to_owned());
     }
     Some(lines.join("\n"))
+}
+
+/// Describes the first event in which two runs differ during the millisecond `at`.
+fn describe_events(first: &Outcome, second: &Outcome, at: u64) -> Vec<String> {
+    let first_events = first.picture.lines(at * 1000, (at + 1) * 1000);
+    let second_events = second.picture.lines(at * 1000, (at + 1) * 1000);
+    let common = first_events.iter().zip(&second_events).take_while(|(one, other)| one == other).count();
+    let first_event = first_events.get(common);
+    let second_event = second_events.get(common);
+    if first_event.is_none() && second_event.is_none() {
+        return vec![
+            "    it sends other datagrams, or its events are too long or too old to be shown".to_owned(),
+        ];
+    }
+    let line = |run: &str, event: Option<&String>| {
+        format!("    {run:<8} {}", event.map_or("no further event", |event| event.trim_start()))
+    };
+    vec![line("one run:", first_event), line("another:", second_event)]
 }

@@ -144,7 +144,11 @@ impl Subscriber for Collector {
     fn record(&self, id: &span::Id, values: &span::Record<'_>) {
         let mut text = Text::default();
         values.record(&mut text);
-        with_spans(|spans| spans.open.get_mut(&id.into_u64()).map(|span| span.fields.push_str(&text.fields)));
+        with_spans(|spans| {
+            if let Some(span) = spans.open.get_mut(&id.into_u64()) {
+                span.fields.push_str(&text.fields);
+            }
+        });
     }
 
     fn record_follows_from(&self, _span: &span::Id, _follows: &span::Id) {}
@@ -170,7 +174,11 @@ impl Subscriber for Collector {
     }
 
     fn clone_span(&self, id: &span::Id) -> span::Id {
-        with_spans(|spans| spans.open.get_mut(&id.into_u64()).map(|span| span.handles += 1));
+        with_spans(|spans| {
+            if let Some(span) = spans.open.get_mut(&id.into_u64()) {
+                span.handles += 1;
+            }
+        });
         id.clone()
     }
 

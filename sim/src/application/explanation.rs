@@ -38,7 +38,7 @@ pub(super) struct Nondeterminism {
 }
 
 impl Explanation {
-    /// Explains a run by itself.
+    /// Explains a failure without repeating or shrinking it.
     pub(super) fn without_reruns(original: Outcome) -> Explanation {
         Explanation { original, shrunk: None, nondeterminism: None }
     }
@@ -64,13 +64,15 @@ impl Explanation {
 fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
     let second = runner.run_seed(original.plan.seed);
     let difference = difference::describe(original, &second, runner.settings.seeds_std())?;
-    let further = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
-    let failures = [second]
-        .into_iter()
-        .chain(further)
-        .map(|run| u64::from(run.cause() == original.cause()))
-        .sum::<u64>();
-    Some(Nondeterminism { difference, failures: failures + 1 })
+    let reruns = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
+    // The original run is the first failure.
+    let mut failures = 1;
+    for run in core::iter::once(second).chain(reruns) {
+        if run.cause() == original.cause() {
+            failures += 1;
+        }
+    }
+    Some(Nondeterminism { difference, failures })
 }
 
 /// Returns the run of the smallest plan that fails like `original` in one of `attempts` runs.
@@ -87,9 +89,9 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
         let outcome = (0..attempts)
             .map(|_| runner.run_plan(plan, until))
             .find(|run| run.cause() == original.cause())?;
-        let last_fault_start = last_fault_start(&outcome);
+        let reached = last_fault_start(&outcome);
         smallest.replace(Some(outcome));
-        Some(((), last_fault_start))
+        Some(((), reached))
     };
     let time = if runner.settings.hosts == 0 {
         SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_TIME

@@ -4,7 +4,7 @@ use core::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::explanation::{Explanation, REPETITIONS};
+use super::explanation::{Explanation, Nondeterminism, REPETITIONS};
 use super::invocation::{Invocation, PLAN_VARIABLE, SEED_VARIABLE, quote};
 use super::journal::{Cause, Defect, Outcome};
 use super::log::seconds;
@@ -41,9 +41,7 @@ impl Failure {
         let shown = shrunk.as_ref().unwrap_or(original);
         let seed = original.plan.seed;
         let mut parts = vec![format!("seed {seed} fails {}", describe(defect_of(original)))];
-        if let Some(found) = nondeterminism {
-            let failures = found.failures;
-            let difference = &found.difference;
+        if let Some(Nondeterminism { failures, difference }) = nondeterminism {
             parts.push(format!("The application is not deterministic: this failure occurs in {failures} of {REPETITIONS} runs.\n{difference}"));
         }
         if let Some(shrunk) = shrunk {

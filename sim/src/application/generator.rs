@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Short faults find races and bugs of recovery. Long ones outlast timeouts, so that a lease expires and another host takes over.
-//! Each seed draws one scale for its long faults, and places them so that they fit into the period. The two kinds take turns: after
+//! Each seed draws one minimum length for its long faults, and places them so that they fit into the period. The two kinds take turns: after
 //! a crash, a lock stays with the dead process for its TTL, so constant short faults would leave no holder to pause.
 //!
 //! Most bugs need a fault of the one host that does the work, such as the holder of a lock. So each fault is drawn when it begins,
@@ -33,9 +33,9 @@ use crate::kit::runtime::choice::pick;
 
 /// The lengths of short faults.
 const SHORT_LENGTHS: [Range<u64>; 4] = [5..150, 150..2000, 2000..6000, 4000..10_000];
-/// The scale that outlasts a lease or a request of 10 s, and the failover after it.
+/// A length that outlasts a lease or a request of 10 s, and the failover after it.
 const OUTLASTS_LEASE: u64 = 14_000;
-/// The scale that outlasts the 30 s for which a producer retries.
+/// A length that outlasts the 30 s for which a producer retries.
 const OUTLASTS_RETRIES: u64 = 36_000;
 /// Time in which a cluster forms and its application begins to work.
 const STARTUP_TIME: u64 = 2500;
@@ -91,6 +91,13 @@ struct Takeover {
     idle: Vec<u64>,
 }
 
+/// A long fault that a takeover has ended early.
+pub(super) struct ShortenedFault {
+    /// The IDs of its windows, one for each host.
+    pub(super) ids: Range<u64>,
+    pub(super) ends: u64,
+}
+
 pub(super) struct FaultGenerator {
     rng: Stream,
     ends: u64,
@@ -115,6 +122,7 @@ impl FaultGenerator {
     pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
         let length = period.end - period.start;
         let startup = period.start + STARTUP_TIME.min(length / 4);
+        // A quarter of the seeds have only short faults, an eighth begin with short ones, and the rest with a long one.
         let (next_short_at, next_long_at) = match rng.below(8) {
             0 | 1 => (period.start, period.end),
             2 => (period.start, startup + rng.below(length / 2 + 1)),
@@ -149,15 +157,17 @@ impl FaultGenerator {
         now < self.ends && (self.next_short_at.min(self.next_long_at) <= now || self.takeover.is_some())
     }
 
-    /// Shortens the long fault in the plan if another host has just taken over. Returns its IDs and its new end.
+    /// Shortens the long fault in the plan if another host has just taken over.
     pub(super) fn end_at_takeover(
         &mut self,
         now: u64,
         targets: &Targets,
         plan: &mut Plan,
-    ) -> Option<(Range<u64>, u64)> {
-        let Takeover { ids, during, mut idle } =
-            self.takeover.take().filter(|takeover| now < takeover.during.end)?;
+    ) -> Option<ShortenedFault> {
+        let Takeover { ids, during, mut idle } = self.takeover.take()?;
+        if now >= during.end {
+            return None;
+        }
         let has_taken_over = idle.extract_if(.., |host| targets.busy.contains(host)).count() > 0;
         if !has_taken_over || now < during.start + TAKEOVER_MIN {
             self.takeover = Some(Takeover { ids, during, idle });
@@ -171,7 +181,7 @@ impl FaultGenerator {
         }
         self.next_short_at = self.next_short_at.min(ends);
         self.plan_next_long(ends);
-        Some((ids, ends))
+        Some(ShortenedFault { ids, ends })
     }
 
     /// Adds the faults that begin at `now` to the plan.
@@ -186,7 +196,8 @@ impl FaultGenerator {
         }
         let timeout = if self.has_seen_work { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
         let has_time = now < self.next_long_at + timeout && now + OUTLASTS_LEASE < self.ends;
-        if !(targets.busy.is_empty() && has_time) {
+        let waits_for_busy_host = targets.busy.is_empty() && has_time;
+        if !waits_for_busy_host {
             self.add_long(now, targets, plan);
         }
     }
@@ -220,7 +231,7 @@ impl FaultGenerator {
             } else {
                 self.random_fault(kind, host, targets)
             };
-            is_added |= self.add(plan, now..ends, fault);
+            is_added |= self.try_add(plan, now..ends, fault);
         }
         if !is_added {
             return;
@@ -256,7 +267,7 @@ impl FaultGenerator {
         for host in hosts_from(self.choose_host(kind, targets, 4), count, targets.hosts) {
             let fault = self.random_fault(kind, host, targets);
             if !self.spares_quorum || self.leaves_quorum(now, &fault, targets) {
-                self.add(plan, now..ends, fault);
+                self.try_add(plan, now..ends, fault);
             }
         }
     }
@@ -275,7 +286,7 @@ impl FaultGenerator {
         ends_process(kind) && self.crash_scope != CrashScope::Anywhere
     }
 
-    /// Chooses the host of a fault. In so many of eight cases, it is a busy one.
+    /// Chooses the host of a fault. It is a busy one with a probability of `busy_eighths` / 8.
     fn choose_host(&mut self, kind: FaultKind, targets: &Targets, busy_eighths: u64) -> u64 {
         if let CrashScope::OneHost(Some(host)) = self.crash_scope
             && ends_process(kind)
@@ -306,8 +317,8 @@ impl FaultGenerator {
         }
     }
 
-    /// Adds a fault unless it collides with another one. Returns whether it has.
-    fn add(&mut self, plan: &mut Plan, during: Range<u64>, fault: Fault) -> bool {
+    /// Adds a fault unless it collides with another one. Returns whether it was added.
+    fn try_add(&mut self, plan: &mut Plan, during: Range<u64>, fault: Fault) -> bool {
         let window =
             Window { id: to_u64(plan.faults.len()) + 1, begins: during.start, ends: during.end, fault };
         let isolates_another =
@@ -328,7 +339,9 @@ impl FaultGenerator {
         victims.retain(|host| *host <= voters);
         victims.sort_unstable();
         victims.dedup();
-        voters < 3 || fault.victims().iter().all(|host| *host > voters) || 2 * to_u64(victims.len()) < voters
+        let spares_voters = fault.victims().iter().all(|host| *host > voters);
+        let hits_minority = 2 * to_u64(victims.len()) < voters;
+        voters < 3 || spares_voters || hits_minority
     }
 }
 

@@ -91,7 +91,10 @@ fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
             "seed {seed}: while its task was unwinding, a destructor on host {host} {previous}"
         );
     }
-    let Some(actor) = journal.actor().filter(|_| !journal.has_failed()) else { return };
+    let Some(actor) = journal.actor() else { return };
+    if journal.has_failed() {
+        return;
+    }
     let text = format!("{} {description}", journal.name_of(actor));
     let backtrace = Backtrace::capture();
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| Arc::new(backtrace));

@@ -46,7 +46,7 @@ struct Shared {
 }
 
 struct State {
-    random: Stream,
+    rng: Stream,
     handles_sigterm: bool,
     has_received_sigterm: bool,
     /// Whether a node uses the disk.
@@ -63,9 +63,8 @@ impl Host {
         config: Option<Config>,
         seed: Seed,
     ) -> Host {
-        let random = seed.stream("application", 0);
         let state = Mutex::new(State {
-            random,
+            rng: seed.stream("application", 0),
             handles_sigterm: false,
             has_received_sigterm: false,
             has_node: false,
@@ -182,7 +181,7 @@ impl Host {
     /// Returns a random number that follows from the seed. Use it to seed the generator of the application.
     #[must_use]
     pub fn random(&self) -> u64 {
-        lock(&self.0.state).random.draw()
+        lock(&self.0.state).rng.draw()
     }
 
     /// Delivers SIGTERM. Returns whether the process handles it.
@@ -259,7 +258,8 @@ impl Host {
             state.halt_reason = None;
         }
         let probe = Probe::new(*id, *id, site.clone(), UnknownMachine);
-        let observers = (probe, (context.replicas.observer(config.id), NodeObserver(self.clone())));
+        let observers =
+            (probe, (context.replicas.observer(config.id), NodeObserver { host: Arc::clone(&self.0) }));
         let sockets = site.client_sockets(*id, hardware, seed);
         let operator = credentials(Caller::Operator);
         RaftNode::start_simulated(
@@ -298,11 +298,13 @@ impl Describe for UnknownMachine {}
 impl Inspect<BoxedMachine> for UnknownMachine {}
 
 /// Tells a host when its node halts, and when it has released the disk. Fails the test if the state machine fails.
-struct NodeObserver(Host);
+struct NodeObserver {
+    host: Arc<Shared>,
+}
 
 impl<S> Observer<S> for NodeObserver {
     fn output(&mut self, _now: Instant, output: &Output) {
-        let Shared { context, kernel, state, .. } = &*self.0.0;
+        let Shared { context, kernel, state, .. } = &*self.host;
         let journal = &context.journal;
         let id = &kernel.id;
         if let Output::Event(Event::SnapshotUnreadable { reason }) = output
@@ -326,6 +328,6 @@ impl<S> Observer<S> for NodeObserver {
 
 impl Drop for NodeObserver {
     fn drop(&mut self) {
-        lock(&self.0.0.state).has_node = false;
+        lock(&self.host.state).has_node = false;
     }
 }

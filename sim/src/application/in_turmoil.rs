@@ -157,12 +157,13 @@ impl TurmoilCluster {
             configure(&mut config);
         }
         // The port is taken while an earlier node uses the disk.
-        let seams = self.shared.environment(host, PORT).map_err(EndpointError::from)?;
-        let seed = seams.entropy;
+        let environment = self.shared.environment(host, PORT).map_err(EndpointError::from)?;
+        let seed = environment.entropy;
         hardware.cut(Cut::Lost, seed.stream("power loss", 0));
         let durable = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
         let storage = site.disk(id, hardware, &config, seed);
-        let parts = Parts { seams, gossip: None, storage, durable, clock: hardware.clock.clone() };
+        let parts =
+            Parts { seams: environment, gossip: None, storage, durable, clock: hardware.clock.clone() };
         let bind = SocketAddr::new(turmoil::lookup(host), PORT);
         let node_credentials = credentials(Caller::Node(config.id), 0);
         let builder = NodeBuilder::new(config, bind, PathBuf::new(), node_credentials);

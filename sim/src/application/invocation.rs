@@ -30,11 +30,7 @@ impl Invocation {
     fn new(program: &Path, test: Option<String>, package: Option<String>, source: &Path) -> Invocation {
         let stem = program.file_stem().unwrap_or_default().to_string_lossy();
         let target = stem.rsplit_once('-').map_or(&*stem, |(target, _hash)| target);
-        // Cargo puts a test program into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
-        let above = |levels, name| {
-            program.ancestors().nth(levels).filter(|directory| directory.ends_with(name))?.parent()
-        };
-        let profile = above(1, "examples").or_else(|| above(1, "out").and(above(4, "build")));
+        let profile = profile_directory(program);
         let command = match (&test, profile, package) {
             (Some(test), Some(profile), Some(package)) => {
                 let profile = profile_flag(profile);
@@ -66,6 +62,18 @@ impl Invocation {
         })?;
         Ok(path)
     }
+}
+
+/// Returns the directory `target/PROFILE` of a program that cargo has built.
+///
+/// Cargo puts a test program into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
+fn profile_directory(program: &Path) -> Option<&Path> {
+    let directory = program.parent()?;
+    if directory.ends_with("examples") {
+        return directory.parent();
+    }
+    let build = directory.ancestors().nth(3)?;
+    if directory.ends_with("out") && build.ends_with("build") { build.parent() } else { None }
 }
 
 fn profile_flag(directory: &Path) -> String {

@@ -36,7 +36,7 @@ struct State {
     actor: Lane,
     mode: Mode,
     /// Ends the present step if a crash interrupts it.
-    step: Option<Waker>,
+    step_waker: Option<Waker>,
     /// Number of steps that have begun.
     progress: u64,
     /// Calls of the test that wait for a resource.
@@ -45,7 +45,7 @@ struct State {
     outcome: Outcome,
 }
 
-/// What counts of the code that is running.
+/// Which events and panics of the running code are recorded.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mode {
     Normal,
@@ -116,7 +116,7 @@ impl Journal {
         let state = State {
             actor: Lane::Test,
             mode: Mode::Normal,
-            step: None,
+            step_waker: None,
             progress: 0,
             waits: Vec::new(),
             is_concluded: false,
@@ -196,8 +196,8 @@ impl Journal {
         self.event(lane, Kind::End, text);
         let mut state = lock(&self.state);
         state.mode = Mode::Interrupted;
-        if let Some(step) = state.step.take() {
-            step.wake();
+        if let Some(waker) = state.step_waker.take() {
+            waker.wake();
         }
     }
 
@@ -207,7 +207,7 @@ impl Journal {
         if state.mode == Mode::Interrupted {
             return Poll::Ready(());
         }
-        state.step = Some(cx.waker().clone());
+        state.step_waker = Some(cx.waker().clone());
         Poll::Pending
     }
 
@@ -281,7 +281,10 @@ impl Journal {
 
     fn log(&self, lane: Lane, text: String, is_detail: bool) -> Option<usize> {
         let outcome = &mut lock(&self.state).outcome;
-        outcome.defect.is_none().then(|| outcome.log.push(Line { at: self.now(), lane, text, is_detail }))
+        if outcome.defect.is_some() {
+            return None;
+        }
+        Some(outcome.log.push(Line { at: self.now(), lane, text, is_detail }))
     }
 
     pub(super) fn count(&self, count: impl FnOnce(&mut Tally)) {
@@ -355,9 +358,10 @@ impl Journal {
     pub(super) fn conclude(&self) -> Option<Outcome> {
         let mut picture = core::mem::replace(&mut *lock(&self.picture), Picture::new(1));
         let mut state = lock(&self.state);
-        if core::mem::replace(&mut state.is_concluded, true) {
+        if state.is_concluded {
             return None;
         }
+        state.is_concluded = true;
         let outcome = core::mem::replace(&mut state.outcome, Outcome::new(Plan::empty(0, 0)));
         if let Some(defect) = &outcome.defect {
             // The page marks the last event as the violation.
@@ -403,8 +407,8 @@ pub(super) struct Wait<'a> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         let waits = &mut lock(&self.journal.state).waits;
-        if let Some(place) = waits.iter().position(|place| *place == self.place) {
-            waits.remove(place);
+        if let Some(index) = waits.iter().position(|place| *place == self.place) {
+            waits.remove(index);
         }
     }
 }

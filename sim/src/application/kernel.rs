@@ -123,7 +123,9 @@ impl Kernel {
         let mut state = lock(&self.state);
         state.has_changed_files = true;
         let crash_trigger = state.crash_trigger.as_mut()?;
-        crash_trigger.awaits_replacement &= !is_replacement;
+        if is_replacement {
+            crash_trigger.awaits_replacement = false;
+        }
         if crash_trigger.awaits_replacement {
             return None;
         }

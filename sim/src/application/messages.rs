@@ -78,7 +78,7 @@ impl<F: FnOnce() + Send> Payload for F {
     }
 }
 
-/// The condition of a host, as far as it affects messages.
+/// The state of a host, as far as it affects messages.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum HostState {
     Normal,
@@ -230,7 +230,9 @@ impl Messages {
 
     fn pop_due(&self, now: u64) -> Option<Message> {
         let queue = &mut lock(&self.state).queue;
-        queue.next_at().filter(|at| *at <= now)?;
+        if queue.next_at()? > now {
+            return None;
+        }
         queue.pop().map(|(_, message)| message)
     }
 
@@ -276,7 +278,8 @@ impl Messages {
         self.journal.run_as_killed(message.id.from, || message.payload.fail());
     }
 
-    fn deliver(&self, Message { id, text, payload, .. }: Message) {
+    fn deliver(&self, message: Message) {
+        let Message { id, text, payload, .. } = message;
         self.journal.step(id.to, || {
             self.journal.draw(|picture, at| picture.arrives(at, id, text));
             if let Err(text) = caught(|| payload.arrive()) {

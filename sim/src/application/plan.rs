@@ -189,7 +189,9 @@ impl Plan {
     }
 }
 
-fn problem_of(Window { id, begins, ends, fault }: &Window, hosts: u64) -> Option<String> {
+/// Describes why a fault is invalid in a simulation with this number of hosts, if it is.
+fn problem_of(window: &Window, hosts: u64) -> Option<String> {
+    let Window { id, begins, ends, fault } = window;
     let kind = fault.kind();
     if !PROCESS_KINDS.contains(&kind) && !OTHER_KINDS.contains(&kind) {
         return Some(format!("is of the kind {kind}, which is not simulated for applications"));
@@ -200,8 +202,10 @@ fn problem_of(Window { id, begins, ends, fault }: &Window, hosts: u64) -> Option
     if ends < begins {
         return Some("ends before it begins".to_owned());
     }
-    (!fault.has_sound_sizes() || *id >= FIRST_SCRIPTED_ID)
-        .then(|| "has a number that is out of range".to_owned())
+    if !fault.has_sound_sizes() || *id >= FIRST_SCRIPTED_ID {
+        return Some("has a number that is out of range".to_owned());
+    }
+    None
 }
 
 impl Shrink for Plan {

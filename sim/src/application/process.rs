@@ -54,9 +54,11 @@ impl Process {
             let _guard = runtime.enter();
             let exit = Rc::clone(&exit);
             let main = async move {
-                exit.set(Some(
-                    main.await.map_or_else(|error| Exit::Error(describe(&*error)), |()| Exit::Success),
-                ))
+                let result = match main.await {
+                    Ok(()) => Exit::Success,
+                    Err(error) => Exit::Error(describe(&*error)),
+                };
+                exit.set(Some(result));
             };
             (Instant::now(), tasks.spawn_local(main))
         };

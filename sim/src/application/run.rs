@@ -89,8 +89,9 @@ fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Ou
         match outcomes.recv_timeout(limit / IDLE_CHECKS_MAX) {
             Ok(concluded) => outcome = Some(concluded),
             Err(RecvTimeoutError::Timeout) => {
-                let before = core::mem::replace(&mut progress, journal.progress());
-                idle_checks = if before == progress { idle_checks + 1 } else { 0 };
+                let current = journal.progress();
+                idle_checks = if current == progress { idle_checks + 1 } else { 0 };
+                progress = current;
             }
             Err(RecvTimeoutError::Disconnected) => break,
         }

@@ -17,6 +17,12 @@ pub(super) struct Schedule {
     scripted_count: u64,
 }
 
+/// The beginning or the end of a fault.
+pub(super) struct Switch {
+    pub(super) window: Window,
+    pub(super) begins: bool,
+}
+
 impl Schedule {
     pub(super) fn add(&mut self, window: Window) {
         self.pending.insert((window.begins, window.id), window);
@@ -36,14 +42,14 @@ impl Schedule {
         }
     }
 
-    /// Returns the next fault that begins (`true`) or ends (`false`) by `now`.
-    pub(super) fn next_switch(&mut self, now: u64) -> Option<(Window, bool)> {
+    /// Returns the next fault that begins or ends by `now`.
+    pub(super) fn next_switch(&mut self, now: u64) -> Option<Switch> {
         if let Some(index) = self.active.iter().position(|window| window.ends <= now) {
-            return Some((self.active.remove(index), false));
+            return Some(Switch { window: self.active.remove(index), begins: false });
         }
         let (_, window) = self.pending.pop_first_if(|_, first| first.begins <= now)?;
         self.active.push(window.clone());
-        Some((window, true))
+        Some(Switch { window, begins: true })
     }
 
     pub(super) fn active(&self) -> &[Window] {
@@ -88,5 +94,5 @@ pub(super) fn crashed_host(fault: &Fault) -> Option<u64> {
             | Fault::TornWrites { .. }
             | Fault::ReorderedWrites { .. }
     );
-    fault.target().filter(|_| is_crash)
+    if is_crash { fault.target() } else { None }
 }

@@ -13,7 +13,7 @@ use super::log::seconds;
 use super::messages::HostState;
 use super::plan::FIRST_SCRIPTED_ID;
 use super::process::{Exit, Main, Process};
-use super::schedule::crashed_host;
+use super::schedule::{Switch, crashed_host};
 use super::settings::{Settings, ip_address, millis};
 use super::supervisor::Supervisor;
 use super::world::{Controls, World};
@@ -46,7 +46,7 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    /// Prepares a run on this thread. It `generates_faults` its random faults, or takes them from the plan in the journal.
+    /// Prepares a run on this thread. Unless it `generates_faults`, it takes them from the plan in the journal.
     pub(super) fn new(
         settings: &Settings,
         test: &Test,
@@ -117,13 +117,12 @@ impl Scheduler {
             } else {
                 time_without_faults += 1;
             }
-            // Each call of `random_faults` takes a little longer than its faults.
-            if time_without_faults > self.deadline || time_with_faults / 1000 > self.fault_time_max / 1000 {
+            let misses_deadline = time_without_faults > self.deadline;
+            // Each call of `random_faults` takes a little longer than its faults, so this compares whole seconds.
+            let exceeds_fault_time = time_with_faults / 1000 > self.fault_time_max / 1000;
+            if misses_deadline || exceeds_fault_time {
                 return self.journal.step(Lane::Test, || {
-                    self.journal.fail(
-                        Cause::Deadline,
-                        self.describe_missed_deadline(time_without_faults > self.deadline),
-                    )
+                    self.journal.fail(Cause::Deadline, self.describe_missed_deadline(misses_deadline))
                 });
             }
         }
@@ -217,9 +216,9 @@ impl Scheduler {
             chaos.generate_due(now, schedule);
             chaos.ends_at().is_none()
         };
-        // No borrow of the orders may last while a process is dropped, because its destructors may use the world.
+        // No borrow of the controls may last while a process is dropped, because its destructors may use the world.
         let next_switch = || controls.borrow_mut().schedule.next_switch(now);
-        while let Some((window, begins)) = next_switch() {
+        while let Some(Switch { window, begins }) = next_switch() {
             self.switch(now, &window, begins);
         }
         let restarted =
@@ -319,6 +318,6 @@ fn restarted_at(now: u64, window: &Window, hosts: u64) -> Option<u64> {
     }
     let share = (window.ends - window.begins).checked_div(hosts)?.max(1);
     let elapsed = now - window.begins;
-    (elapsed.is_multiple_of(share) && elapsed / share < hosts)
-        .then(|| (window.id + elapsed / share) % hosts + 1)
+    let turn = elapsed / share;
+    if elapsed.is_multiple_of(share) && turn < hosts { Some((window.id + turn) % hosts + 1) } else { None }
 }

@@ -55,9 +55,10 @@ impl Settings {
         for configure in &self.configure {
             configure(&mut config);
         }
+        let keeps_identity = config.id == initial.id && config.address == initial.address;
+        let keeps_discovery = config.peers == initial.peers && config.gossip.is_none();
         assert!(
-            (config.id, &config.address, &config.peers, &config.gossip)
-                == (initial.id, &initial.address, &initial.peers, &None),
+            keeps_identity && keeps_discovery,
             "`Simulation::configure` must not change `id`, `address`, `peers` or `gossip`"
         );
         if let Err(error) = config.validate() {
@@ -69,16 +70,13 @@ impl Settings {
     /// Returns the latencies of the hardware, and the timing that the checkers can rely on.
     pub(super) fn shape(&self, seed: Seed) -> Shape {
         let timings = Vec::from_iter((1..=self.hosts).map(|host| self.config(seed, host).timing));
-        let timings = || timings.iter();
+        let election_min = timings.iter().map(|timing| timing.election_timeout.start).min();
+        let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
+        let heartbeat = timings.iter().map(|timing| timing.heartbeat_interval).min();
         Shape {
-            election_min: millis(
-                timings().map(|timing| timing.election_timeout.start).min().unwrap_or_default(),
-            ),
-            election_max: millis(
-                timings().map(|timing| timing.election_timeout.end).max().unwrap_or_default(),
-            ),
-            heartbeat: millis(timings().map(|timing| timing.heartbeat_interval).min().unwrap_or_default())
-                .max(1),
+            election_min: millis(election_min.unwrap_or_default()),
+            election_max: millis(election_max.unwrap_or_default()),
+            heartbeat: millis(heartbeat.unwrap_or_default()).max(1),
             ..shape_of(self.hosts)
         }
     }

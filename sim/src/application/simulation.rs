@@ -95,7 +95,7 @@ impl Simulation {
     /// Changes the configuration of each node, except its ID, its address, its peers and gossip.
     ///
     /// The initial configuration has the defaults of production, with three differences: the seed chooses how often nodes take
-    /// snapshots, the founders do not wait for an earlier cluster, and all nodes host partitions.
+    /// snapshots, the initial members do not wait for an earlier cluster, and all nodes host partitions.
     pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> Simulation {
         self.settings.configure.push(Arc::new(configure));
         self

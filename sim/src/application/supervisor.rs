@@ -33,10 +33,16 @@ pub(super) struct Supervisor {
     process_count: u64,
     /// Time before which no process starts.
     restarts_at: u64,
-    /// The error of the latest process that has returned one, with its time.
-    last_error: Option<(u64, String)>,
+    /// The error of the latest process that has returned one.
+    last_error: Option<ExitError>,
     lifetimes: Lifetimes,
     pending_crash: Option<PendingCrash>,
+}
+
+/// An error that a process has returned.
+struct ExitError {
+    at: u64,
+    error: String,
 }
 
 /// A crash that waits for a change of a file.
@@ -135,7 +141,7 @@ impl Supervisor {
                 }
                 self.exit(now, &format!("the process exits with an error: {error}"));
                 self.journal.count(|tally| tally.observe(&error));
-                self.last_error = Some((now, error));
+                self.last_error = Some(ExitError { at: now, error });
             }
             None if running.steps_since_sigterm.is_some_and(|steps| steps > GRACE_PERIOD) => {
                 let text = format!(
@@ -153,7 +159,8 @@ impl Supervisor {
     pub(super) fn skip(&mut self) {
         let Some(running) = &mut self.running else { return };
         running.first_fault.get_or_insert(running.age);
-        if !core::mem::replace(&mut running.is_paused, true) {
+        if !running.is_paused {
+            running.is_paused = true;
             self.journal.event(self.lane(), Kind::Input, "the pause takes effect");
             lock(&self.context.site.node_faults).count_effect(self.kernel.id, FaultKind::Pause);
         }
@@ -162,10 +169,10 @@ impl Supervisor {
     /// Sends SIGTERM, unless the process has received it already.
     pub(super) fn terminate(&mut self, now: u64) {
         let lane = self.lane();
-        let Some(running) = self.running.as_mut().filter(|running| running.steps_since_sigterm.is_none())
-        else {
+        let Some(running) = &mut self.running else { return };
+        if running.steps_since_sigterm.is_some() {
             return;
-        };
+        }
         running.steps_since_sigterm = Some(0);
         if running.host.send_sigterm() {
             self.journal.event(lane, Kind::Input, "SIGTERM");
@@ -217,31 +224,36 @@ impl Supervisor {
     /// Describes how the program has failed at each start, if it has.
     pub(super) fn failure_to_start(&self) -> Option<String> {
         let age = self.running.as_ref().map_or(0, |running| running.age);
-        let (_, error) = self.last_error.as_ref()?;
-        self.lifetimes.has_never_started(age).then(|| {
-            let host = self.journal.name_of(self.lane());
-            format!("the program of {host} has never started: it returns an error each time, even without a fault:\n{error}")
-        })
+        let error = &self.last_error.as_ref()?.error;
+        if !self.lifetimes.has_never_started(age) {
+            return None;
+        }
+        let host = self.journal.name_of(self.lane());
+        Some(format!(
+            "the program of {host} has never started: it returns an error each time, even without a fault:\n{error}"
+        ))
     }
 
     /// Describes what may be wrong with the host.
     pub(super) fn describe_problems(&self) -> Vec<String> {
         let host = self.journal.name_of(self.lane());
         let mut lines = Vec::new();
-        match self.running.as_ref().map(|running| running.host.halt_reason()) {
-            Some(Some(halt)) => lines.push(format!(
-                "Node {} has halted ({halt}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
-                self.kernel.id
-            )),
-            Some(None) => {
-                if let Some(at) = self.kernel.idle_since(self.journal.now()) {
-                    let at = seconds(at);
-                    lines.push(format!("Since {at}, {host} has made no `Resource::call`, and no write with `net` or `fs`."));
-                }
+        if let Some(running) = &self.running {
+            if let Some(reason) = running.host.halt_reason() {
+                lines.push(format!(
+                    "Node {} has halted ({reason}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
+                    self.kernel.id
+                ));
+            } else if let Some(at) = self.kernel.idle_since(self.journal.now()) {
+                let at = seconds(at);
+                lines.push(format!(
+                    "Since {at}, {host} has made no `Resource::call`, and no write with `net` or `fs`."
+                ));
             }
-            None => lines.push(format!("The process of {host} is down.")),
+        } else {
+            lines.push(format!("The process of {host} is down."));
         }
-        if let Some((at, error)) = &self.last_error {
+        if let Some(ExitError { at, error }) = &self.last_error {
             let at = seconds(*at);
             lines.push(format!(
                 "In {} processes of {host}, the last error was at {at}: {error}",

@@ -1,7 +1,7 @@
 //! [`World`]: what a test controls in one run.
 //!
-//! A test runs inside a runtime, where it cannot start or drop another one. So its methods only record orders, which the scheduler
-//! carries out right after the step of the test, in the same millisecond.
+//! A test runs inside a runtime, where it cannot start or drop another one. So its methods only change the controls, which the
+//! scheduler applies right after the step of the test, in the same millisecond.
 
 use core::cell::RefCell;
 use core::fmt;
@@ -241,7 +241,9 @@ impl World {
 
     #[track_caller]
     fn find_or_add(&self, name: &str) -> u64 {
-        if let Some(host) = self.context.host_named(name).filter(|host| *host > 0) {
+        if let Some(host) = self.context.host_named(name)
+            && host > 0
+        {
             return host;
         }
         let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())

@@ -9,7 +9,7 @@ use rivven_sim::kit::search::{each_seed, processors};
 
 use super::hunt::first_failure;
 
-/// One in so many seeds that have a trace runs twice.
+/// Every 16th seed runs twice to check determinism, if its world has a trace.
 const DETERMINISM_CHECK_INTERVAL: u64 = 16;
 
 /// A world whose runs are determined by a seed alone.
@@ -50,6 +50,14 @@ pub struct Seeds {
     pub narrate: bool,
 }
 
+/// The combined results of the seeds that have run.
+#[derive(Default)]
+struct Totals {
+    marks: Counts,
+    /// Each failing seed with its violation.
+    violations: Vec<(u64, String)>,
+}
+
 impl Seeds {
     /// Returns whether an argument asks for seeds to be run.
     pub fn are_requested(&self) -> bool {
@@ -74,21 +82,21 @@ impl Seeds {
             return first_failure(range, |seed| (world.play)(seed, false).violation).print();
         }
         let started = Instant::now();
-        let found = Mutex::new((Counts::default(), Vec::new()));
+        let totals = Mutex::new(Totals::default());
         each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
             let mut outcome = (world.play)(seed, false);
-            if outcome.trace != 0
-                && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL)
-                && (world.play)(seed, false) != outcome
-            {
+            let checks_determinism = outcome.trace != 0 && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
+            if checks_determinism && (world.play)(seed, false) != outcome {
                 outcome.violation = Some("a second run of this seed differs".to_owned());
             }
-            let mut found = lock(&found);
-            found.0.absorb(&outcome.marks);
-            found.1.extend(outcome.violation.map(|text| (seed, text)));
+            let mut totals = lock(&totals);
+            totals.marks.absorb(&outcome.marks);
+            if let Some(text) = outcome.violation {
+                totals.violations.push((seed, text));
+            }
             true
         });
-        let (marks, mut violations) = found.into_inner().unwrap_or_default();
+        let Totals { marks, mut violations } = totals.into_inner().unwrap_or_default();
         violations.sort_unstable();
         for (name, count) in marks.iter() {
             println!("{count:>12} {name}");

@@ -52,24 +52,26 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         SmallWorldKind::Replicas => {
             let custom = parse_budget(&arguments.allow, replica_budget)?;
             let budgets = custom.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
-            all(arguments, &budgets, replicas::small::Small::new)
+            explore_budgets(arguments, &budgets, replicas::small::Small::new)
         }
         SmallWorldKind::Members => {
             let custom = parse_budget(&arguments.allow, member_budget)?;
             let budgets = custom.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
-            all(arguments, &budgets, swim::small::Small::new)
+            explore_budgets(arguments, &budgets, swim::small::Small::new)
         }
     }
 }
 
-fn all<B: Copy + core::fmt::Debug, W: SmallWorld>(
+/// Explores the world once for each budget, which is a set of limits.
+fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
     arguments: &Arguments,
     budgets: &[B],
     world: impl Fn(B) -> W,
 ) -> Result<bool, String> {
     if arguments.hunt {
-        let end =
-            arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX)).min(to_u64(budgets.len()) + 1);
+        // Budgets are numbered from 1, and take the place of seeds.
+        let requested_end = arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX));
+        let end = requested_end.min(to_u64(budgets.len()) + 1);
         let result = first_failure(arguments.from.min(end)..end, |number| {
             let index = to_usize(number - 1);
             explore(&world(budgets[index]), arguments.states).violation.map(|(_, text)| text)
@@ -88,8 +90,8 @@ fn all<B: Copy + core::fmt::Debug, W: SmallWorld>(
 
 fn print<E: core::fmt::Debug>(explored: &Explored<E>) {
     let Explored { states, steps, is_all, violation } = explored;
-    let all = if *is_all { "search complete" } else { "search incomplete" };
-    println!("  {states} states ({all}), {steps} events tried");
+    let completeness = if *is_all { "search complete" } else { "search incomplete" };
+    println!("  {states} states ({completeness}), {steps} events tried");
     if let Some((path, text)) = violation {
         for event in path.iter() {
             println!("  {event:?}");
@@ -99,10 +101,13 @@ fn print<E: core::fmt::Debug>(explored: &Explored<E>) {
 }
 
 /// Parses the limits, if there are any. `count_of` returns the field for a name.
-fn parse<B: Default>(
+fn parse_budget<B: Default>(
     allow: &[String],
     count_of: impl for<'b> Fn(&'b mut B, &str) -> Option<&'b mut u8>,
 ) -> Result<Option<B>, String> {
+    if allow.is_empty() {
+        return Ok(None);
+    }
     let mut budget = B::default();
     for text in allow {
         let invalid =
@@ -110,7 +115,7 @@ fn parse<B: Default>(
         let (name, count) = text.split_once('=').ok_or_else(invalid)?;
         *count_of(&mut budget, name).ok_or_else(invalid)? = count.parse().map_err(|_| invalid())?;
     }
-    Ok((!allow.is_empty()).then_some(budget))
+    Ok(Some(budget))
 }
 
 fn replica_budget<'b>(budget: &'b mut replicas::small::Budget, name: &str) -> Option<&'b mut u8> {

@@ -25,11 +25,18 @@ pub struct FlightArguments {
     then: u64,
 }
 
-/// Replays a flight recording and prints the result. Returns whether the replay matched the recording, and a caption
-/// for the report.
-pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Result<(bool, Caption), String> {
+/// The result of replaying a flight recording.
+pub struct ReplayResult {
+    /// Whether the replay matched the recording or, with `--branch`, violated no invariant.
+    pub has_passed: bool,
+    /// The caption for the report.
+    pub caption: Caption,
+}
+
+/// Replays a flight recording and prints the result.
+pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Result<ReplayResult, String> {
     let flight = load(path)?;
-    let mut lines = about(path, &flight);
+    let mut lines = describe_recording(path, &flight);
     let (has_passed, result_lines, verdict) = match arguments.branch {
         None => {
             let played = replay(&flight, &mut trace);
@@ -52,7 +59,7 @@ pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Resul
         command = format!("{command} --branch {input} --then {}", arguments.then);
     }
     let title = format!("flight recording of node {}", flight.node());
-    Ok((has_passed, Caption { title, command, about: lines, verdict }))
+    Ok(ReplayResult { has_passed, caption: Caption { title, command, about: lines, verdict } })
 }
 
 fn load(path: &Path) -> Result<Flight, String> {
@@ -61,7 +68,7 @@ fn load(path: &Path) -> Result<Flight, String> {
     decode_flight(&bytes).map_err(|error| format!("{file}: {error}"))
 }
 
-fn about(path: &Path, flight: &Flight) -> Vec<String> {
+fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
     let (begins, ends) = flight.times();
     let inputs = flight.steps.iter().filter(|step| matches!(step, Step::Input(..)));
     let payloads = match flight.payloads {
@@ -118,7 +125,8 @@ fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
 }
 
 fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
-    let Branched { lost, at, parting, unread, broken, standings: [now, then] } = branched;
+    let Branched { lost, at, parting, unread, broken, standings: [replayed_state, recorded_state] } =
+        branched;
     let number = arguments.branch.unwrap_or_default();
     let mut lines = vec![format!("omitting input {number} at {:.3} s: {}", at.as_secs_f64(), brief(lost))];
     match parting {
@@ -130,10 +138,15 @@ fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<Stri
             lines.push(format!("  replayed: {}", or_nothing(now)));
         }
     }
-    let stands = |standing: &Option<SoftState>| {
-        standing.map_or("unknown".to_owned(), |stands| format!("{} in term {}", stands.role, stands.term))
+    let describe_role = |soft_state: &Option<SoftState>| match soft_state {
+        Some(state) => format!("{} in term {}", state.role, state.term),
+        None => "unknown".to_owned(),
     };
-    lines.push(format!("final role: {}; in the recording: {}", stands(now), stands(then)));
+    lines.push(format!(
+        "final role: {}; in the recording: {}",
+        describe_role(replayed_state),
+        describe_role(recorded_state)
+    ));
     if *unread > 0 {
         lines.push(format!("{unread} record reads returned nothing, because a branch has no partition logs"));
     }

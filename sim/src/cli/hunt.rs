@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::sweep::Selection;
 
+/// Number of seeds that are tried for each one that must run, if a filter skips seeds.
+const CANDIDATES_PER_SEED: u64 = 1000;
+
 /// The arguments of `hunt`.
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -64,14 +67,17 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         Some(path) => {
             let plan = super::load(path)?;
             let seeds = super::seed_range(order.from, order.seeds)?;
-            let violated_rule =
-                |seed| Some(play(&Scenario { seed, ..plan.clone() }).violation?.rule.to_string());
+            let violated_rule = |seed| {
+                let report = play(&Scenario { seed, ..plan.clone() });
+                report.violation.map(|violation| violation.rule.to_string())
+            };
             let result = first_failure(seeds, violated_rule);
             HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..plan }), ..result }
         }
     };
     let started = Instant::now();
-    if let Some(scenario) = result.scenario.as_ref().filter(|_| arguments.runs > 0)
+    if arguments.runs > 0
+        && let Some(scenario) = &result.scenario
         && let Some(shrunk) = shrink(scenario, arguments.runs, &play)
     {
         result.faults = Some(shrunk.scenario.faults.len());
@@ -86,8 +92,8 @@ fn search_seeds(order: Order) -> HuntResult {
     let played = AtomicU64::new(0);
     // Skipped seeds do not count.
     let skips_seeds = order.only_on_disk || !order.only.is_empty();
-    let range =
-        Order { seeds: order.seeds.saturating_mul(if skips_seeds { 1000 } else { 1 }), ..order.clone() };
+    let candidates = if skips_seeds { order.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { order.seeds };
+    let range = Order { seeds: candidates, ..order.clone() };
     let summary = sweep(&range, |_, _| played.fetch_add(1, Ordering::Relaxed) + 1 < order.seeds);
     let first = summary.violations.first();
     HuntResult {

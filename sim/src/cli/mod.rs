@@ -34,11 +34,10 @@ pub fn commit() -> String {
         .arg(project_root())
         .args(["describe", "--always", "--exclude=*", "--dirty=, and changed since"])
         .output();
-    let output = output.ok().filter(|output| output.status.success());
-    output.map_or_else(
-        || "of an unknown commit".to_owned(),
-        |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-    )
+    match output {
+        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        Ok(_) | Err(_) => "of an unknown commit".to_owned(),
+    }
 }
 
 /// Reads a scenario file, and warns of unknown fields.
@@ -93,6 +92,8 @@ fn cargo_run_prefix() -> &'static str {
 
 /// Returns the seeds that start at `from`.
 fn seed_range(from: u64, seeds: u64) -> Result<core::ops::Range<u64>, &'static str> {
-    let end = from.checked_add(seeds).filter(|end| *end > from);
-    Ok(from..end.ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?)
+    match from.checked_add(seeds) {
+        Some(end) if seeds > 0 => Ok(from..end),
+        Some(_) | None => Err("--seeds must be at least 1, and the last seed must fit into 64 bits"),
+    }
 }

@@ -54,7 +54,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let jobs = arguments.jobs.unwrap_or_else(processors);
     let named: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
     let mut has_passed = true;
-    for commit in if named.is_empty() { &RELEASES[..] } else { &named } {
+    let commits = if named.is_empty() { &RELEASES[..] } else { &named };
+    for commit in commits {
         let release = build(commit)?;
         let started = Instant::now();
         let upgraded = AtomicU64::new(0);
@@ -97,8 +98,9 @@ fn build(commit: &str) -> Result<Release, String> {
         std::fs::copy(tree.join("Cargo.lock"), directory.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
     }
-    let paths = ["src/state_machine.rs", "src/application/state_machine/mod.rs"].map(|path| tree.join(path));
-    let machine = super::read(&paths[0]).or_else(|_| super::read(&paths[1]))?;
+    // The location of the trait `StateMachine` depends on the release.
+    let trait_source = super::read(&tree.join("src/state_machine.rs"))
+        .or_else(|_| super::read(&tree.join("src/application/state_machine/mod.rs")))?;
     let target = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&directory).args([
@@ -113,7 +115,7 @@ fn build(commit: &str) -> Result<Release, String> {
     for (method, flag) in
         [("fn apply_in", "first_release"), ("fn rules", "unversioned"), ("fn authorizer", "unrestricted")]
     {
-        if !machine.contains(method) {
+        if !trait_source.contains(method) {
             cargo.args(["--cfg", flag]);
         }
     }
@@ -121,11 +123,11 @@ fn build(commit: &str) -> Result<Release, String> {
     run_to_success(&mut cargo)?;
     let program = directory.join("released_node");
     std::fs::copy(target.join("release/released_node"), &program).map_err(|error| error.to_string())?;
-    release(program)
+    query_release(program)
 }
 
 /// Asks the program for the feature level of its release.
-fn release(program: PathBuf) -> Result<Release, String> {
+fn query_release(program: PathBuf) -> Result<Release, String> {
     let output = Command::new(&program).arg("feature-level").output().map_err(|error| error.to_string())?;
     let level = String::from_utf8_lossy(&output.stdout).trim().parse();
     let feature_level =
@@ -133,7 +135,7 @@ fn release(program: PathBuf) -> Result<Release, String> {
     Ok(Release { program, feature_level })
 }
 
-/// Copies the files of a commit into a folder.
+/// Copies the files of a commit into a directory.
 fn check_out(root: &Path, commit: &str, tree: &Path) -> Result<(), String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", commit]).stdout(Stdio::piped()).stderr(Stdio::piped());

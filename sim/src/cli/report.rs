@@ -31,7 +31,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));
     if let Some(path) = &arguments.flight.flight {
         let trace = Trace::new(None, Some(Arc::clone(&picture)));
-        let (_, caption) = super::flight::play(path, &arguments.flight, trace)?;
+        let caption = super::flight::play(path, &arguments.flight, trace)?.caption;
         return draw(arguments, &lock(&picture), &caption);
     }
     let scenario = arguments.source.scenario()?;

@@ -66,7 +66,7 @@ pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, Strin
 pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     if let Some(path) = &arguments.flight.flight {
         let trace = Trace::new(trace_file(&arguments.outputs)?, None);
-        return Ok(super::flight::play(path, &arguments.flight, trace)?.0);
+        return Ok(super::flight::play(path, &arguments.flight, trace)?.has_passed);
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
     let flags = super::ignore_flags(&arguments.ignore);

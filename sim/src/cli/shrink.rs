@@ -73,6 +73,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     Ok(false)
 }
 
-fn describe_size(Scenario { faults, shape, .. }: &Scenario) -> String {
+fn describe_size(scenario: &Scenario) -> String {
+    let Scenario { faults, shape, .. } = scenario;
     format!("{} faults, {} nodes, {} clients", faults.len(), shape.nodes, shape.clients)
 }

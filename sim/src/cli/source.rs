@@ -78,20 +78,22 @@ impl Variation {
     /// Checks that the world can have this number of nodes.
     pub fn check(&self) -> Result<(), String> {
         let world = self.world();
-        let nodes_max = Scenario::nodes_max(self.world());
-        match self.nodes.filter(|nodes| !(1..=nodes_max).contains(nodes)) {
-            Some(nodes) => {
-                Err(format!("--nodes is {nodes}, but the {world} world has 1 to {nodes_max} nodes"))
-            }
-            None => Ok(()),
+        let nodes_max = Scenario::nodes_max(world);
+        if let Some(nodes) = self.nodes
+            && !(1..=nodes_max).contains(&nodes)
+        {
+            return Err(format!("--nodes is {nodes}, but the {world} world has 1 to {nodes_max} nodes"));
         }
+        Ok(())
     }
 
     /// Returns the command that runs a seed again.
     pub fn replay(&self, scenario: &Scenario) -> String {
         let mut command =
             format!("{} run --seed {} --world {}", super::cargo_run_prefix(), scenario.seed, scenario.world);
-        command.extend(self.nodes.map(|nodes| format!(" --nodes {nodes}")));
+        if let Some(nodes) = self.nodes {
+            command += &format!(" --nodes {nodes}");
+        }
         command.extend(self.without.iter().map(|kind| format!(" --without {kind}")));
         command + &super::ignore_flags(&self.ignore)
     }

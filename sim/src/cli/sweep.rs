@@ -63,7 +63,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Returns the order for a number of seeds.
+    /// Returns the parameters of a sweep of this many seeds.
     pub fn order(&self, seeds: u64) -> Result<Order, String> {
         super::seed_range(self.from, seeds.min(1))?;
         self.variation.check()?;
@@ -95,7 +95,9 @@ pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let order = arguments.selection.order(arguments.seeds)?;
     let order = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..order };
-    let bar = progress_bar(order.seeds / order.shard.1)?;
+    let (_, shard_count) = order.shard;
+    let shard_seeds = order.seeds / shard_count;
+    let bar = progress_bar(shard_seeds)?;
     let started = Instant::now();
     let is_cut_short = AtomicBool::new(false);
     let summary = sweep(&order, |scenario, report| {
@@ -115,10 +117,12 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         bar.inc(1);
         if bar.is_hidden() {
-            print_progress(bar.position(), order.seeds / order.shard.1, started.elapsed());
+            print_progress(bar.position(), shard_seeds, started.elapsed());
         }
         let continues = arguments.minutes.is_none_or(|limit| started.elapsed() < limit);
-        is_cut_short.fetch_or(!continues, Ordering::Relaxed);
+        if !continues {
+            is_cut_short.store(true, Ordering::Relaxed);
+        }
         continues
     });
     bar.finish_and_clear();

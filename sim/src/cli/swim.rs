@@ -58,7 +58,8 @@ enum Measurement {
 
 /// Runs the measurements. Returns whether all results are as expected.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let Arguments { members, seeds: Seeds { seed, .. }, crashes, long, ref only } = *arguments;
+    let Arguments { members, crashes, long, ref only, .. } = *arguments;
+    let seed = arguments.seeds.seed;
     if arguments.seeds.are_requested() {
         return arguments.seeds.run(&Component::new("swim", &chaos::play));
     }
@@ -71,7 +72,9 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         for gate in gates {
             let mark = if gate.holds { "  " } else { "!!" };
             println!("{mark} {:<66} {:<18} {}", gate.name, gate.expected, gate.measured);
-            unexpected += usize::from(!gate.holds);
+            if !gate.holds {
+                unexpected += 1;
+            }
         }
     };
     let all = Measurement::value_variants().iter();
@@ -84,14 +87,11 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         show(vec![pause(100, 20, seed)]);
         show(lifeguard(seed));
     }
-    println!(
-        "{}",
-        if unexpected == 0 {
-            "all results are as expected".to_owned()
-        } else {
-            format!("{unexpected} results are not as expected")
-        }
-    );
+    if unexpected == 0 {
+        println!("all results are as expected");
+    } else {
+        println!("{unexpected} results are not as expected");
+    }
     Ok(unexpected == 0)
 }
 

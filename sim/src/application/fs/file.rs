@@ -159,7 +159,11 @@ impl File {
 
     /// Returns the kind and the length of the file.
     pub fn metadata(&self) -> io::Result<Metadata> {
-        Ok(Metadata { length: self.0.file.as_ref().map(|file| self.length_of(file)).transpose()? })
+        let length = match &self.0.file {
+            Some(file) => Some(self.length_of(file)?),
+            None => None,
+        };
+        Ok(Metadata { length })
     }
 
     /// Returns another handle with the same position.

@@ -41,10 +41,11 @@ pub(super) fn check_local(context: &Context, host: u64, address: SocketAddr) -> 
 
 impl Resolve for str {
     fn resolve(&self) -> io::Result<SocketAddr> {
-        let parts = self.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
         let invalid =
             || io::Error::new(ErrorKind::InvalidInput, format!("{self:?} is not of the form host:port"));
-        parts.ok_or_else(invalid)?.resolve()
+        let (host, port) = self.rsplit_once(':').ok_or_else(invalid)?;
+        let port: u16 = port.parse().map_err(|_| invalid())?;
+        (host, port).resolve()
     }
 }
 
@@ -57,7 +58,8 @@ impl Resolve for String {
 impl Resolve for (&str, u16) {
     fn resolve(&self) -> io::Result<SocketAddr> {
         let (context, _) = Context::current()?;
-        Ok(SocketAddr::new(context.resolve(self.0)?, self.1))
+        let (host, port) = *self;
+        Ok(SocketAddr::new(context.resolve(host)?, port))
     }
 }
 

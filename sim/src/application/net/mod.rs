@@ -9,7 +9,7 @@
 //! | any other | those of [`World::host`](super::World::host) | the following ones |
 //! | `localhost` | the caller's | 127.0.0.1 |
 //!
-//! TCP behaves as on Linux without keepalive. A stream delivers its bytes in order, in pieces of any size, and sends lost data again
+//! TCP behaves as on Linux without keepalive. A stream delivers its bytes in order, in chunks of any size, and sends lost data again
 //! for 15 minutes, even after its process has ended. So a request can arrive long after its caller has timed out. A host that loses
 //! power sends nothing, so a peer that only reads waits forever. UDP datagrams are lost, duplicated and reordered like those of a node.
 //!

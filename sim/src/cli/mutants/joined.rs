@@ -24,24 +24,34 @@ use super::list::Mutant;
 /// Variable that selects a mutant by its ID. Without it, the program has no mutant.
 pub const MUTANT_VARIABLE: &str = "RIVVEN_MUTANT";
 
+/// A function body or an expression that gets one copy for each of its mutants.
+struct MutatedBody<'a> {
+    body: Range<usize>,
+    mutants: Vec<&'a Mutant>,
+}
+
 /// Returns the text of a file with these mutants in it.
 pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
-    let mut bodies: BTreeMap<usize, (Range<usize>, Vec<&Mutant>)> = BTreeMap::new();
+    let mut bodies: BTreeMap<usize, MutatedBody<'_>> = BTreeMap::new();
     for mutant in mutants {
         let range = mutant.range_in(text)?;
         let file = mutant.file.display();
         let tokens: TokenStream = text.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
-        let Some(body) = body_around(tokens, &range).or(mutant.expression.then_some(range)) else {
-            return Err(format!(
-                "mutant {} cannot be selected at runtime; move it into an ordinary function",
-                mutant.id
-            ));
+        let body = match body_around(tokens, &range) {
+            Some(body) => body,
+            None if mutant.expression => range,
+            None => {
+                return Err(format!(
+                    "mutant {} cannot be selected at runtime; move it into an ordinary function",
+                    mutant.id
+                ));
+            }
         };
-        bodies.entry(body.start).or_insert((body, Vec::new())).1.push(mutant);
+        bodies.entry(body.start).or_insert(MutatedBody { body, mutants: Vec::new() }).mutants.push(mutant);
     }
     let mut joined = String::new();
     let mut copied_until = 0;
-    for (body, mutants) in bodies.into_values() {
+    for MutatedBody { body, mutants } in bodies.into_values() {
         let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
         joined += &text[copied_until..body.start];
         joined += "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";

@@ -126,9 +126,14 @@ fn detect(
     arguments: &Arguments,
 ) -> Result<HuntResult, String> {
     let mut result = HuntResult::default();
-    if let Some(witness) = stored.filter(|_| !arguments.cost) {
+    if !arguments.cost
+        && let Some(witness) = stored
+    {
         result = runner.replay(mutant, witness)?;
-        if let (None, Witness::Scenario(scenario), false) = (result.seed, witness, arguments.check) {
+        if result.seed.is_none()
+            && !arguments.check
+            && let Witness::Scenario(scenario) = witness
+        {
             result = runner.reseed(mutant, scenario)?;
         }
     }

@@ -74,8 +74,12 @@ impl Runner<'_> {
             return self.run(command, 1, seeds.saturating_mul(COMPONENT_SEEDS));
         }
         command.args(["--world", &mutant.world, "--runs", &runs.to_string()]);
-        command.args(mutant.on_disk.then_some("--on-disk"));
-        command.args(mutant.fault.map(|kind| format!("--only={kind}")));
+        if mutant.on_disk {
+            command.arg("--on-disk");
+        }
+        if let Some(kind) = mutant.fault {
+            command.arg(format!("--only={kind}"));
+        }
         self.run(command, *from, *seeds)
     }
 
@@ -97,7 +101,7 @@ impl Runner<'_> {
         command
     }
 
-    /// The same with the mutant enabled.
+    /// Returns that command with the mutant enabled.
     fn mutant_command(&self, mutant: &Mutant) -> Command {
         let mut command = self.base_command(mutant);
         command

@@ -58,8 +58,9 @@ fn mirror(from: &Path, to: &Path, replaced: &BTreeMap<PathBuf, String>) -> Resul
     std::fs::create_dir_all(to).map_err(describe_error)?;
     for name in names(to).map_err(describe_error)?.into_iter().filter(|name| !from.join(name).exists()) {
         let stale = to.join(name);
-        if stale.is_dir() { std::fs::remove_dir_all(stale) } else { std::fs::remove_file(stale) }
-            .map_err(describe_error)?;
+        let removed =
+            if stale.is_dir() { std::fs::remove_dir_all(stale) } else { std::fs::remove_file(stale) };
+        removed.map_err(describe_error)?;
     }
     for name in names(from).map_err(describe_error)? {
         mirror(&from.join(&name), &to.join(&name), replaced)?;
