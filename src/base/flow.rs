@@ -33,7 +33,7 @@ const BYTES_MIN: usize = 256 * 1024;
 /// Maximum size of a window in bytes. It fills a link of 200 Mbit/s with a round trip of 250 ms.
 pub(crate) const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Number of chunks in a window. The link stays busy with the others while one is acknowledged.
-pub(crate) const PIECES: usize = 8;
+pub(crate) const CHUNKS_PER_WINDOW: usize = 8;
 /// Longest time over which acknowledgements are counted.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 /// Time that a period has beyond a known round trip. It exceeds the queue that a competing flow usually builds.
@@ -88,8 +88,8 @@ impl Window {
     }
 
     /// Returns the number of bytes that one message should carry.
-    pub(crate) fn piece(&self) -> usize {
-        self.limit().div_ceil(PIECES)
+    pub(crate) fn chunk_bytes(&self) -> usize {
+        self.limit().div_ceil(CHUNKS_PER_WINDOW)
     }
 }
 

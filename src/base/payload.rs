@@ -118,18 +118,18 @@ pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S
 }
 
 /// Returns a message of a state machine, or its replacement while a disguise is active.
-pub(crate) fn shown(text: &str) -> &str {
+pub(crate) fn redacted_text(text: &str) -> &str {
     ACTIVE_DISGUISE.with_borrow(|disguise| disguise.as_ref().map_or(text, |disguise| disguise.text()))
 }
 
 /// Writes a message of a state machine.
 pub(crate) fn text<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(shown(text))
+    serializer.serialize_str(redacted_text(text))
 }
 
 /// Writes a result whose error is a message of a state machine.
 pub(crate) fn result<S: Serializer>(result: &Result<(), String>, serializer: S) -> Result<S::Ok, S::Error> {
-    result.as_ref().map_err(|text| shown(text)).serialize(serializer)
+    result.as_ref().map_err(|text| redacted_text(text)).serialize(serializer)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::outcome::{ClientError, decode};
-use super::place::is_place;
+use super::place::is_queue_entry;
 use super::watch::WatchPosition;
 use crate::application::kv::{Page, Query, Range, Refusal, Scan};
 use crate::base::id::LogIndex;
@@ -49,7 +49,7 @@ impl Holding {
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         let Some(watch) = &mut self.watch else {
             let page: Page = decode(answer)?;
-            if !page.entries.iter().any(|(_, entry)| entry.created == self.token && is_place(entry)) {
+            if !page.entries.iter().any(|(_, entry)| entry.created == self.token && is_queue_entry(entry)) {
                 return Err(ClientError::LeaseLost);
             }
             self.watch = Some(WatchPosition::new(Range::key(self.key.clone()), page.at));
@@ -57,7 +57,10 @@ impl Holding {
         };
         match watch.answered(applied, answer) {
             Ok(changes)
-                if changes.changes.iter().any(|change| !change.after.as_ref().is_some_and(is_place)) =>
+                if changes
+                    .changes
+                    .iter()
+                    .any(|change| !change.after.as_ref().is_some_and(is_queue_entry)) =>
             {
                 Err(ClientError::LeaseLost)
             }

@@ -66,7 +66,7 @@ impl LeaseTime {
     }
 
     /// Returns whether the session was not used for so long that it has certainly ended.
-    pub(crate) fn is_long_over(&self, now: Instant) -> bool {
+    pub(crate) fn has_certainly_expired(&self, now: Instant) -> bool {
         now >= self.renewed + self.lifetime * 2
     }
 

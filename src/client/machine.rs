@@ -353,7 +353,7 @@ impl ClientMachine {
             ) => {
                 let time = LeaseTime::new(*lifetime, pending.call.sent());
                 let open = Session { numbers: Numbers::new(session, time), waiting: VecDeque::new() };
-                self.sessions.retain(|_, open| !open.numbers.time().is_long_over(self.now));
+                self.sessions.retain(|_, open| !open.numbers.time().has_certainly_expired(self.now));
                 self.sessions.insert(session, open);
                 self.complete(id, Ok(Reply::Opened { session }));
             }

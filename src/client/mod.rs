@@ -76,9 +76,9 @@ pub(crate) use self::channel::{Channel, Outcome, Payload};
 #[cfg(feature = "quic-base")]
 pub(crate) use self::outcome::{check_length, decode};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::place::{is_place, shares};
+pub(crate) use self::place::{is_queue_entry, is_shared_entry};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::producer_state::{Identity, Lane};
+pub(crate) use self::producer_state::{ProducerSlot, ProducerState};
 
 #[cfg(feature = "quic-base")]
 #[doc(inline)]

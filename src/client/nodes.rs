@@ -111,7 +111,7 @@ impl Nodes {
     }
 
     /// Returns whether something holds for most addresses, or for those of most members. Configured ones may be out of date.
-    pub(crate) fn are_most(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
+    pub(crate) fn is_majority(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
         let holds_for_most = |addresses: &[PeerName]| {
             addresses.iter().filter(|address| predicate(address)).count() * 2 > addresses.len()
         };
@@ -151,7 +151,7 @@ impl Nodes {
         self.avoid(now, address);
         self.refusing.insert(address.clone());
         self.refusing.retain(|address| self.avoided.get(address).is_some_and(|until| *until > now));
-        if self.are_most(|address| self.refusing.contains(address)) {
+        if self.is_majority(|address| self.refusing.contains(address)) {
             self.avoided.retain(|address, _| !self.refusing.contains(address));
         }
     }

@@ -130,7 +130,7 @@ impl PartitionCall {
 
     /// Handles an attempt that was not made, because the leader would have rejected it.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn held_back(&mut self, error: &PartitionRequestError) {
+    pub(crate) fn record_not_attempted(&mut self, error: &PartitionRequestError) {
         self.attempts.failed(error.to_string(), false);
     }
 

@@ -114,7 +114,7 @@ impl RecordPosition {
     }
 
     /// Returns whether nothing is known of the records before it.
-    pub(crate) fn is_bare(&self) -> bool {
+    pub(crate) fn has_no_epochs(&self) -> bool {
         self.epochs.is_empty() && self.begun_in.is_none()
     }
 

@@ -5,12 +5,12 @@ use super::stamps::Stamps;
 use crate::base::id::ProducerId;
 use crate::base::rng::{Seed, Stream};
 use crate::partition::replica::io::Stamp;
-use crate::partition::replica::producers::LANES;
+use crate::partition::replica::producers::PRODUCER_SLOTS;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, PartitionRequest, Produce};
 
 /// The producer IDs of one producer in one partition.
-pub(crate) struct Identity {
+pub(crate) struct ProducerState {
     /// Sequence number of the next batch, in any lane.
     sequence: u64,
     /// The [lanes](crate::partition::replica::producers#fencing) without a batch in flight. The last one is used next.
@@ -21,46 +21,46 @@ pub(crate) struct Identity {
 }
 
 /// The producer ID and the sequence number of one batch in flight.
-pub(crate) enum Lane {
+pub(crate) enum ProducerSlot {
     Fencing(Stamp),
     Unfenced(Box<Stamps>),
 }
 
-impl Identity {
-    pub(crate) fn new(mut id_rng: Stream) -> Identity {
-        let first = id_rng.draw() / LANES * LANES;
-        let idle = (0..LANES).rev().map(|slot| ProducerId::new(first + slot)).collect();
-        Identity { sequence: 0, idle, unfenced: Vec::new(), id_rng }
+impl ProducerState {
+    pub(crate) fn new(mut id_rng: Stream) -> ProducerState {
+        let first = id_rng.draw() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let idle = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first + slot)).collect();
+        ProducerState { sequence: 0, idle, unfenced: Vec::new(), id_rng }
     }
 
-    /// Returns the slot for a batch of `count` records. At most [`LANES`] batches may be in flight.
-    pub(crate) fn begin(&mut self, count: u32, has_fencing: bool) -> Lane {
+    /// Returns the slot for a batch of `count` records. At most [`PRODUCER_SLOTS`] batches may be in flight.
+    pub(crate) fn begin(&mut self, count: u32, has_fencing: bool) -> ProducerSlot {
         if has_fencing && let Some(producer) = self.idle.pop() {
             let sequence = self.sequence;
             self.sequence += u64::from(count);
-            return Lane::Fencing(Stamp { producer, sequence });
+            return ProducerSlot::Fencing(Stamp { producer, sequence });
         }
         let stamps = self.unfenced.pop().unwrap_or_else(|| {
             let later_ids = Seed::new(self.id_rng.draw()).stream("producer of a partition", 0);
             Stamps::new(ProducerId::new(self.id_rng.draw()), later_ids)
         });
-        Lane::Unfenced(Box::new(stamps))
+        ProducerSlot::Unfenced(Box::new(stamps))
     }
 
     /// Takes back the slot of a batch that no leader has written, or ever will.
-    pub(crate) fn abandon(&mut self, slot: Lane) {
+    pub(crate) fn abandon(&mut self, slot: ProducerSlot) {
         match slot {
-            Lane::Fencing(stamp) => self.idle.push(stamp.producer),
+            ProducerSlot::Fencing(stamp) => self.idle.push(stamp.producer),
             // A batch in flight may wait for this sequence number, so no other one may get it.
-            Lane::Unfenced(_) => {}
+            ProducerSlot::Unfenced(_) => {}
         }
     }
 
     /// Takes back the slot of a batch of `count` records that is not sent again.
-    pub(crate) fn end(&mut self, slot: Lane, outcome: &Result<Answer, Unanswered>, count: u32) {
+    pub(crate) fn end(&mut self, slot: ProducerSlot, outcome: &Result<Answer, Unanswered>, count: u32) {
         match slot {
-            Lane::Fencing(stamp) => self.idle.push(stamp.producer),
-            Lane::Unfenced(mut stamps) => {
+            ProducerSlot::Fencing(stamp) => self.idle.push(stamp.producer),
+            ProducerSlot::Unfenced(mut stamps) => {
                 stamps.ended(outcome, count);
                 self.unfenced.push(*stamps);
             }
@@ -68,11 +68,11 @@ impl Identity {
     }
 }
 
-impl Lane {
+impl ProducerSlot {
     pub(crate) fn stamp(&self) -> Stamp {
         match self {
-            Lane::Fencing(stamp) => *stamp,
-            Lane::Unfenced(stamps) => stamps.next(),
+            ProducerSlot::Fencing(stamp) => *stamp,
+            ProducerSlot::Unfenced(stamps) => stamps.next(),
         }
     }
 
@@ -80,8 +80,8 @@ impl Lane {
     pub(crate) fn question(&self, produce: Produce) -> Question {
         let produce = Produce { stamp: Some(self.stamp()), ..produce };
         match self {
-            Lane::Fencing(_) => Question::Fencing(None, produce),
-            Lane::Unfenced(_) => Question::Plain(PartitionRequest::Produce(produce)),
+            ProducerSlot::Fencing(_) => Question::Fencing(None, produce),
+            ProducerSlot::Unfenced(_) => Question::Plain(PartitionRequest::Produce(produce)),
         }
     }
 }
@@ -93,10 +93,11 @@ mod tests {
 
     #[test]
     fn batch_beyond_the_last_lane_gets_an_unrelated_producer_id() {
-        let mut identity = Identity::new(Seed::new(1).stream("producers", 0));
-        let busy: Vec<ProducerId> = (0..LANES).map(|_| identity.begin(1, true).stamp().producer).collect();
+        let mut identity = ProducerState::new(Seed::new(1).stream("producers", 0));
+        let busy: Vec<ProducerId> =
+            (0..PRODUCER_SLOTS).map(|_| identity.begin(1, true).stamp().producer).collect();
         let surplus = identity.begin(1, true);
-        assert!(matches!(surplus, Lane::Unfenced(_)));
+        assert!(matches!(surplus, ProducerSlot::Unfenced(_)));
         assert!(!busy.contains(&surplus.stamp().producer));
     }
 }

@@ -169,7 +169,7 @@ impl Reader {
             return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
         };
         Some(match self.check {
-            Check::Unchecked if !position.is_bare() => {
+            Check::Unchecked if !position.has_no_epochs() => {
                 Offset::new(position.offset().value().saturating_sub(1))
             }
             Check::Search { low, high, .. } => Offset::new(low.midpoint(high)),
@@ -247,7 +247,7 @@ impl Reader {
             Err(PartitionRequestError::OutOfRange { start, .. }) if from < *start => {
                 self.on_deleted(&position, epoch, *start)
             }
-            Err(PartitionRequestError::OutOfRange { end, .. }) if !position.is_bare() => {
+            Err(PartitionRequestError::OutOfRange { end, .. }) if !position.has_no_epochs() => {
                 self.search(&position, epoch, 0, end.value())
             }
             Err(error) => ReaderStep::Refused(error.clone()),
@@ -306,7 +306,7 @@ impl Reader {
             (Check::Unchecked | Check::Checked(_), _) => {}
         }
         let has_records = batches.last().is_some_and(|last| position.offset() < last.end());
-        if position.is_bare() {
+        if position.has_no_epochs() {
             position = RecordPosition::begin(position.partition(), position.offset(), epoch);
         }
         for batch in batches.iter() {
@@ -344,7 +344,7 @@ impl Reader {
         self.check = Check::Unchecked;
         let had = position.offset();
         let common = position.before(Offset::new(high));
-        if common.is_bare() {
+        if common.has_no_epochs() {
             return ReaderStep::Stopped(
                 Discontinuity::Differs { had, from: None },
                 Reader::new(StartAt::Earliest),

@@ -50,7 +50,7 @@ impl Refusals {
     fn record(&mut self, address: &PeerName, verdict: Verdict, nodes: &Nodes) {
         self.verdicts.insert(address.clone(), verdict);
         self.nodes = nodes.count();
-        self.is_majority = nodes.are_most(|address| self.verdicts.get(address) == Some(&Verdict::Refuses));
+        self.is_majority = nodes.is_majority(|address| self.verdicts.get(address) == Some(&Verdict::Refuses));
     }
 
     pub(super) fn record_unreachable(&mut self, address: &PeerName) {

@@ -61,7 +61,7 @@ pub(crate) struct JoiningNode {
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Admission {
-    pub(crate) newcomer: JoiningNode,
+    pub(crate) joiner: JoiningNode,
     pub(crate) authority: AuthorityHash,
     pub(crate) certificate: Option<Vec<u8>>,
     expires: Duration,
@@ -230,7 +230,7 @@ pub(crate) fn token_id(key: &PublicKey) -> String {
 }
 
 /// Returns an ID for messages. A longer text may be a whole token, with its secret.
-pub(crate) fn shown_id(id: &str) -> String {
+pub(crate) fn displayable_id(id: &str) -> String {
     if id.len() <= 2 * ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
 }
 
@@ -278,7 +278,7 @@ impl Enrollment {
             Change::Revoke(id) => {
                 let mut matching = self.tokens.iter().filter(|(key, _)| token_id(key) == *id).peekable();
                 if matching.peek().is_none() {
-                    return Err(JoinRefusal::Unknown(shown_id(id)));
+                    return Err(JoinRefusal::Unknown(displayable_id(id)));
                 }
                 Ok(matching.any(|(_, token)| !token.is_revoked))
             }
@@ -295,7 +295,7 @@ impl Enrollment {
             Change::Amend(node, joiner) => Ok(self
                 .admissions
                 .get(node)
-                .is_some_and(|admission| admission.newcomer != *joiner || admission.expires_soon(now))),
+                .is_some_and(|admission| admission.joiner != *joiner || admission.expires_soon(now))),
         }
     }
 
@@ -329,7 +329,7 @@ impl Enrollment {
                     token.is_revoked = true;
                     token.expires = now;
                     self.admissions.retain(|_, admission| {
-                        admission.newcomer.token != *key || admission.certificate.is_some()
+                        admission.joiner.token != *key || admission.certificate.is_some()
                     });
                 }
             }
@@ -339,8 +339,7 @@ impl Enrollment {
                 token.admitted.push(node);
                 let authority = token.authority;
                 let expires = now.saturating_add(DAY);
-                self.admissions
-                    .insert(node, Admission { newcomer: joiner, authority, certificate: None, expires });
+                self.admissions.insert(node, Admission { joiner, authority, certificate: None, expires });
                 self.last = Some(node);
             }
             Change::Certify(node, certificate) => {
@@ -350,7 +349,7 @@ impl Enrollment {
             Change::Tick => {}
             Change::Amend(node, joiner) => {
                 let amend = |admission: &mut Admission| {
-                    admission.newcomer = joiner;
+                    admission.joiner = joiner;
                     admission.expires = now.saturating_add(DAY);
                 };
                 self.admissions.entry(node).and_modify(amend);
@@ -364,14 +363,14 @@ impl Enrollment {
     }
 
     pub(crate) fn admission_of(&self, joiner: &JoiningNode) -> Option<(&NodeId, &Admission)> {
-        self.admissions.iter().find(|(_, admission)| admission.newcomer.key == joiner.key)
+        self.admissions.iter().find(|(_, admission)| admission.joiner.key == joiner.key)
     }
 
     /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
     /// predecessor, the next one replaces both.
     pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let replaced =
-            |node: &NodeId| self.admissions.get(node)?.newcomer.replaces.filter(|former| former < node);
+            |node: &NodeId| self.admissions.get(node)?.joiner.replaces.filter(|former| former < node);
         core::iter::successors(replaced(&node), replaced)
     }
 

@@ -26,7 +26,7 @@ const GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
 /// Seconds of growth that a number leaps by at least. No log reaches that index without a recovery.
-pub(crate) const SECONDS_LEAPT: u64 = 1 << 20;
+pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
 /// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
 const NODES_PER_SECOND: u64 = 10;
 /// Cluster time for which the survivor of a recovery dials the former members.
@@ -224,7 +224,11 @@ impl Loss {
     }
 
     /// Returns the addresses at which `node` looks for former members.
-    pub(crate) fn searched_by(&self, node: NodeId, now: ClusterTime) -> impl Iterator<Item = &PeerName> {
+    pub(crate) fn addresses_to_dial(
+        &self,
+        node: NodeId,
+        now: ClusterTime,
+    ) -> impl Iterator<Item = &PeerName> {
         let is_searching = node == self.survivor && now < self.at.after(SEARCH_TIME);
         let former = if is_searching { Some(&self.former) } else { None };
         former.into_iter().flat_map(SortedMap::values)
@@ -244,7 +248,7 @@ impl Succession {
 }
 
 /// Draws the ID of a cluster. It has 48 bits, so that the position of a consumer has room for it.
-pub(crate) fn draw_id(seed: Seed) -> ClusterId {
+pub(crate) fn random_cluster_id(seed: Seed) -> ClusterId {
     ClusterId::new(seed.stream("cluster id", 0).draw() >> 16)
 }
 
@@ -256,7 +260,7 @@ pub(crate) fn last_id_before(index: LogIndex) -> Option<NodeId> {
 /// Returns the wall-clock time to which a log has leapt, if it has.
 fn seconds_of_leap(index: LogIndex) -> Option<u64> {
     let seconds = index.value() / INDEXES_PER_SECOND;
-    (seconds >= SECONDS_LEAPT).then_some(seconds)
+    (seconds >= LEAP_SECONDS_MIN).then_some(seconds)
 }
 
 #[cfg(test)]
@@ -269,8 +273,8 @@ mod tests {
         let start = ClusterTime::default();
         let former = SortedMap::from([(lost, "node2:1".parse().unwrap())]);
         let loss = Loss::new(None, survivor, start, former, None);
-        assert_eq!(loss.searched_by(survivor, start.after(SEARCH_TIME / 2)).count(), 1);
-        assert_eq!(loss.searched_by(survivor, start.after(SEARCH_TIME)).count(), 0);
+        assert_eq!(loss.addresses_to_dial(survivor, start.after(SEARCH_TIME / 2)).count(), 1);
+        assert_eq!(loss.addresses_to_dial(survivor, start.after(SEARCH_TIME)).count(), 0);
     }
 
     #[test]

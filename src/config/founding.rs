@@ -26,7 +26,7 @@ use crate::formation::Founding;
 use crate::node::{Durable, Lineage};
 use crate::quic::system_entropy;
 use crate::storage::folder::failed;
-use crate::storage::segments::{has_unused_store, is_of_store};
+use crate::storage::segments::{has_unused_store, is_store_file};
 
 impl NodeFile {
     /// Returns what entitles this node to bootstrap a cluster.
@@ -111,7 +111,7 @@ pub(super) fn write_founding_record(data: &SystemFolder, owner: &Owner) -> Resul
 
 fn clear_store(data: &SystemFolder) -> Result<(), StorageError> {
     let remove = || {
-        data.list()?.iter().filter(|name| is_of_store(name)).try_for_each(|name| data.remove(name))?;
+        data.list()?.iter().filter(|name| is_store_file(name)).try_for_each(|name| data.remove(name))?;
         data.sync()
     };
     remove().map_err(|error| failed(data, &error))

@@ -18,7 +18,7 @@ use crate::node::{Durable, ForcedRecovery};
 use crate::quic::{Credentials, system_entropy};
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
-    check_vacant, has_node_data, place_of, verify_database,
+    check_vacant, has_node_data, lock_output, verify_database,
 };
 
 /// The reason why an operation on a stopped node has failed.
@@ -81,7 +81,7 @@ impl NodeFile {
     /// [`OfflineError`] if the node is running, if `out` exists, or if the database has no whole state of this node.
     pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
         let (mut storage, owner) = self.open_read_only(&machine)?;
-        let written = place_of(out).and_then(|(folder, name)| {
+        let written = lock_output(out).and_then(|(folder, name)| {
             back_up_with_database(&mut storage, &mut machine, &owner, &folder, name)
         });
         Ok(written.map_err(|error| {

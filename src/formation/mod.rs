@@ -360,7 +360,7 @@ impl Formation {
     /// Restarts the wait if a timer of the node is so late that the process must have been paused.
     ///
     /// DNS caches expire during a pause, too, so the wait for them does not restart.
-    pub(crate) fn note_lateness(&mut self, now: Instant, lateness: Duration) {
+    pub(crate) fn on_timer_lateness(&mut self, now: Instant, lateness: Duration) {
         let until = now + self.listening_time;
         if self.watches_for_pauses() && lateness > LATENESS_MAX && until > self.listens_until {
             self.pauses_left -= 1;
@@ -379,8 +379,8 @@ impl Formation {
     }
 
     /// Returns whether the node may still become an initial member of a new cluster.
-    pub(crate) fn is_founding(&self) -> bool {
-        self.state.is_founding()
+    pub(crate) fn is_bootstrapping(&self) -> bool {
+        self.state.is_bootstrapping()
     }
 
     /// Returns why the node cannot bootstrap or join a cluster, if anything prevents it.

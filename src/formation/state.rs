@@ -103,7 +103,7 @@ pub enum FormationState {
 
 impl FormationState {
     /// Returns whether a node in this state may still become an initial member of a new cluster.
-    pub(crate) fn is_founding(&self) -> bool {
+    pub(crate) fn is_bootstrapping(&self) -> bool {
         matches!(self, FormationState::Fresh | FormationState::Pledged(_))
     }
 

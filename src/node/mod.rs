@@ -313,7 +313,7 @@ impl Core<'_> {
             && let Some(due) = self.next_deadline()
         {
             // The delay up to the last call has been counted already.
-            self.cx.formation.note_lateness(now, now.saturating_since(due.max(self.cx.now)));
+            self.cx.formation.on_timer_lateness(now, now.saturating_since(due.max(self.cx.now)));
         }
         self.cx.now = now;
     }

@@ -469,7 +469,7 @@ impl Raft {
     }
 
     /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
-    pub(crate) fn hasten_announcement(&mut self) {
+    pub(crate) fn announce_commit_now(&mut self) {
         if let Announcement::Committed { informed, .. } = &mut self.announcement {
             informed.get_or_insert_default();
             self.announce();

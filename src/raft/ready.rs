@@ -158,7 +158,7 @@ impl Raft {
     }
 
     /// Stops [`Output::Commit`]. The caller reads the entries with [`Raft::applicable_after`] when it is ready for them.
-    pub(crate) fn let_caller_read(&mut self) {
+    pub(crate) fn enable_caller_reads(&mut self) {
         self.is_read_by_caller = true;
         self.committed.clear();
     }

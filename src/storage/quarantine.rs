@@ -25,7 +25,7 @@ use std::io;
 
 use super::backup::check_restored;
 use super::folder::{Bytes as _, Folder, failed};
-use super::segments::{SegmentStorage, is_of_store};
+use super::segments::{SegmentStorage, is_store_file};
 use super::{Storage as _, StorageError};
 use crate::formation::FormationState;
 use crate::node::Durable;
@@ -100,7 +100,7 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
         number += 1;
         write_marker(folder, number)?;
     }
-    for name in names.iter().filter(|name| is_of_store(name)) {
+    for name in names.iter().filter(|name| is_store_file(name)) {
         folder.rename(name, &format!("damaged.{number}.{name}"))?;
     }
     folder.sync()?;

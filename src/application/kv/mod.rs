@@ -54,7 +54,6 @@
 //! | users and roles for key ranges | an ACL for each znode | grants by prefix for the name in a certificate |
 
 mod authorizer;
-mod beside;
 mod command;
 mod key;
 mod last_changes;
@@ -65,13 +64,12 @@ mod read;
 mod snapshot;
 pub(crate) mod system;
 mod transaction;
+mod with_map;
 mod write;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::beside::WithMap;
-pub(crate) use self::beside::refers_to_database;
 pub use self::command::{Answer, Command};
 use self::command::{ReceivedCommand, encode_value};
 use self::key::Key;
@@ -85,6 +83,8 @@ pub use self::transaction::{
     Changes, DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Query, Refusal,
     SCANNED_BYTES_MAX, SCANNED_MAX, Scan, Test, Transacted, Transaction, decode_answer, looks_like_a_query,
 };
+pub use self::with_map::WithMap;
+pub(crate) use self::with_map::refers_to_database;
 use crate::application::access::Authorizer;
 use crate::application::history::History;
 use crate::application::state_machine::{

@@ -156,6 +156,8 @@ pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
 
 /// Decodes the answer to a typed command.
 #[cfg(any(test, feature = "quic-base"))]
-pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<CommandResult<A>, CodecError> {
+pub(crate) fn decode_command_result<A: DeserializeOwned>(
+    answer: &[u8],
+) -> Result<CommandResult<A>, CodecError> {
     codec::decode(answer)
 }

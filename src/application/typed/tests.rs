@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{CommandResult, TYPED_PREFIX, decode_done};
+use super::encoding::{CommandResult, TYPED_PREFIX, decode_command_result};
 use super::*;
 use crate::application::kv::own_command;
 use crate::application::state_machine::Verified;
@@ -67,7 +67,7 @@ fn a_command_waits_for_the_version_that_it_needs() {
     let mut counter = Typed::new(Counter::default());
     let mut apply = |version, command: &Change| {
         let answer = counter.apply_in(&context(version), &Typed::<Counter>::command(command));
-        decode_done::<u64>(&answer).unwrap()
+        decode_command_result::<u64>(&answer).unwrap()
     };
     assert_eq!(apply(1, &Change::Add(5)), CommandResult::Answer(5));
     assert_eq!(apply(1, &Change::Reset), CommandResult::TooEarly(1));
@@ -79,7 +79,10 @@ fn a_command_waits_for_the_version_that_it_needs() {
 fn undecodable_and_untyped_commands_change_nothing() {
     let mut counter = Typed::new(Counter(7));
     let unknown = own_command(&[TYPED_PREFIX, 1, 9]);
-    assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(CommandResult::Malformed));
+    assert_eq!(
+        decode_command_result::<u64>(&counter.apply_in(&context(1), &unknown)),
+        Ok(CommandResult::Malformed)
+    );
     assert_eq!(counter.apply_in(&context(1), b"\x00"), Bytes::new());
     assert_eq!(counter.state(), &Counter(7));
 }
@@ -149,7 +152,7 @@ fn nested(levels: usize) -> Vec<u8> {
 fn apply_nested(feature_level: u16, levels: usize) -> CommandResult<usize> {
     let command = own_command(&[&[TYPED_PREFIX, 1], &nested(levels)[..]].concat());
     let context = Context::new(LogIndex::new(1), feature_level);
-    decode_done(&Typed::new(Depth::<false>::default()).apply_in(&context, &command)).unwrap()
+    decode_command_result(&Typed::new(Depth::<false>::default()).apply_in(&context, &command)).unwrap()
 }
 
 #[test]

@@ -26,7 +26,7 @@ use std::collections::VecDeque;
 pub(crate) use self::payload::Payload;
 use super::call::Failure;
 use crate::base::fair::{FairQueue, Turn};
-use crate::base::flow::{PIECES, Window};
+use crate::base::flow::{CHUNKS_PER_WINDOW, Window};
 use crate::base::id::{ClusterId, PartitionId};
 use crate::base::primitives::saturating_u32;
 use crate::base::rng::Stream;
@@ -197,14 +197,14 @@ impl Channel {
     }
 
     /// Returns whether the consumers have asked for too few records to keep the link busy.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.backlog < 2 * self.limit()
     }
 
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
         let limit = self.limit();
-        let chunk_bytes = self.limit().div_ceil(PIECES);
+        let chunk_bytes = self.limit().div_ceil(CHUNKS_PER_WINDOW);
         let current = self.calls.values().filter(|call| call.session == self.session);
         let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
         let has_capacity = match self.direction {

@@ -124,7 +124,7 @@ impl Rule {
                 None => WaitCondition::Ready,
             },
             Rule::Shared => {
-                let exclusive = entries[..position].iter().rfind(|(key, entry)| !shares(key, entry));
+                let exclusive = entries[..position].iter().rfind(|(key, entry)| !is_shared_entry(key, entry));
                 exclusive.map_or(WaitCondition::Ready, |(key, _)| WaitCondition::KeyDeleted(key.clone()))
             }
             Rule::Permits(count) if position < count => WaitCondition::Ready,
@@ -265,7 +265,7 @@ impl Place {
             if self.last.is_some() { State::Draining { rest, watch: None, waits } } else { State::Finished };
         let was_there = matches!(
             done.outcomes.first(),
-            Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_place(entry))
+            Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_queue_entry(entry))
         );
         if was_there { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
@@ -349,7 +349,7 @@ impl Place {
         match &mut self.state {
             State::Reading(scan) => match decode::<Page>(answer) {
                 Ok(page) => {
-                    self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_place(entry)));
+                    self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_queue_entry(entry)));
                     if let Some(next) = page.next {
                         // All pages show the same moment.
                         scan.at = Some(page.at);
@@ -396,7 +396,7 @@ impl Place {
             State::Draining { rest, watch, waits } => {
                 let page = decode::<Page>(answer)?;
                 let is_of_round =
-                    |(_, entry): &(Bytes, Entry)| is_place(entry) && Some(entry.created) <= self.last;
+                    |(_, entry): &(Bytes, Entry)| is_queue_entry(entry) && Some(entry.created) <= self.last;
                 if !page.entries.iter().any(is_of_round) {
                     match page.next {
                         Some(next) => *rest = rest.clone().starting_at(next),
@@ -422,7 +422,7 @@ impl Place {
         let mut remaining = changes.changes.into_iter().peekable();
         while let Some(change) = remaining.next() {
             self.entries.retain(|(key, _)| *key != change.key);
-            let after = change.after.filter(is_place);
+            let after = change.after.filter(is_queue_entry);
             if let Some(entry) = after {
                 let position = self.entries.partition_point(|(_, other)| other.created <= entry.created);
                 self.entries.insert(position, (change.key, entry));
@@ -468,13 +468,13 @@ impl Place {
 
 /// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their
 /// mode.
-pub(crate) fn shares(key: &[u8], entry: &Entry) -> bool {
+pub(crate) fn is_shared_entry(key: &[u8], entry: &Entry) -> bool {
     key.ends_with(SHARED.as_bytes()) || (!key.ends_with(EXCLUSIVE.as_bytes()) && entry.value == SHARED)
 }
 
 /// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay
 /// for ever.
-pub(crate) fn is_place(entry: &Entry) -> bool {
+pub(crate) fn is_queue_entry(entry: &Entry) -> bool {
     entry.session.is_some()
 }
 

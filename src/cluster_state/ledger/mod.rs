@@ -176,10 +176,10 @@ impl ClusterState {
     }
 
     /// Returns whether an entry certainly means nothing to the state machine.
-    pub(crate) fn is_only_own(&self, entry: &Entry) -> bool {
+    pub(crate) fn is_cluster_only(&self, entry: &Entry) -> bool {
         let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
         let expires_no_session =
-            |time: ClusterTime| self.next_end().is_none_or(|expires| expires > time.max(self.time()));
+            |time: ClusterTime| self.next_expiry().is_none_or(|expires| expires > time.max(self.time()));
         time_of_cluster_entry(content).is_some_and(expires_no_session)
     }
 
@@ -210,7 +210,7 @@ impl ClusterState {
             } else if let Call::Control(ControlEntry::BeginLineage(id)) = effect {
                 self.id.get_or_insert(*id);
                 self.descent.get_or_insert_with(|| Descent::starting_at(at.index));
-            } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = effect {
+            } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = effect {
                 self.coexistence.note(*generation, members.iter().copied());
             } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = effect {
                 if level < SIZED_RINGS {
@@ -234,8 +234,8 @@ impl ClusterState {
     }
 
     /// Returns the time at which the next session ends, if the leader must append an entry for that.
-    pub(crate) fn next_end(&self) -> Option<ClusterTime> {
-        let next = self.sessions.next_end()?;
+    pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
+        let next = self.sessions.next_expiry()?;
         (self.metadata.feature_level() >= LEASES).then_some(next)
     }
 
@@ -258,7 +258,13 @@ impl ClusterState {
     }
 
     /// Begins the next generation with `survivor`, at index `at`. [`keep_only`](Self::keep_only) must follow.
-    pub(crate) fn succeed(&mut self, at: LogIndex, survivor: NodeId, succession: &Succession, nonce: u32) {
+    pub(crate) fn begin_generation(
+        &mut self,
+        at: LogIndex,
+        survivor: NodeId,
+        succession: &Succession,
+        nonce: u32,
+    ) {
         self.id = self.id.map(|id| succession.new_id.unwrap_or(id));
         let Some(earlier) = self.descent.take() else { return };
         let generation = earlier.next_generation(at, succession, nonce);
@@ -697,9 +703,9 @@ mod tests {
             let after = Generation::default();
             let members = vec![survivor, lost];
             let succession = Succession { origin: Origin::Restore, new_id, after, members };
-            state.succeed(LogIndex::new(9), survivor, &succession, 0);
+            state.begin_generation(LogIndex::new(9), survivor, &succession, 0);
             assert_eq!(state.id(), Some(id));
-            assert_eq!(state.loss().unwrap().searched_by(survivor, state.time()).count(), searched);
+            assert_eq!(state.loss().unwrap().addresses_to_dial(survivor, state.time()).count(), searched);
         }
     }
 }

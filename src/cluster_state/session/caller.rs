@@ -11,20 +11,20 @@ const KIND: u8 = 7;
 
 /// Who has proposed an entry.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Stamp {
+pub(crate) struct CallerInfo {
     pub(crate) caller: Principal,
     /// Whether the policy restricts the caller at this position of the log.
     pub(crate) is_restricted: bool,
 }
 
-impl Stamp {
+impl CallerInfo {
     /// Returns whether an entry begins with caller info.
     pub(crate) fn is_in(entry: &[u8]) -> bool {
         entry.first() == Some(&KIND)
     }
 
     /// Splits an entry into its caller info and its record. If the caller info is damaged, the entry stays whole.
-    pub(crate) fn split(entry: &[u8]) -> (Option<Stamp>, &[u8]) {
+    pub(crate) fn split(entry: &[u8]) -> (Option<CallerInfo>, &[u8]) {
         if let Some(rest) = entry.strip_prefix(&[KIND])
             && let Ok((caller_info, length)) = codec::decode_borrowed_prefix(rest)
         {

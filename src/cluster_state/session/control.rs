@@ -55,7 +55,7 @@ pub(crate) enum ControlEntry {
     /// An operator ends sessions. Needs feature level [`ACCESS_CHANGES`](access::ACCESS_CHANGES).
     EndSessions(Termination),
     /// These members have run beside a later generation. Needs feature level 7.
-    RanBeside(Generation, BTreeSet<NodeId>),
+    Coexisted(Generation, BTreeSet<NodeId>),
     /// A change of the metadata that has no command. Needs feature level 7.
     SetFactor(FactorChange),
     /// Gives the hash ring of a new cluster this many virtual nodes. It takes effect only before the raise to feature level 7, so

@@ -77,7 +77,7 @@ pub(crate) use self::administration::SESSIONS_PER_PAGE;
 #[doc(hidden)]
 pub use self::administration::Termination;
 pub use self::administration::{Release, SessionPage, SessionRow, SessionSelector};
-pub(crate) use self::caller::Stamp;
+pub(crate) use self::caller::CallerInfo;
 pub(crate) use self::control::ControlEntry;
 pub(crate) use self::lookahead::Lookahead;
 pub(crate) use self::owners::Owners;
@@ -167,13 +167,13 @@ enum Record<'a> {
     Time(ClusterTime),
     /// A control entry, which is not passed to the state machine as a command. Needs feature level [`SESSIONS_END`].
     Control(ClusterTime, ControlEntry),
-    // The next first byte is that of a `Stamp`, which a record follows.
+    // The next first byte is that of a `CallerInfo`, which a record follows.
 }
 
 impl Record<'_> {
     /// Decodes an entry.
-    fn read(entry: &[u8]) -> Option<(Option<Stamp>, Record<'_>)> {
-        let (caller_info, record) = Stamp::split(entry);
+    fn read(entry: &[u8]) -> Option<(Option<CallerInfo>, Record<'_>)> {
+        let (caller_info, record) = CallerInfo::split(entry);
         Some((caller_info, codec::decode_borrowed(record).ok()?))
     }
 }
@@ -215,7 +215,7 @@ impl Proposal {
         &self,
         buffer: &mut BytesMut,
         time: ClusterTime,
-        caller_info: Option<&Stamp>,
+        caller_info: Option<&CallerInfo>,
     ) -> Bytes {
         if let Some(caller_info) = caller_info {
             caller_info.append_to(buffer);
@@ -299,7 +299,7 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
 /// Returns the caller that has proposed a log entry, or `None` if the entry does not record one.
 #[must_use]
 pub fn caller_in(entry: &[u8]) -> Option<Principal> {
-    let (caller_info, _) = Stamp::split(entry);
+    let (caller_info, _) = CallerInfo::split(entry);
     caller_info.map(|info| info.caller)
 }
 
@@ -307,7 +307,7 @@ pub fn caller_in(entry: &[u8]) -> Option<Principal> {
 /// the bytes are not an entry.
 #[must_use]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
-    let (_, record) = Stamp::split(entry);
+    let (_, record) = CallerInfo::split(entry);
     let rewritten = match codec::decode_borrowed(record).ok()? {
         Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
         Record::Once(time, ticket, command) => codec::encode(&Record::Once(time, ticket, &rewrite(command))),
@@ -439,17 +439,17 @@ impl Sessions {
     }
 
     /// Returns the time at which the next session ends, unless it is used before.
-    pub(crate) fn next_end(&self) -> Option<ClusterTime> {
+    pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
         self.by_expiry.iter().next().map(|((expires, _), ())| *expires)
     }
 
     /// Returns whether a caller may use a session.
-    fn allows(&self, caller_info: &Stamp, ticket: &Ticket) -> bool {
+    fn allows(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
         caller_info.may_use(self.owners.owner_of(ticket.session))
     }
 
     /// Returns whether a session is known to belong to another caller.
-    pub(crate) fn is_foreign(&self, caller_info: &Stamp, ticket: &Ticket) -> bool {
+    pub(crate) fn is_foreign(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
         self.owners.owner_of(ticket.session).is_some_and(|owner| !caller_info.may_use(Some(owner)))
     }
 
@@ -525,7 +525,7 @@ impl Sessions {
         &mut self,
         at: Position,
         ticket: Ticket,
-        caller_info: Option<&Stamp>,
+        caller_info: Option<&CallerInfo>,
         level: u16,
         command: &[u8],
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -576,7 +576,7 @@ impl Sessions {
     fn open(
         &mut self,
         id: LogIndex,
-        caller_info: Option<&Stamp>,
+        caller_info: Option<&CallerInfo>,
         lifetime: u64,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -616,7 +616,7 @@ impl Sessions {
         self.time = self.time.max(time);
         let limit = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
         for _ in 0..limit {
-            if self.next_end().is_none_or(|expires| expires > self.time) {
+            if self.next_expiry().is_none_or(|expires| expires > self.time) {
                 return;
             }
             self.end_next(level, call);
@@ -653,7 +653,7 @@ impl Sessions {
 
     /// Ends all sessions after a forced recovery.
     pub(crate) fn end_all(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
-        while self.next_end().is_some() {
+        while self.next_expiry().is_some() {
             self.end_next(level, call);
         }
     }

@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::caller::Stamp;
+use super::caller::CallerInfo;
 use crate::application::access::Principal;
 use crate::base::features::SESSION_ADOPTION;
 use crate::base::id::LogIndex;
@@ -104,7 +104,7 @@ impl Owners {
     pub(super) fn admit(
         &mut self,
         session: LogIndex,
-        caller_info: Option<&Stamp>,
+        caller_info: Option<&CallerInfo>,
         has_command: bool,
         level: u16,
     ) -> Permission {

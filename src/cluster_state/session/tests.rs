@@ -261,11 +261,11 @@ fn an_empty_command_renews_a_lease_and_does_nothing_else() {
 fn one_entry_expires_a_bounded_number_of_leases_and_later_entries_the_rest() {
     let mut leases = Leases::at_level(LEASES);
     let sessions = leases.open(0, 2 * ENDED_AT_ONCE + 1);
-    assert_eq!(leases.sessions.next_end(), Some(ClusterTime(10_000)));
+    assert_eq!(leases.sessions.next_expiry(), Some(ClusterTime(10_000)));
     assert_eq!(leases.pass(9_999), 2 * ENDED_AT_ONCE + 1);
     assert_eq!([0; 4].map(|_| leases.pass(10_000)), [ENDED_AT_ONCE + 1, 1, 0, 0]);
     assert_eq!(leases.learned, sessions.into_iter().map(MachineCall::Ended).collect::<Vec<_>>());
-    assert_eq!(leases.sessions.next_end(), None);
+    assert_eq!(leases.sessions.next_expiry(), None);
 }
 
 #[test]
@@ -392,7 +392,7 @@ const OPEN: Proposal = Proposal::Open { lifetime: Duration::from_secs(10) };
 
 impl Leases {
     fn apply_restricted(&mut self, millis: u64, client: &str, proposal: &Proposal) -> Applied {
-        let caller_info = Stamp { caller: client.parse().unwrap(), is_restricted: true };
+        let caller_info = CallerInfo { caller: client.parse().unwrap(), is_restricted: true };
         self.apply_entry(&proposal.seal_into(&mut BytesMut::new(), ClusterTime(millis), Some(&caller_info)))
     }
 

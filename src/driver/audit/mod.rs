@@ -19,7 +19,9 @@ use crate::application::access::{Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
-use crate::cluster_state::enrollment::{Change, EnrollmentRequest, EnrollmentResponse, shown_id, token_id};
+use crate::cluster_state::enrollment::{
+    Change, EnrollmentRequest, EnrollmentResponse, displayable_id, token_id,
+};
 use crate::cluster_state::session::{Proposal, Release, Termination};
 use crate::node::backup::data::ExportRequest;
 use crate::node::protocol::request::AccessQuery;
@@ -122,7 +124,12 @@ impl AuditLog {
 
     /// Logs the request of a peer without a certificate.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn stranger(&self, address: SocketAddr, request: &str, result: Result<&str, &str>) {
+    pub(crate) fn record_unauthenticated(
+        &self,
+        address: SocketAddr,
+        request: &str,
+        result: Result<&str, &str>,
+    ) {
         let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
         if let Some(suppressed) = self.admit(None, kind) {
             write(None, Some(address), request, result, suppressed);
@@ -454,7 +461,7 @@ fn describe_enrollment(request: EnrollmentRequest) -> String {
         EnrollmentRequest::Change(Change::Create { key, uses, lifetime, .. }) => {
             format!("create token {} for {uses} nodes and {} s", token_id(&key), lifetime.as_secs())
         }
-        EnrollmentRequest::Change(Change::Revoke(id)) => format!("revoke token {}", shown_id(&id)),
+        EnrollmentRequest::Change(Change::Revoke(id)) => format!("revoke token {}", displayable_id(&id)),
         EnrollmentRequest::Change(Change::Certify(node, _)) => {
             format!("store the certificate of node {node}")
         }

@@ -96,7 +96,10 @@ fn export_is_rejected_if_the_node_lacks_its_state_before_or_after_the_view_is_op
 fn read_error_fails_the_export_and_is_reported_without_halting_the_node() {
     let mut node = follower();
     let stored = Stored::open(Unreadable::default()).unwrap();
-    stored.handle().maintain(Maintenance { checks: Some(BIRTH.index), ..Maintenance::default() }).unwrap();
+    stored
+        .handle()
+        .maintain(Maintenance { check_until: Some(BIRTH.index), ..Maintenance::default() })
+        .unwrap();
     node.core.cx.jobs.database = Some(stored.handle().clone());
     ask(&mut node, BEGIN);
     assert_eq!(run_job(&mut node), ExportResult::Opened);

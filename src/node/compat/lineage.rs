@@ -59,12 +59,12 @@ impl From<MessageWithLineage> for Message {
 #[cfg(feature = "quic-base")]
 impl Message {
     /// Returns the message with which `node` names its lineage in a stream.
-    pub(crate) fn of_stamp(node: NodeId, lineage: Lineage) -> Message {
+    pub(crate) fn announcing_lineage(node: NodeId, lineage: Lineage) -> Message {
         encode_announcement(node, lineage, None)
     }
 
     /// Returns the lineage that such a message names.
-    pub(crate) fn stamp(&self) -> Option<Lineage> {
+    pub(crate) fn announced_lineage(&self) -> Option<Lineage> {
         let (_, lineage, []) = decode_announcement(self)? else { return None };
         Some(lineage)
     }

@@ -55,7 +55,7 @@ pub(in crate::node) fn serialize<S: Serializer>(
     } else {
         return rejection.serialize(serializer);
     };
-    Rejection::NotRecorded(format!("{prefix}{}", payload::shown(text))).serialize(serializer)
+    Rejection::NotRecorded(format!("{prefix}{}", payload::redacted_text(text))).serialize(serializer)
 }
 
 pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(

@@ -253,11 +253,11 @@ fn extensions_of_level_7_keep_their_bytes() {
     let poll = HashPoll { versions: (1, 2), hashes, is_outvoted: true, is_reply: false };
     let generation = "1.7.8".parse::<crate::node::Lineage>().unwrap().generation();
     let sighting = Sighting { generation, coexisting: [id(2)].into(), displaced: Some(id(3)) };
-    let asked_at = Instant::from_nanos(9);
-    let query = DiskQuery { asked_at, led: vec![PARTITION], incoming: vec![(PARTITION, 8)] };
+    let sent_at = Instant::from_nanos(9);
+    let query = DiskQuery { sent_at, led: vec![PARTITION], incoming: vec![(PARTITION, 8)] };
     let log = LogReport { bytes: 8, end: Offset::new(4), is_damaged: true };
     let capacity = Some(Capacity { free_bytes: 1, used_bytes: 2 });
-    let report = DiskReport { asked_at, capacity, pending_bytes: 3, logs: vec![(PARTITION, log)] };
+    let report = DiskReport { sent_at, capacity, pending_bytes: 3, logs: vec![(PARTITION, log)] };
     for (extension, bytes) in [
         (Extension::CommandLimit(None), &[6, 0, 71, 0][..]),
         (Extension::CommandLimit(Some(32)), &[6, 0, 71, 1, 32]),

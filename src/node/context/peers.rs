@@ -92,7 +92,7 @@ impl Context {
         self.links.set_hints_needed(!self.reaches_all_members(), self.now);
         let mut addresses = self.needed_links();
         if let Some(loss) = self.cluster_state.loss() {
-            let former = loss.searched_by(self.config.id, self.cluster_state.time());
+            let former = loss.addresses_to_dial(self.config.id, self.cluster_state.time());
             addresses.extend(former.filter(|address| **address != self.config.address).cloned());
         }
         self.links.update(addresses, &mut self.outputs);

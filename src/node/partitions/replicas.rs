@@ -20,7 +20,7 @@ use crate::base::knobs::Knob;
 use crate::base::library_box::LibraryBox;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
-use crate::cluster_state::lineage::draw_id;
+use crate::cluster_state::lineage::random_cluster_id;
 use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -87,7 +87,7 @@ impl ReplicaHost {
         let start = |partitioning: &Partitioning| {
             let mut replicas =
                 LibraryBox::new(Replicas::start(config.id, partitioning.replicas, logs.stored()));
-            replicas.note_disk(missing_free_bytes.is_some());
+            replicas.set_disk_full(missing_free_bytes.is_some());
             replicas
         };
         let replicas = config.partitioning.as_ref().map(start);
@@ -98,7 +98,7 @@ impl ReplicaHost {
     pub(in crate::node) fn handle_full(&mut self, missing_bytes: u64) {
         self.missing_free_bytes = Some(missing_bytes);
         if let Some(replicas) = &mut self.replicas {
-            replicas.note_disk(true);
+            replicas.set_disk_full(true);
         }
     }
 
@@ -217,7 +217,7 @@ impl ReplicaHost {
             if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| until <= snapshot.at.index) {
                 *missing_free_bytes = None;
                 *released_at = None;
-                replicas.note_disk(false);
+                replicas.set_disk_full(false);
                 return false;
             }
         }
@@ -231,7 +231,7 @@ impl ReplicaHost {
         };
         let metadata = cx.cluster_state.metadata();
         replicas.note_cluster(cx.cluster_state.id());
-        replicas.note_level(metadata.feature_level());
+        replicas.set_feature_level(metadata.feature_level());
         if let Some(session) = session.filter(|session| replicas.session() != Some(*session)) {
             changed.extend(replicas.begin(session, metadata));
         } else if *is_replaced {
@@ -333,7 +333,7 @@ impl Part for ReplicaHost {
         if lacks_id(cx) && self.next_id_proposal_at <= cx.now {
             self.next_id_proposal_at = cx.now + cx.election_timeout();
             // With 48 bits, every JSON parser keeps the ID in a position exactly.
-            let id = draw_id(cx.seed);
+            let id = random_cluster_id(cx.seed);
             cx.handle_raft(raft::Input::Note(ControlEntry::Identify(id).seal(cx.cluster_time())));
         }
     }
@@ -382,7 +382,7 @@ impl Part for ReplicaHost {
         *missing_free_bytes = None;
         *released_at = None;
         if let Some(replicas) = replicas {
-            replicas.note_disk(false);
+            replicas.set_disk_full(false);
         }
     }
 

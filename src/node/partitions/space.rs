@@ -122,7 +122,7 @@ impl DiskSpace {
         let missing =
             query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).map_or(0, |log| log.bytes)));
         let report = DiskReport {
-            asked_at: query.asked_at,
+            sent_at: query.sent_at,
             capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
             pending_bytes: missing.fold(0, u64::saturating_add),
             logs: query.partitions().filter_map(|id| Some((id, log(id)?))).collect(),

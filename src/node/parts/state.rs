@@ -109,7 +109,7 @@ impl State {
             lease_timer: LeaseTimer::start(&rules),
             verdict: Verdict::start(&rules),
             binary_versions: BinaryVersions::start(rules),
-            snapshots: Snapshots::start(logs.room(), entries).with_free_log_bytes(logs.room_for_entries),
+            snapshots: Snapshots::start(logs.room(), entries).with_free_log_bytes(logs.space_for_entries),
             replica_host: ReplicaHost::start(config, logs),
             repair: Repair::start(logs, now),
             ..State::default()

@@ -54,7 +54,7 @@ impl Fitness {
     pub(crate) fn outranks(&self, leader: &Fitness, timing: &Timing, queued: usize) -> bool {
         let is_preferred = self.priority > leader.priority && self.unfitness(timing, queued).is_none();
         let is_faster =
-            leader.delay_to_beat(timing, queued).is_some_and(|threshold| self.delay(queued) < threshold);
+            leader.takeover_delay_max(timing, queued).is_some_and(|threshold| self.delay(queued) < threshold);
         is_preferred || (is_faster && self.lag < timing.election_timeout.end)
     }
 
@@ -65,7 +65,7 @@ impl Fitness {
     }
 
     /// Returns the delay below which another node should take over, if this one is unfit.
-    pub(crate) fn delay_to_beat(&self, timing: &Timing, queued: usize) -> Option<Duration> {
+    pub(crate) fn takeover_delay_max(&self, timing: &Timing, queued: usize) -> Option<Duration> {
         self.unfitness(timing, queued).map(|_| self.delay(queued) / SPEED_MARGIN)
     }
 

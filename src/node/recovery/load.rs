@@ -37,7 +37,7 @@ impl Durable {
         let mut cluster_state = restore_machine(&recovered_log.snapshot, machine)?;
         apply_all(&mut cluster_state, &recovered_log.entries, machine)?;
         let at = recovered_log.entries.last().map_or(recovered_log.snapshot.at, |last| last.at);
-        database.name_import(at.index, cluster_state.version()).map_err(DatabaseError::from)?;
+        database.assign_import_revision(at.index, cluster_state.version()).map_err(DatabaseError::from)?;
         let state = verified_snapshot(&cluster_state, calls::freeze(machine))()?;
         Ok(Some(Snapshot { at, state, ..recovered_log.snapshot }))
     }

@@ -53,7 +53,7 @@ use crate::base::rng::Seed;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::lineage::{
-    INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession, draw_id,
+    INDEXES_PER_SECOND, LEAP_SECONDS_MIN, Lineage, Origin, Succession, random_cluster_id,
 };
 use crate::cluster_state::session::{ClusterTime, ControlEntry};
 #[cfg(feature = "storage")]
@@ -141,7 +141,7 @@ impl Durable {
         wall: WallSeconds,
         seed: Seed,
     ) -> Result<ForcedRecovery, StartError> {
-        self.survive_from(node, node, wall, (Origin::Restore, Some(draw_id(seed))))
+        self.survive_from(node, node, wall, (Origin::Restore, Some(random_cluster_id(seed))))
     }
 
     /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
@@ -245,7 +245,7 @@ impl ForcedRecovery {
     pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let entries = &self.batch.entries;
         let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
-        cluster_state.succeed(marks::resumption(entries)?, node, &marks::succession(entries)?, 0);
+        cluster_state.begin_generation(marks::resumption(entries)?, node, &marks::succession(entries)?, 0);
         cluster_state.lineage()
     }
 
@@ -335,7 +335,7 @@ pub(super) fn complete(
     adopt_copies(&mut cluster_state, &entries);
     if let Some(succession) = marks::succession(&entries) {
         let nonce = saturating_u32(cx.seed.stream("generation", 0).draw() >> u32::BITS);
-        cluster_state.succeed(index, own, &succession, nonce);
+        cluster_state.begin_generation(index, own, &succession, nonce);
     }
     let recovered = catch_panic(|| cluster_state.keep_only(index, own, &cx.config.address, state_machine));
     recovered.map_err(|panic| failure(index, cluster_state.version(), false, panic))?;
@@ -404,7 +404,7 @@ fn commands(entries: &[Entry]) -> impl Iterator<Item = (Position, &Bytes)> {
 /// Returns a number that the cluster has not assigned before: see the [module](self).
 fn leap(last: u64, wall: WallSeconds, per_second: u64) -> u64 {
     let by_clock = u64::from(wall.0).saturating_mul(per_second);
-    if by_clock > last { by_clock } else { last.saturating_add(per_second * SECONDS_LEAPT) }
+    if by_clock > last { by_clock } else { last.saturating_add(per_second * LEAP_SECONDS_MIN) }
 }
 
 #[cfg(test)]

@@ -209,14 +209,14 @@ fn second_restore_of_a_backup_continues_beyond_the_first() {
     assert_eq!(later_index - index, 3600 * INDEXES_PER_SECOND);
     assert_eq!(later_term - term, 3600 * TERMS_PER_SECOND);
     // A clock that is not set is no reason to begin at the end of the log.
-    assert_eq!(resumes_at(WallSeconds::default()).0, 10 + INDEXES_PER_SECOND * SECONDS_LEAPT);
+    assert_eq!(resumes_at(WallSeconds::default()).0, 10 + INDEXES_PER_SECOND * LEAP_SECONDS_MIN);
 }
 
 #[test]
 fn lost_boot_number_is_replaced_by_one_above_the_registered_boot() {
     let forgotten = Durable { boot: BootId::default(), ..disk() };
     let boot = |wall| forgotten.survive_at(id(1), wall).unwrap().batch.boot.unwrap().value();
-    assert_eq!((boot(WALL), boot(WallSeconds::default())), (WALL.0.into(), 40 + SECONDS_LEAPT));
+    assert_eq!((boot(WALL), boot(WallSeconds::default())), (WALL.0.into(), 40 + LEAP_SECONDS_MIN));
     assert_eq!(disk().survive_at(id(1), WALL).unwrap().batch.boot, None, "it knows them");
 }
 

@@ -8,7 +8,7 @@ use super::authority::{Rank, check_sender};
 use crate::application::access::{Access, Denial, Grant, Permissions, Policy, Resource, Sender};
 use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
-use crate::cluster_state::session::{Proposal, Stamp, Ticket};
+use crate::cluster_state::session::{CallerInfo, Proposal, Ticket};
 use crate::node::context::Context;
 use crate::node::protocol::request::Submitted;
 use crate::node::{Caller, Rejection, Reply};
@@ -25,7 +25,7 @@ impl Submitted {
         &self,
         cx: &mut Context,
         authorize: Authorize<'_>,
-    ) -> Result<Option<Stamp>, Reply> {
+    ) -> Result<Option<CallerInfo>, Reply> {
         let caller_info = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
         // The topic may be in the log already, with a name that the client may not touch.
@@ -42,13 +42,13 @@ impl Submitted {
         }
     }
 
-    fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<Stamp>, Rejection> {
+    fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<CallerInfo>, Rejection> {
         let Some(sender) = &self.sender else {
             return if cx.has_access_control() { Err(cx.not_leader()) } else { Ok(None) };
         };
         check_sender(cx, sender, Rank::Client)?;
         let permissions = permissions_of(cx, &cx.access.policy, sender);
-        let caller_info = Stamp { caller: sender.principal, is_restricted: permissions.is_some() };
+        let caller_info = CallerInfo { caller: sender.principal, is_restricted: permissions.is_some() };
         match (&self.proposal, permissions) {
             (Proposal::Once { ticket, .. }, _)
                 if cx.cluster_state.session_table().is_foreign(&caller_info, ticket) =>

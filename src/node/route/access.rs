@@ -51,7 +51,7 @@ impl Core<'_> {
             return self.cx.reply(id, reply);
         }
         let cx = &mut self.cx;
-        let is_member = |node| cx.membership().is_some_and(|members| members.holds_place(node));
+        let is_member = |node| cx.membership().is_some_and(|members| members.is_member_or_suspended(node));
         if let Err(error) = cx.access.policy.check(operator, &change, is_member) {
             return cx.reply(id, cx.node_reply(&NodeReply::PolicyError(&error)));
         }

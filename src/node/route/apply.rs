@@ -220,7 +220,7 @@ impl Core<'_> {
             ControlEntry::SetFactor(change) => self.on_factor_change(change),
             ControlEntry::Identify(_)
             | ControlEntry::BeginLineage(_)
-            | ControlEntry::RanBeside(..)
+            | ControlEntry::Coexisted(..)
             | ControlEntry::SizeRing(_) => {}
         }
     }

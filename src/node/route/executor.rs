@@ -30,7 +30,7 @@ impl Core<'_> {
     pub(in crate::node) fn defer_calls(&mut self) {
         self.cx.driver.runs_executor = true;
         match &mut self.cx.raft {
-            Some(raft) => raft.let_caller_read(),
+            Some(raft) => raft.enable_caller_reads(),
             None => self.host.prepare_initial_state(),
         }
     }
@@ -142,7 +142,7 @@ impl Core<'_> {
             return false;
         }
         let entries = self.next_entries(1);
-        if !entries.first().is_some_and(|entry| self.cx.cluster_state.is_only_own(entry)) {
+        if !entries.first().is_some_and(|entry| self.cx.cluster_state.is_cluster_only(entry)) {
             return false;
         }
         self.cx.count_work(1);

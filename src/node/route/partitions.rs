@@ -44,7 +44,7 @@ impl Core<'_> {
         }
         if let Some(shortage) = space.and_then(|space| space.shortage) {
             state.replica_host.handle_full(shortage.missing_bytes);
-            state.snapshots.handle_full(cx, shortage.room_for_entries);
+            state.snapshots.handle_full(cx, shortage.space_for_entries);
             state.leadership.review_soon(cx);
             self.consider_snapshot();
         }

@@ -36,7 +36,7 @@ pub(in crate::node) fn parts(
     if let Some(database) = &database {
         database.check_directory()?;
     }
-    if formation.is_founding() && !config.peers.is_empty() {
+    if formation.is_bootstrapping() && !config.peers.is_empty() {
         state.binary_versions.hash_initial_state(state_machine)?;
     }
     let mut cx = Context::start(config, seed, boot, formation, now);
@@ -89,7 +89,7 @@ impl Core<'_> {
         let raft =
             raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
         if driver.runs_executor {
-            raft.let_caller_read();
+            raft.enable_caller_reads();
         }
         self.state.each(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
@@ -103,7 +103,7 @@ fn start_formation(
     seed: Seed,
     now: Instant,
 ) -> Result<Formation, StartError> {
-    let has_stale_pledge = bootstrap_policy == Founding::Never && formation_state.is_founding();
+    let has_stale_pledge = bootstrap_policy == Founding::Never && formation_state.is_bootstrapping();
     let formation_state = if has_stale_pledge { formation::FormationState::Fresh } else { formation_state };
     let address = config.address.clone();
     let peers = config.peers.clone();

@@ -14,7 +14,7 @@ impl Core<'_> {
     /// Returns whether no other node could lead, according to the whole log.
     pub(in crate::node) fn is_only_voter(config: &Config, durable: &Durable) -> bool {
         let Some(snapshot) = &durable.snapshot else {
-            return durable.standing.is_founding() && config.peers.is_empty();
+            return durable.standing.is_bootstrapping() && config.peers.is_empty();
         };
         let members =
             durable.entries.iter().fold(snapshot.membership.clone(), |members, entry| match &entry.content {

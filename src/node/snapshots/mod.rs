@@ -36,8 +36,8 @@ use super::{Event, Halt, NotReady, Output, SnapshotMeta};
 use crate::base::backoff::Backoff;
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::primitives::to_u64;
-use crate::base::ration::Ration;
 use crate::base::sorted_map::SortedMap;
+use crate::base::space_budget::SpaceBudget;
 use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
@@ -91,7 +91,7 @@ pub(super) struct Snapshots {
     /// Whether the log itself had no space at that time. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
     /// The space of the log at that time, until the disk is no longer full.
-    ration: Option<Ration>,
+    space_budget: Option<SpaceBudget>,
     /// Length of the last state that had no space, in bytes.
     failed_state_bytes: usize,
     /// Time before which no snapshot is begun, because the last one has failed.
@@ -133,17 +133,18 @@ impl Snapshots {
 
     /// Rations the space of the log, if the disk is full.
     pub(super) fn with_free_log_bytes(self, bytes: Option<u64>) -> Snapshots {
-        let ration = if self.is_store_full { bytes.map(|left| Ration { left, used: 0 }) } else { None };
-        Snapshots { ration, ..self }
+        let space_budget =
+            if self.is_store_full { bytes.map(|left| SpaceBudget { left, used: 0 }) } else { None };
+        Snapshots { space_budget, ..self }
     }
 
     /// Enters the state of a node that has started with a full log, which has space for this many bytes of entries.
-    pub(super) fn handle_full(&mut self, cx: &Context, room_for_entries: Option<u64>) {
+    pub(super) fn handle_full(&mut self, cx: &Context, space_for_entries: Option<u64>) {
         self.is_wanted = true;
         self.is_store_full = true;
         self.was_log_full = true;
         self.full_at = cx.last_index();
-        self.ration = room_for_entries.map(|left| Ration { left, used: 0 });
+        self.space_budget = space_for_entries.map(|left| SpaceBudget { left, used: 0 });
     }
 
     /// Records a write of Raft, which may replace entries that were in the log at the start.
@@ -155,15 +156,15 @@ impl Snapshots {
 
     /// Returns the length of the longest command for which a full log has space.
     pub(super) fn command_limit(&self) -> Option<u64> {
-        self.ration.map(Ration::command_limit)
+        self.space_budget.map(SpaceBudget::command_limit)
     }
 
     /// Counts a command at this index against that space, unless it was in the log at the start.
     pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
-        if let Some(ration) = &mut self.ration
+        if let Some(space_budget) = &mut self.space_budget
             && index > self.full_at
         {
-            ration.take(to_u64(length) + ENTRY_OVERHEAD);
+            space_budget.take(to_u64(length) + ENTRY_OVERHEAD);
         }
     }
 
@@ -347,10 +348,10 @@ impl Snapshots {
         if matches!(self.task, Some(SnapshotTask::Recording)) {
             self.task = None;
             let recorded = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            let awaits_store = is_full_for_records || (self.was_log_full && self.ration.is_some());
+            let awaits_store = is_full_for_records || (self.was_log_full && self.space_budget.is_some());
             if recorded >= Some(self.full_at) && !awaits_store {
                 self.is_store_full = false;
-                self.ration = None;
+                self.space_budget = None;
             }
         }
     }
@@ -415,7 +416,7 @@ impl Part for Snapshots {
     /// Records that the log has free space again. Only a snapshot shows whether the state has, too.
     fn handle_space_freed(&mut self, cx: &mut Context) {
         self.failed_state_bytes = 0;
-        self.ration = None;
+        self.space_budget = None;
         self.retry_soon_if_full(cx.now);
         if cx.snapshot.as_ref().is_some_and(|latest| latest.at.index >= self.full_at) {
             self.is_store_full = false;

@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::{
-    DatabaseHandle, DatabaseReader, Maintenance, Round, Service, StateGap,
+    DatabaseHandle, DatabaseReader, Maintenance, Round, ServeOptions, StateGap,
 };
 use crate::base::backoff::Backoff;
 use crate::base::id::{LogIndex, NodeId};
@@ -163,8 +163,8 @@ impl StateTransfer {
             feature_level: cx.metadata().feature_level(),
             checkpoint: self.checkpoint,
             has_written: cx.gate.is_open(),
-            checks: should_check.then(|| cx.last_index()),
-            piece: chunk.map(|StateChunk(source, bytes)| (source, bytes)),
+            check_until: should_check.then(|| cx.last_index()),
+            chunk: chunk.map(|StateChunk(source, bytes)| (source, bytes)),
         }
     }
 
@@ -299,9 +299,10 @@ impl StateTransfer {
         self.serving.insert(from, number);
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_CHUNK).min(CHUNK_BYTES_MAX);
         let copy_id = cx.seed.stream("state copy", cx.now.as_nanos()).draw();
-        let service = Service { to: from, bytes: to_usize(bytes).max(1), is_latest: is_latest(cx), copy_id };
+        let options =
+            ServeOptions { to: from, bytes: to_usize(bytes).max(1), is_latest: is_latest(cx), copy_id };
         run(cx, JobResult::ChunkRead { to: from, chunk: Bytes::new() }, move |database| {
-            let served = database.serve(service, &request);
+            let served = database.serve(options, &request);
             database.check_failure()?;
             Ok(match served {
                 Ok(chunk) => JobResult::ChunkRead { to: from, chunk },

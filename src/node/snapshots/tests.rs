@@ -250,7 +250,7 @@ fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
     cluster.stop(1);
     let durable = &mut cluster.disk(1).durable;
     durable.logs = durable.logs.clone().with_room(Room { missing: Some(1), ..Room::default() });
-    durable.logs.room_for_entries = Some(ROOM);
+    durable.logs.space_for_entries = Some(ROOM);
     cluster.start(1, KeyValue::default()).unwrap();
     cluster.pass(Duration::from_secs(2));
     assert!(cluster.nodes[&1].core.cx.stats.snapshots_built > 0, "a snapshot alone frees no segment");

@@ -68,7 +68,7 @@ impl Outgoing {
     /// Sends parts up to the limit of parts in flight. A snapshot is never empty: it begins with the cluster state.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
         let limit = to_u64(self.window.limit());
-        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.piece()));
+        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
         let window = self.acknowledged + limit.min(PARTS_IN_FLIGHT_MAX * part_bytes);
         while self.sent < self.meta.length.min(window) {
             let offset = self.sent;

@@ -32,7 +32,7 @@ const EXPIRY_HEARTBEATS: u32 = 30;
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct DiskQuery {
     /// Time on the controller's clock, which the report repeats.
-    pub(crate) asked_at: Instant,
+    pub(crate) sent_at: Instant,
     /// Partitions that the node leads, and whose sizes are needed.
     pub(crate) led: Vec<PartitionId>,
     /// Partitions that are being copied to the node, with their sizes in bytes.
@@ -48,7 +48,7 @@ impl DiskQuery {
 /// The response to a [`DiskQuery`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct DiskReport {
-    pub(crate) asked_at: Instant,
+    pub(crate) sent_at: Instant,
     /// `None` if the store does not measure it.
     pub(crate) capacity: Option<Capacity>,
     /// Bytes that the incoming partitions still need.
@@ -133,9 +133,9 @@ impl Disks {
     ) {
         let Some(disk) = self.nodes.get_mut(&node) else { return };
         self.alive.insert(node);
-        if (disk.valid_from..=now).contains(&report.asked_at) {
-            let DiskReport { asked_at, capacity, pending_bytes, .. } = report;
-            *disk = Disk { valid_from: asked_at, has_reported: true, capacity, pending_bytes };
+        if (disk.valid_from..=now).contains(&report.sent_at) {
+            let DiskReport { sent_at, capacity, pending_bytes, .. } = report;
+            *disk = Disk { valid_from: sent_at, has_reported: true, capacity, pending_bytes };
         }
         for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
@@ -185,7 +185,7 @@ impl Disks {
         let mut queries = SortedMap::new();
         for (node, _) in metadata.nodes().filter(|(node, _)| metadata.is_active(*node)) {
             self.nodes.entry(node).or_default();
-            queries.insert(node, DiskQuery { asked_at: now, ..DiskQuery::default() });
+            queries.insert(node, DiskQuery { sent_at: now, ..DiskQuery::default() });
         }
         for (id, node) in self.copies.keys() {
             if let Some(query) = queries.get_mut(node) {

@@ -35,7 +35,7 @@ pub(crate) struct Speed {
     /// Time that a request would take.
     pub(crate) delay: Duration,
     /// If the node is unfit, the delay below which another one should take over.
-    pub(crate) delay_to_beat: Option<Duration>,
+    pub(crate) takeover_delay_max: Option<Duration>,
     /// Whether it is fetching its state, and so applies no metadata.
     pub(crate) lacks_state: bool,
 }

@@ -29,7 +29,7 @@ impl Controller {
             if periods.ineligible_until + self.settings.calm <= now {
                 periods.count = 0;
             }
-            if speed.delay_to_beat.is_some() {
+            if speed.takeover_delay_max.is_some() {
                 periods.since.get_or_insert(now);
             } else {
                 periods.since = None;
@@ -51,7 +51,7 @@ impl Controller {
     #[doc(hidden)]
     pub fn set_unfit(&mut self, now: Instant, unfit: NodeId) {
         let delay = self.settings.silence_max;
-        let slow = Speed { delay, delay_to_beat: Some(delay / 2), lacks_state: false };
+        let slow = Speed { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
         self.set_speeds(now, &|node| if node == unfit { slow } else { Speed::default() });
     }
 
@@ -138,7 +138,7 @@ impl Controller {
         partition: &Partition,
         metadata: &Metadata,
     ) -> Option<NodeId> {
-        let delay_limit = self.watches.get(&leader)?.speed.delay_to_beat?;
+        let delay_limit = self.watches.get(&leader)?.speed.takeover_delay_max?;
         let is_fitter = |node: &NodeId| {
             let watch = self.watches.get(node).filter(|watch| watch.speed.delay < delay_limit);
             watch.is_some_and(|watch| may_take_over(now, *node, watch, metadata))

@@ -403,7 +403,7 @@ impl Controller {
     }
 
     /// Records that the log contains all commands of the last review up to this index.
-    pub(crate) fn note_appended(&mut self, last: LogIndex) {
+    pub(crate) fn record_appended(&mut self, last: LogIndex) {
         for command in self.in_progress.values_mut().filter(|command| command.last_index == NOT_APPENDED) {
             command.last_index = last;
         }
@@ -412,7 +412,7 @@ impl Controller {
     /// Postpones the repetition of commands that are still in the log, before a review.
     ///
     /// To append them again would not help. It would make the log grow faster than slow disks can write it.
-    pub(crate) fn keep_waiting(&mut self, now: Instant, applied: LogIndex) {
+    pub(crate) fn postpone_retries(&mut self, now: Instant, applied: LogIndex) {
         let next_review = now + self.interval();
         for command in self.in_progress.values_mut().filter(|command| command.last_index > applied) {
             command.retry_at = command.retry_at.max(next_review);
@@ -420,8 +420,8 @@ impl Controller {
     }
 
     /// Tells the mover how far the metadata lags behind the log, before a review.
-    pub(crate) fn note_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
-        self.moves.note_indexes(now, applied, commit);
+    pub(crate) fn record_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
+        self.moves.record_indexes(now, applied, commit);
     }
 
     /// Runs one reconciliation pass over the nodes, the partitions and the current plan, and returns the commands to propose.

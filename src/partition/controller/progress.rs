@@ -87,7 +87,7 @@ pub(super) struct Draft {
 
 impl Moves {
     /// Records the indexes of the controller's node before a review.
-    pub(super) fn note_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
+    pub(super) fn record_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
         self.lag = match self.lag {
             _ if commit <= applied => None,
             Some(lag) if applied < lag.next_commit => Some(lag),

@@ -21,7 +21,7 @@ const SEARCH_INTERVAL_HEARTBEATS: u32 = 10;
 
 impl Controller {
     /// Makes the driver run all further searches.
-    pub(crate) fn search_elsewhere(&mut self) {
+    pub(crate) fn delegate_searches(&mut self) {
         if self.moves.search == SearchState::Inline {
             self.moves.search = SearchState::Idle;
         }
@@ -52,7 +52,7 @@ impl Controller {
     }
 
     /// Accepts the result of the driver's search.
-    pub(crate) fn found(&mut self, repairs: Repairs) {
+    pub(crate) fn handle_repairs(&mut self, repairs: Repairs) {
         let is_current = self.moves.search == SearchState::Running;
         self.moves.search = SearchState::Idle;
         if is_current {

@@ -147,7 +147,7 @@ pub struct Logs<T> {
     room: Room,
     /// Bytes that Raft entries may take on a full disk, if the store knows that.
     #[serde(skip)]
-    pub(crate) room_for_entries: Option<u64>,
+    pub(crate) space_for_entries: Option<u64>,
     /// Summaries that stand for the batches, if the disk does not list them.
     #[serde(skip)]
     summaries: Option<Summaries>,
@@ -226,7 +226,7 @@ impl<T> Default for Logs<T> {
             all: SortedMap::new(),
             room: Room::default(),
             summaries: None,
-            room_for_entries: None,
+            space_for_entries: None,
             damage: None,
         }
     }
@@ -332,7 +332,7 @@ impl<T> Logs<T> {
         Logs {
             all: self.all.iter().map(log).collect(),
             room: self.room,
-            room_for_entries: self.room_for_entries,
+            space_for_entries: self.space_for_entries,
             summaries,
             damage,
         }

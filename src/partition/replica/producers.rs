@@ -45,7 +45,7 @@ use crate::base::sorted_map::SortedMap;
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;
 /// Number of producer IDs of one pipelining producer. The first is a multiple of it.
-pub(crate) const LANES: u64 = 32;
+pub(crate) const PRODUCER_SLOTS: u64 = 32;
 /// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
 const RECENT_BATCHES: usize = 5;
 /// Maximum number of a producer's uncommitted batches in a summary. Beyond it, the oldest batches are forgotten.
@@ -120,8 +120,9 @@ impl Producers {
         if let repeats @ Sequel::Repeats(_) = self.judge(stamp, count) {
             return repeats;
         }
-        let first = stamp.producer.value() / LANES * LANES;
-        let slots = self.by_producer.range(ProducerId::new(first)..=ProducerId::new(first + (LANES - 1)));
+        let first = stamp.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let slots =
+            self.by_producer.range(ProducerId::new(first)..=ProducerId::new(first + (PRODUCER_SLOTS - 1)));
         match slots.filter_map(|(_, written)| written.back()).map(Written::next_sequence).max() {
             Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
             Some(_) | None => Sequel::Next,

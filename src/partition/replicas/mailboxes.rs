@@ -105,7 +105,7 @@ impl Mailbox {
         let is_complete =
             !self.ready.is_empty() && poll.batches + self.reserved == 0 && self.queued.is_empty();
         let due_soon = if self.reserved > 0 { self.open } else { self.urgent };
-        let wanted = due_soon.clamp(self.open.min(1), 2 * flow::PIECES) + self.ready.len();
+        let wanted = due_soon.clamp(self.open.min(1), 2 * flow::CHUNKS_PER_WINDOW) + self.ready.len();
         let is_surplus = self.polls.len() > wanted;
         let has_timed_out = || self.polls.iter().any(|poll| poll.until <= now);
         is_full || is_complete || is_surplus || has_timed_out()
@@ -150,7 +150,7 @@ impl Mailboxes {
         }
         self.last += 1;
         let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
-        let bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::PIECES);
+        let bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW);
         let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX), batches: 0 };
         let mailbox = self.by_session.entry(exchange.session).or_insert_with(new);
         mailbox.last_grant = bytes;

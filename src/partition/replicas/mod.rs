@@ -233,7 +233,7 @@ impl Replicas {
     }
 
     /// Enables what needs this feature level.
-    pub(crate) fn note_level(&mut self, level: u16) {
+    pub(crate) fn set_feature_level(&mut self, level: u16) {
         self.level = level;
     }
 

@@ -127,7 +127,7 @@ impl Windows {
     /// Returns the number of bytes that one message to a follower should carry.
     pub(super) fn chunk_bytes(&self, follower: NodeId) -> usize {
         let window = self.followers.get(&follower).map(|follower| follower.window).unwrap_or_default();
-        window.piece().min(self.bytes_max)
+        window.chunk_bytes().min(self.bytes_max)
     }
 
     /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
@@ -191,7 +191,7 @@ impl Windows {
         sent.chunks.push_back(Chunk { number: follower.last_sent, end, bytes, probe: self.probes + 1 });
         follower.bytes += bytes;
         // A single batch can exceed a chunk.
-        follower.waiting.charge(partition, bytes.saturating_sub(follower.window.piece()));
+        follower.waiting.charge(partition, bytes.saturating_sub(follower.window.chunk_bytes()));
     }
 
     /// Handles a fetch that records in flight may continue. A follower that `is_strict` ignores the responses to its earlier fetches.

@@ -30,7 +30,7 @@ impl Marks {
 
 impl Replicas {
     /// Sets whether the disk is full. A full disk takes no records.
-    pub(crate) fn note_disk(&mut self, is_full: bool) {
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
         self.is_disk_full = is_full;
         if !is_full {
             self.touched.append(&mut self.postponed);

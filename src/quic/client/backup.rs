@@ -17,8 +17,8 @@ use crate::base::time::Instant;
 use crate::client::{ClientError, Failure, Nodes};
 use crate::node::{Reply, Request};
 use crate::partition::metadata::Metadata;
-use crate::storage::backup::online::cluster::{Cluster, Pending};
-use crate::storage::backup::online::log_copy::{Copier, LogCopy, Replicas, Stepped};
+use crate::storage::backup::online::cluster::{BoxFuture, Cluster};
+use crate::storage::backup::online::log_copy::{Copier, LogCopy, Replicas, StepResult};
 use crate::storage::backup::online::{self, Sink};
 use crate::storage::backup::{BackupFile, OnGap, OnlineBackupError, Report};
 
@@ -116,7 +116,7 @@ impl Cluster for Client {
         Client::now(self)
     }
 
-    fn patience(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         Client::request_timeout(self)
     }
 
@@ -124,11 +124,11 @@ impl Cluster for Client {
         self.shared.nodes()
     }
 
-    fn draw_key(&self) -> u64 {
+    fn random_key(&self) -> u64 {
         self.stream("export").draw()
     }
 
-    fn sleep(&self, time: Duration) -> Pending<'_, ()> {
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(time))
     }
 
@@ -137,7 +137,7 @@ impl Cluster for Client {
         address: &'a PeerName,
         request: Request,
         timeout: Duration,
-    ) -> Pending<'a, Result<Reply, Failure>> {
+    ) -> BoxFuture<'a, Result<Reply, Failure>> {
         Box::pin(Client::attempt(self, address, request, tokio::time::Instant::now() + timeout))
     }
 
@@ -145,17 +145,17 @@ impl Cluster for Client {
         &'a self,
         address: &'a PeerName,
         request: Request,
-    ) -> Pending<'a, Result<Reply, ClientError>> {
+    ) -> BoxFuture<'a, Result<Reply, ClientError>> {
         Box::pin(Client::request(self, address, request))
     }
 
-    fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>> {
+    fn metadata(&self) -> BoxFuture<'_, Result<(LogIndex, Metadata), ClientError>> {
         Box::pin(Client::metadata(self))
     }
 }
 
 impl Copier for Client {
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>> {
+    fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
         // The set cancels its task when it is dropped.
         let client = self.clone();
         let mut task = JoinSet::new();
@@ -165,7 +165,7 @@ impl Copier for Client {
 }
 
 impl Sink for mpsc::Sender<Vec<u8>> {
-    fn put(&mut self, bytes: Vec<u8>) -> Pending<'_, io::Result<()>> {
+    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async { self.send(bytes).await.map_err(|_| io::ErrorKind::BrokenPipe.into()) })
     }
 }

@@ -182,7 +182,7 @@ impl Connections {
         let refusals: SortedMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
         let (address, reason) = refusals.first_key_value()?;
         nodes
-            .are_most(|it| refusals.contains_key(it))
+            .is_majority(|it| refusals.contains_key(it))
             .then(|| ClientError::refused(&reason_at(address, reason)))
     }
 

@@ -151,7 +151,7 @@ impl Link {
 
     /// Returns whether the window has capacity for reading ahead.
     pub(super) fn can_read_ahead(&self) -> bool {
-        lock(&self.state).channel.has_room()
+        lock(&self.state).channel.has_capacity()
     }
 
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {

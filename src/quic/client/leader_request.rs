@@ -261,7 +261,7 @@ impl LeaderRequest {
             && let Some(shortage) = target.shortage()
             && self.call.certain_failure().is_some()
         {
-            self.call.held_back(&shortage);
+            self.call.record_not_attempted(&shortage);
             return self.continue_with(target, None, None);
         }
         self.is_refused &= self.route.as_ref().is_none_or(|last| *last == route);

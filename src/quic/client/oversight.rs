@@ -12,7 +12,7 @@ use crate::application::kv::{Query, system};
 use crate::base::features::ACCESS_CHANGES;
 use crate::base::id::LogIndex;
 use crate::base::sorted_map::SortedMap;
-use crate::client::{ClientError, Queue, shares};
+use crate::client::{ClientError, Queue, is_shared_entry};
 use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector};
 use crate::node::Request;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery};
@@ -197,7 +197,7 @@ impl Client {
     async fn holders(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
         let entries = self.read_queue(queue, name).await?;
         let sharing = if queue == Queue::Lock {
-            entries.iter().take_while(|(key, entry)| shares(key, entry)).count()
+            entries.iter().take_while(|(key, entry)| is_shared_entry(key, entry)).count()
         } else {
             0
         };

@@ -25,7 +25,7 @@ use super::session::{Held, RETRY_DELAY};
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
-use crate::client::{Answered, Holding, Place, Queue, Rule, is_place, shares};
+use crate::client::{Answered, Holding, Place, Queue, Rule, is_queue_entry, is_shared_entry};
 use crate::node::Rejection;
 use crate::quic::signal::Signal;
 use crate::quic::{Client, ClientError};
@@ -133,7 +133,7 @@ impl LockGuard {
             .await
             .map_err(expired_as_lease_lost)?;
         match &done.outcomes[..] {
-            [Outcome::Put(Some(before))] if is_place(before) => return Ok(()),
+            [Outcome::Put(Some(before))] if is_queue_entry(before) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. Do not revive it.
             [Outcome::Put(_)] => _ = session.execute(&is_own().then(Operation::delete(key.clone()))).await,
             _ => {}
@@ -390,7 +390,7 @@ impl Client {
         let mut places = Vec::new();
         let mut all_shared = true;
         for (key, entry) in self.read_queue(Queue::Lock, lock).await? {
-            let is_shared = shares(&key, &entry);
+            let is_shared = is_shared_entry(&key, &entry);
             all_shared &= is_shared;
             let description = match entry.session {
                 Some(session) => self.without_prefix().get(system::description(session)).await?,
@@ -460,7 +460,7 @@ impl Client {
         name: &str,
     ) -> Result<Vec<(Bytes, Entry)>, ClientError> {
         let mut entries = self.without_prefix().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
-        entries.retain(|(_, entry)| is_place(entry));
+        entries.retain(|(_, entry)| is_queue_entry(entry));
         entries.sort_by_key(|(_, entry)| entry.created);
         Ok(entries)
     }

@@ -120,7 +120,7 @@ impl ClientSession {
         let session = ClientSession { end_on_drop: None, ..self.clone() };
         self.client.spawn(&Handle::current(), async move {
             loop {
-                if session.time().is_long_over(session.client.now()) {
+                if session.time().has_certainly_expired(session.client.now()) {
                     return;
                 }
                 if session.try_release(&held).await.is_ok() {

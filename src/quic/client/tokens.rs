@@ -11,7 +11,7 @@ use crate::base::id::{NodeId, PeerName};
 use crate::client::ClientError;
 use crate::cluster_state::enrollment::{
     Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
-    ReplacedMember, TokenStatus, shown_id,
+    ReplacedMember, TokenStatus, displayable_id,
 };
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
 use crate::node::{Health, Members, Reply, Request};
@@ -109,7 +109,7 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request. It is safe to retry.
     pub async fn revoke_token(&self, id: &str) -> Result<(), TokenError> {
         // A whole token must not appear in a request or a message.
-        let id = id.parse().map_or_else(|_| shown_id(id), |token: JoinToken| token.id());
+        let id = id.parse().map_or_else(|_| displayable_id(id), |token: JoinToken| token.id());
         self.enroll(EnrollmentRequest::Change(Change::Revoke(id))).await.map(drop)
     }
 
@@ -136,7 +136,7 @@ impl Client {
         for (node, join) in &waiting {
             let root =
                 authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
-            let chain = authority.certify(*node, &credentials.identity().cluster, join.newcomer.key, root)?;
+            let chain = authority.certify(*node, &credentials.identity().cluster, join.joiner.key, root)?;
             client.enroll(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
         Ok(waiting.into_iter().map(|(node, _)| node).collect())

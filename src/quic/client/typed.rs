@@ -15,7 +15,7 @@ use super::watch::EMPTY_ANSWER_INTERVAL;
 use super::{LONG_POLL_MAX, committed};
 use crate::application::kv::Answer;
 use crate::application::typed::encoding::{
-    self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_done,
+    self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_command_result,
 };
 use crate::application::typed::{DatabaseApi, OnDatabase, Replicated};
 use crate::base::codec;
@@ -256,7 +256,7 @@ impl<T: Messages> TypedClient<'_, T> {
             let applied = |problem: &str| {
                 format!("the command was applied at index {}, but its answer {problem}", at.index)
             };
-            let (needed, in_force) = match decode_done(&answer) {
+            let (needed, in_force) = match decode_command_result(&answer) {
                 Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
                 Ok(CommandResult::TooEarly(in_force)) => (T::version_for(command), in_force),
                 Ok(CommandResult::NoMachine) => {

@@ -87,12 +87,18 @@ async fn serve(
     }
     let from = canonical(connection.remote_address());
     match &outcome {
-        Some(Outcome::Refused(refusal)) => audit.stranger(from, "join", Err(&refusal.to_string())),
+        Some(Outcome::Refused(refusal)) => {
+            audit.record_unauthenticated(from, "join", Err(&refusal.to_string()))
+        }
         Some(Outcome::Welcome(welcome)) => {
             let holder = welcome.chain().next().and_then(|leaf| holder_of(&leaf.into()).ok());
             let id = holder.and_then(|(_, sender)| sender.certificate);
             let certificate = id.map(|id| format!(", with certificate {id}")).unwrap_or_default();
-            audit.stranger(from, "join", Ok(&format!("admitted as node {}{certificate}", welcome.node)))
+            audit.record_unauthenticated(
+                from,
+                "join",
+                Ok(&format!("admitted as node {}{certificate}", welcome.node)),
+            )
         }
         Some(Outcome::Wait(_)) | None => {}
     }

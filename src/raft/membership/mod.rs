@@ -207,7 +207,7 @@ impl Membership {
     }
 
     /// Returns whether a node is a member, or a suspended one that may return.
-    pub(crate) fn holds_place(&self, node: NodeId) -> bool {
+    pub(crate) fn is_member_or_suspended(&self, node: NodeId) -> bool {
         self.contains(node) || self.suspended().contains_key(&node)
     }
 

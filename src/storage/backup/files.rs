@@ -20,7 +20,7 @@ use super::{Backup, BackupError, Contents, OnGap, back_up_with};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::to_u64;
 use crate::storage::folder::{Bytes, Folder, SystemFolder, failed};
-use crate::storage::segments::{SegmentStorage, has_unused_store, is_of_store};
+use crate::storage::segments::{SegmentStorage, has_unused_store, is_store_file};
 use crate::storage::{Owner, Storage, StorageError};
 
 /// Name of the marker file in a directory to which a backup is being restored.
@@ -37,12 +37,12 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 ///
 /// The same as for [`back_up_to`].
 pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Result<Contents, BackupError> {
-    let (folder, name) = place_of(path)?;
+    let (folder, name) = lock_output(path)?;
     back_up_to(storage, owner, &folder, name)
 }
 
 /// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
-pub(crate) fn place_of(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
+pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
     let invalid = || io::Error::from(io::ErrorKind::InvalidFilename);
     let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid)?;
     let directory = path.parent().ok_or_else(invalid)?;
@@ -113,7 +113,7 @@ impl BackupFile {
     ///
     /// [`BackupError`] if `path` already exists or another backup is writing it, or if the file cannot be created.
     pub fn create(path: &Path) -> Result<BackupFile, BackupError> {
-        let (folder, name) = place_of(path)?;
+        let (folder, name) = lock_output(path)?;
         BackupFile::create_in(folder, name)
     }
 }
@@ -191,7 +191,7 @@ impl<B: Bytes> Write for FileWriter<B> {
 pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     let is_store_disposable = names.iter().any(|name| name == RESTORE_MARKER) || has_unused_store(folder);
-    let is_leftover = |name: &str| is_store_disposable && (name == RESTORE_MARKER || is_of_store(name));
+    let is_leftover = |name: &str| is_store_disposable && (name == RESTORE_MARKER || is_store_file(name));
     match names.into_iter().find(|name| !IGNORED_FILES.contains(&name.as_str()) && !is_leftover(name)) {
         None => Ok(()),
         Some(name) => Err(BackupError::NotEmpty { place: folder.place(), name }),
@@ -255,7 +255,7 @@ pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError>
 pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     let is_unused = has_unused_store(folder);
-    let is_data = |name: &String| (is_of_store(name) && !is_unused) || name.starts_with("quarantine");
+    let is_data = |name: &String| (is_store_file(name) && !is_unused) || name.starts_with("quarantine");
     Ok(!names.iter().any(|name| name == RESTORE_MARKER) && names.iter().any(is_data))
 }
 
@@ -284,7 +284,7 @@ fn mark_and_clear<F: Folder>(folder: &F) -> io::Result<()> {
 
 /// Removes the files of an incomplete restore.
 fn clear<F: Folder>(folder: &F) -> io::Result<()> {
-    folder.list()?.iter().filter(|name| is_of_store(name)).try_for_each(|name| folder.remove(name))
+    folder.list()?.iter().filter(|name| is_store_file(name)).try_for_each(|name| folder.remove(name))
 }
 
 fn remove_marker<F: Folder>(folder: &F) -> io::Result<()> {

@@ -13,7 +13,7 @@ use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
-use crate::cluster_state::lineage::{Origin, draw_id};
+use crate::cluster_state::lineage::{Origin, random_cluster_id};
 use crate::formation::FormationState;
 use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{Change, What};
@@ -132,7 +132,7 @@ impl<R: Read> Backup<R> {
     /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the backup, and is no peer of it.
     #[must_use]
     pub fn independent(self, seed: Seed) -> Backup<R> {
-        Backup { new_id: Some(draw_id(seed)), ..self }
+        Backup { new_id: Some(random_cluster_id(seed)), ..self }
     }
 
     /// Returns whether the restore creates an [independent](Self::independent) cluster.

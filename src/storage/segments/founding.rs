@@ -3,7 +3,7 @@
 use super::content::{LoadedSegment, has_later_record, read_file};
 use super::folder::AnyFolder;
 use super::format::{Change, Record};
-use super::is_of_store;
+use super::is_store_file;
 use super::record::{SEGMENT_HEADER_BYTES, Segment, record_bytes};
 use super::spares::{Creation, segment_name};
 use crate::formation::FormationState;
@@ -12,7 +12,7 @@ use crate::storage::folder::Bytes;
 /// Returns whether `folder` has a store to which no node has written. An error counts as `false`.
 pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
     let names = folder.list().unwrap_or_default();
-    match names.iter().filter(|name| is_of_store(name)).collect::<Vec<_>>()[..] {
+    match names.iter().filter(|name| is_store_file(name)).collect::<Vec<_>>()[..] {
         [name] if *name == segment_name(1) => is_unused(folder) == Some(true),
         [name] => name == Creation::Now.name(),
         _ => false,

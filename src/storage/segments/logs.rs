@@ -14,7 +14,7 @@
 //!
 //! Segments are released in order, so a rarely written partition would pin an old segment and all newer ones. When
 //! enough of the other data has been deleted, the live batches of the oldest segment are therefore *moved*: each
-//! subsequent write batch copies a few of them, and so does an idle node, until the segment can be recycled. `room`
+//! subsequent write batch copies a few of them, and so does an idle node, until the segment can be recycled. `reclamation`
 //! defines the threshold.
 
 use core::ops::Range;

@@ -24,7 +24,7 @@
 //! # A full disk
 //!
 //! The disk is full for partition records when only the [reserve](spares) files are left for the next segment. Before that,
-//! the log [reclaims](room) as much space as it can. The node [measures](space) the space ahead of its writes, so none of
+//! the log [reclaims](reclamation) as much space as it can. The node [measures](space) the space ahead of its writes, so none of
 //! them fails.
 //!
 //! # Recovery
@@ -57,10 +57,10 @@ mod position_cache;
 mod positions;
 mod public;
 mod reading;
+mod reclamation;
 mod record;
 mod recovery;
 mod replay;
-mod room;
 mod salvage;
 mod scrub;
 mod scrub_ahead;
@@ -118,7 +118,7 @@ const INDEX_BYTES: usize = 64 * 1024 * 1024;
 const FILE_PREFIXES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
 
 /// Returns whether a file with this name belongs to a segment log.
-pub(crate) fn is_of_store(name: &str) -> bool {
+pub(crate) fn is_store_file(name: &str) -> bool {
     FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
 }
 
@@ -236,7 +236,7 @@ impl SegmentLog {
         let is_disk_full = room.missing.is_some() || room.lacks_snapshot;
         let mut logs = logs.with_room(room).with_damage(recovered.damage.map(|error| error.to_string()));
         if is_disk_full {
-            logs.room_for_entries = storage.room_for_entries();
+            logs.space_for_entries = storage.space_for_entries();
         }
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)

@@ -26,7 +26,7 @@ impl SegmentLog {
             }
         }
         let shortage = missing
-            .map(|missing_bytes| Shortage { missing_bytes, room_for_entries: self.room_for_entries() });
+            .map(|missing_bytes| Shortage { missing_bytes, space_for_entries: self.space_for_entries() });
         // The rest of the next segment is for the records that the node has accepted when it learns of a full disk.
         let writable_bytes = match self.bytes_beyond(self.reserved_files()) {
             Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),

@@ -269,7 +269,7 @@ impl DatabaseHandle {
     }
 
     /// Gives the importer's state a revision, as if one call at this index had produced it.
-    pub(crate) fn name_import(&self, index: LogIndex, version: u16) -> Result<(), CallError> {
+    pub(crate) fn assign_import_revision(&self, index: LogIndex, version: u16) -> Result<(), CallError> {
         self.with(|engine| {
             if engine.import_phase != ImportPhase::Loaded {
                 return Ok(());

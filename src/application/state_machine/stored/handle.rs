@@ -13,7 +13,7 @@ use super::incoming::IncomingTransfer;
 use super::journal::{Phase, StateGap, length_of, seal};
 use super::messages::{Fragment, Request};
 use super::readers::{DatabaseReader, Retention};
-use super::source::{RowDigest, Service, hash_rows};
+use super::source::{RowDigest, ServeOptions, hash_rows};
 use super::transfer_source::EncodedChunk;
 use crate::application::state_machine::CallError;
 use crate::base::id::{LogIndex, NodeId};
@@ -35,9 +35,9 @@ pub(crate) struct Maintenance {
     /// Whether the first write of its process is durable.
     pub(crate) has_written: bool,
     /// If it does not know that the database has its state, the last index of its log.
-    pub(crate) checks: Option<LogIndex>,
+    pub(crate) check_until: Option<LogIndex>,
     /// A message from the source of a transfer.
-    pub(crate) piece: Option<(NodeId, Bytes)>,
+    pub(crate) chunk: Option<(NodeId, Bytes)>,
 }
 
 /// The result of a round of maintenance.
@@ -174,8 +174,8 @@ impl DatabaseHandle {
             }
             engine.advance_clock(maintenance.now);
             engine.clean_up()?;
-            if let Some(last) = maintenance.checks {
-                engine.continue_fetch(last, maintenance.piece, &mut round)?;
+            if let Some(last) = maintenance.check_until {
+                engine.continue_fetch(last, maintenance.chunk, &mut round)?;
             }
             engine.describe(&mut round);
             round.request = engine.request(round.report.gap, maintenance.feature_level);
@@ -184,13 +184,13 @@ impl DatabaseHandle {
     }
 
     /// Answers a request with a chunk, or with the next fragment of one.
-    pub(crate) fn serve(&self, service: Service, request: &[u8]) -> Result<Bytes, CallError> {
+    pub(crate) fn serve(&self, options: ServeOptions, request: &[u8]) -> Result<Bytes, CallError> {
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
-        let plan = self.read(|engine| engine.plan(service, &request))?;
-        let fragment_bytes_max = plan.message_bytes(service.bytes);
+        let plan = self.read(|engine| engine.plan(options, &request))?;
+        let fragment_bytes_max = plan.message_bytes(options.bytes);
         // A later view may not have the row that cannot be read.
-        let chunk = catch_failure(|| plan.read(&request, service.bytes))
-            .inspect_err(|_| self.lock().transfer_source.on_unreadable(service.to))?;
+        let chunk = catch_failure(|| plan.read(&request, options.bytes))
+            .inspect_err(|_| self.lock().transfer_source.on_unreadable(options.to))?;
         let length = chunk.bytes.len();
         let offset = if request.offset < length { request.offset } else { 0 };
         let fragment = Fragment {
@@ -199,7 +199,7 @@ impl DatabaseHandle {
             ..chunk
         };
         if length > fragment_bytes_max
-            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&service.to)
+            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.to)
         {
             receiver.encoded = Some(EncodedChunk { continues: request.receiver_state, whole: chunk });
         }

@@ -80,7 +80,7 @@ use self::import::TypedImporter;
 pub use self::journal::StateGap;
 use self::journal::{Call, CallKind, Revision, seal, unseal};
 pub use self::readers::DatabaseReader;
-pub(crate) use self::source::{RowDigest, Service};
+pub(crate) use self::source::{RowDigest, ServeOptions};
 #[cfg(feature = "storage")]
 pub(crate) use self::space::BALLAST_FILE;
 pub(crate) use self::space::disk_cost;

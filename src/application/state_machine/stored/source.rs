@@ -20,7 +20,7 @@ const FILE_UNIT_BYTES: usize = 64 * 1024;
 
 /// What a node adds to a request that it serves.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Service {
+pub(crate) struct ServeOptions {
     pub(crate) to: NodeId,
     /// Approximate size of a chunk, in bytes.
     pub(crate) bytes: usize,
@@ -52,8 +52,8 @@ pub(super) enum ReadPlan {
 
 impl Engine {
     /// Decides what a node gets, and keeps that for it. There must be no open transaction.
-    pub(super) fn plan(&mut self, service: Service, request: &Request) -> DatabaseResult<ReadPlan> {
-        let earlier = self.transfer_source.receivers.remove(&service.to).unwrap_or_default();
+    pub(super) fn plan(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
+        let earlier = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
@@ -63,10 +63,10 @@ impl Engine {
             .take_if(|encoded| encoded.continues != request.receiver_state || request.offset == 0);
         let plan = match &receiver.encoded {
             Some(encoded) => ReadPlan::Encoded(encoded.whole.clone()),
-            None => self.plan_next(&mut receiver, service, request)?,
+            None => self.plan_next(&mut receiver, options, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
-            self.transfer_source.receivers.insert(service.to, receiver);
+            self.transfer_source.receivers.insert(options.to, receiver);
         }
         Ok(plan)
     }
@@ -74,7 +74,7 @@ impl Engine {
     fn plan_next(
         &mut self,
         receiver: &mut Receiver,
-        service: Service,
+        options: ServeOptions,
         request: &Request,
     ) -> DatabaseResult<ReadPlan> {
         let head = self.header.head;
@@ -91,7 +91,7 @@ impl Engine {
                 receiver.is_waiting = after.calls < request.calls_needed;
                 return Ok(ReadPlan::Calls { view, header: self.header.clone(), after });
             }
-            if after.calls > head.calls && !service.is_latest {
+            if after.calls > head.calls && !options.is_latest {
                 return Ok(ReadPlan::Nothing);
             }
         }
@@ -106,7 +106,7 @@ impl Engine {
                 return Ok(ReadPlan::Nothing);
             }
             None => {
-                SentCopy { id: service.copy_id, reader: self.reader(DatabaseReader::Transfer(service.to))? }
+                SentCopy { id: options.copy_id, reader: self.reader(DatabaseReader::Transfer(options.to))? }
             }
         };
         receiver.calls = copy.reader.revision.calls;

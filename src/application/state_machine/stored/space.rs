@@ -10,7 +10,7 @@
 //! | 1/2 | deletes its ballast, a file of that size |
 //! | 7/16 | accepts only short commands, even after a restart |
 //! | 1/4 | pauses a transfer to itself |
-//! | 1/8 | accepts no command; the space down to here is [rationed](crate::base::ration) |
+//! | 1/8 | accepts no command; the space down to here is [rationed](crate::base::space_budget) |
 //!
 //! The ballast is for what no leader can prevent, such as another user of the disk. It lets a restart apply the commands that
 //! precede the first deletion.
@@ -19,7 +19,7 @@ use std::io;
 
 use super::directory::Directory;
 use crate::base::primitives::{to_u64, to_usize};
-use crate::base::ration::Ration;
+use crate::base::space_budget::SpaceBudget;
 
 /// Default reserve, in bytes.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
@@ -51,7 +51,7 @@ pub(super) struct Space {
     /// Space that the commits since the last sync may yet take.
     pub(super) unsynced_bytes: u64,
     pub(super) is_full: bool,
-    ration: Ration,
+    space_budget: SpaceBudget,
     /// Space that the commands on the full disk may yet take. A greater loss comes from another user of the disk.
     uncharged: u64,
 }
@@ -66,7 +66,7 @@ impl Space {
             reusable: 0,
             unsynced_bytes: 0,
             is_full: false,
-            ration: Ration::default(),
+            space_budget: SpaceBudget::default(),
             uncharged: 0,
         }
     }
@@ -143,7 +143,7 @@ impl Space {
         let threshold = if self.is_full { self.reserve / 8 } else { 0 };
         self.is_full = self.free.is_some() && self.headroom() <= threshold;
         if !self.is_full {
-            self.ration.used = 0;
+            self.space_budget.used = 0;
             self.uncharged = 0;
         }
         self.update_ration();
@@ -152,10 +152,11 @@ impl Space {
 
     fn update_ration(&mut self) {
         let left = self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve / 8);
-        let taken = self.ration.left.saturating_sub(left).min(self.uncharged);
-        let freed = left.saturating_sub(self.ration.left);
+        let taken = self.space_budget.left.saturating_sub(left).min(self.uncharged);
+        let freed = left.saturating_sub(self.space_budget.left);
         self.uncharged -= taken;
-        self.ration = Ration { left, used: (self.ration.used + taken).saturating_sub(freed) };
+        self.space_budget =
+            SpaceBudget { left, used: (self.space_budget.used + taken).saturating_sub(freed) };
     }
 
     /// Returns the length of the longest command that the disk accepts, if it is full.
@@ -163,9 +164,9 @@ impl Space {
     /// A restart renews the ration. A nearly full disk therefore has a second limit that depends only on the free space, so
     /// that inserts leave space for shorter deletions however often the node restarts.
     pub(super) fn command_limit(&self) -> Option<u64> {
-        let mut limit = self.ration.command_limit();
+        let mut limit = self.space_budget.command_limit();
         if self.usable_bytes()? < self.reserve / 16 * 7 {
-            limit = limit.min(self.ration.left.saturating_mul(LENGTH_PER_RESERVE) / self.reserve);
+            limit = limit.min(self.space_budget.left.saturating_mul(LENGTH_PER_RESERVE) / self.reserve);
         }
         self.is_full.then_some(limit)
     }

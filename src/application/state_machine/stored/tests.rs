@@ -165,8 +165,8 @@ fn transfer(source: &Stored, receiver: &mut Stored) {
     let node = NodeId::new(1).unwrap();
     let maintain = |chunk: Option<Bytes>| {
         let maintenance = Maintenance {
-            checks: Some(LogIndex::new(100)),
-            piece: chunk.map(|chunk| (node, chunk)),
+            check_until: Some(LogIndex::new(100)),
+            chunk: chunk.map(|chunk| (node, chunk)),
             ..Maintenance::default()
         };
         receiver.handle.maintain(maintenance).unwrap()
@@ -175,7 +175,7 @@ fn transfer(source: &Stored, receiver: &mut Stored) {
         let Round { report: Report { gap: Some(_), .. }, request, .. } = maintain(None) else { return };
         let chunk = source
             .handle
-            .serve(Service { to: node, bytes: 100, is_latest: true, copy_id: 1 }, &request)
+            .serve(ServeOptions { to: node, bytes: 100, is_latest: true, copy_id: 1 }, &request)
             .unwrap();
         assert!(chunk.len() < 250, "a message has {} bytes", chunk.len());
         let mut flipped = chunk.to_vec();
@@ -302,11 +302,14 @@ fn source_that_is_unchecked_or_behind_offers_nothing() {
     let to = NodeId::new(1).unwrap();
     let checks = Some(LogIndex::new(100));
     let maintain = |chunk| {
-        receiver.handle.maintain(Maintenance { checks, piece: chunk, ..Maintenance::default() }).unwrap()
+        receiver
+            .handle
+            .maintain(Maintenance { check_until: checks, chunk, ..Maintenance::default() })
+            .unwrap()
     };
     for source in [unchecked, after(1..=1, &[b"first"])] {
-        let service = Service { to, bytes: 100, is_latest: true, copy_id: 1 };
-        let chunk = source.handle.serve(service, &maintain(None).request).unwrap();
+        let options = ServeOptions { to, bytes: 100, is_latest: true, copy_id: 1 };
+        let chunk = source.handle.serve(options, &maintain(None).request).unwrap();
         assert_eq!(maintain(Some((to, chunk))).report.stored, None);
     }
 }
@@ -341,10 +344,13 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         let to = NodeId::new(1).unwrap();
         let checks = Some(LogIndex::new(2));
         let maintain = |chunk| {
-            receiver.handle.maintain(Maintenance { checks, piece: chunk, ..Maintenance::default() }).unwrap()
+            receiver
+                .handle
+                .maintain(Maintenance { check_until: checks, chunk, ..Maintenance::default() })
+                .unwrap()
         };
-        let service = Service { to, bytes: 100, is_latest: true, copy_id: 1 };
-        maintain(Some((to, source.handle.serve(service, &maintain(None).request).unwrap())));
+        let options = ServeOptions { to, bytes: 100, is_latest: true, copy_id: 1 };
+        maintain(Some((to, source.handle.serve(options, &maintain(None).request).unwrap())));
         assert_eq!(receiver.handle.lock().is_anchored(), version.is_some());
     }
 }
@@ -530,9 +536,9 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
 
 /// Returns whether a source answers with rows.
 fn offers_rows(source: &Stored, receiver_state: ReceiverState, calls_needed: u64, is_latest: bool) -> bool {
-    let service = Service { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
+    let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
     let request = Request { receiver_state, calls_needed, lowest_version: 1, offset: 0, method: None };
-    matches!(source.handle.read(|engine| engine.plan(service, &request)).unwrap(), ReadPlan::Rows { .. })
+    matches!(source.handle.read(|engine| engine.plan(options, &request)).unwrap(), ReadPlan::Rows { .. })
 }
 
 #[test]
@@ -556,9 +562,9 @@ fn source_that_is_behind_continues_only_a_copy_of_its_own_revision() {
 #[test]
 fn source_keeps_no_fragments_for_a_receiver_that_it_does_not_serve() {
     let source = behind();
-    let service = Service { to: NodeId::new(1).unwrap(), bytes: 1, is_latest: true, copy_id: 1 };
+    let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 1, is_latest: true, copy_id: 1 };
     let request = after(1..=1, &[]).handle.lock().request(Some(StateGap::Empty), 1);
-    source.handle.serve(service, &request).unwrap();
+    source.handle.serve(options, &request).unwrap();
     assert!(source.handle.lock().transfer_source.receivers.is_empty());
 }
 

@@ -290,7 +290,7 @@ fn only_the_survivor_of_a_recovery_ignores_its_seeds() {
             after: Generation::default(),
             members: Vec::new(),
         };
-        state.succeed(BIRTH.index.next(), id(survivor), &succession, 0);
+        state.begin_generation(BIRTH.index.next(), id(survivor), &succession, 0);
         node.handle(Instant::ORIGIN, Input::WallClock(WALL));
         assert_eq!(lookups(&settle(&mut node)).contains(&"seed:7946"), uses_seeds);
     }

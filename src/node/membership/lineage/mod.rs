@@ -30,7 +30,7 @@ use crate::base::features::LINEAGE;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::cluster_state::lineage::{Lineage, Origin, draw_id};
+use crate::cluster_state::lineage::{Lineage, Origin, random_cluster_id};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -225,7 +225,7 @@ impl Part for Lineages {
         }
         if cx.lineage().is_none() {
             self.next_proposal_at = cx.now + cx.election_timeout();
-            let entry = ControlEntry::BeginLineage(draw_id(cx.seed)).seal(cx.cluster_time());
+            let entry = ControlEntry::BeginLineage(random_cluster_id(cx.seed)).seal(cx.cluster_time());
             return cx.handle_raft(raft::Input::Note(entry));
         }
         self.next_greeting_at = cx.now + cx.election_timeout();

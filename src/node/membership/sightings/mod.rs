@@ -101,7 +101,7 @@ impl Sightings {
     /// Reads the log of a node that starts. It may not know yet that these entries are committed, but they are true anyway.
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter_map(Entry::command) {
-            if let Some(ControlEntry::RanBeside(generation, members)) = ControlEntry::read(entry) {
+            if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(entry) {
                 self.coexistence.note(generation, members);
             }
         }
@@ -300,7 +300,7 @@ impl Sightings {
                 send(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
         } else if is_unrecorded && cx.leads() {
-            let entry = ControlEntry::RanBeside(generation, coexisting).seal(cx.cluster_time());
+            let entry = ControlEntry::Coexisted(generation, coexisting).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
         } else if is_unrecorded && let Some(leader) = cx.leader() {
             send(cx, leader, Sighting { generation, coexisting, displaced });

@@ -120,7 +120,7 @@ impl ControllerHost {
     /// Returns the search for repairs, if the controller waits for one.
     pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<Work> {
         let controller = self.controller.as_mut()?;
-        controller.search_elsewhere();
+        controller.delegate_searches();
         let search = controller.take_search(cx.metadata())?;
         Some(Work::Plan(self.search?, Box::new(search)))
     }
@@ -128,7 +128,7 @@ impl ControllerHost {
     /// Passes the result of a search to the controller, unless it was requested in an earlier leadership.
     pub(in crate::node) fn handle_repairs(&mut self, job: JobId, repairs: Repairs) {
         if self.search.take_if(|search| *search == job).is_some() {
-            self.controller.as_mut().expect("a search ends with its controller").found(repairs);
+            self.controller.as_mut().expect("a search ends with its controller").handle_repairs(repairs);
         }
     }
 }
@@ -144,8 +144,8 @@ impl Part for ControllerHost {
         if self.next_review_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        controller.keep_waiting(cx.now, cx.applied);
-        controller.note_indexes(
+        controller.postpone_retries(cx.now, cx.applied);
+        controller.record_indexes(
             cx.now,
             cx.applied,
             cx.indexes().map_or(cx.applied, |indexes| indexes.commit),
@@ -165,7 +165,7 @@ impl Part for ControllerHost {
         for command in review.commands {
             cx.propose_metadata(command);
         }
-        controller.note_appended(cx.last_index());
+        controller.record_appended(cx.last_index());
     }
 
     /// Starts the controller when this node becomes the leader, and stops it when another node does.
@@ -178,7 +178,7 @@ impl Part for ControllerHost {
             let mut controller = Controller::start(settings, cx.now);
             controller.connect_disks();
             if cx.driver.runs_jobs {
-                controller.search_elsewhere();
+                controller.delegate_searches();
             }
             self.next_review_at = Some(cx.now + controller.interval());
             self.controller = Some(controller);
@@ -210,7 +210,7 @@ fn speed(cx: &Context, node: NodeId) -> Speed {
     Speed {
         lacks_state: cx.is_fetching(node),
         delay: fitness.delay(0),
-        delay_to_beat: fitness.delay_to_beat(&cx.config.timing, 0),
+        takeover_delay_max: fitness.takeover_delay_max(&cx.config.timing, 0),
     }
 }
 

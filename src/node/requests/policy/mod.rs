@@ -14,7 +14,7 @@ use self::seen::SeenCallers;
 use crate::application::access::{Change, Policy, Sender};
 use crate::base::id::LogIndex;
 use crate::base::sorted_map::SortedMap;
-use crate::cluster_state::session::{ControlEntry, Stamp};
+use crate::cluster_state::session::{CallerInfo, ControlEntry};
 use crate::node::Caller;
 use crate::raft::Entry;
 
@@ -43,7 +43,7 @@ impl LoggedPolicy {
     /// Reads entries that were appended to the log.
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
         for (index, entry) in entries.iter().filter_map(|entry| Some((entry.at.index, entry.command()?))) {
-            self.is_in_use |= Stamp::is_in(entry);
+            self.is_in_use |= CallerInfo::is_in(entry);
             let control = ControlEntry::read(entry);
             if let Some(ControlEntry::Access(change)) = control {
                 self.append(index, *change);

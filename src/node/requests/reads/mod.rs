@@ -190,7 +190,7 @@ impl Reads {
                 Reader::Caller(id, query) => reads.push((id, query)),
                 Reader::Node(node, call) => {
                     if let Some(raft) = &mut cx.raft {
-                        raft.hasten_announcement();
+                        raft.announce_commit_now();
                     }
                     cx.send_to(node, PeerMessage::ReadIndexAt { call, index: Some(index) });
                 }

@@ -62,7 +62,7 @@ fn timer(cx: &Context) -> Option<ClusterTime> {
 fn next_checkpoint(cx: &Context) -> Option<ClusterTime> {
     let state = &cx.cluster_state;
     let has_token = || state.enrollment().expiries(state.time().elapsed()).next().is_some();
-    (state.next_end().is_some() || timer(cx).is_some() || has_token())
+    (state.next_expiry().is_some() || timer(cx).is_some() || has_token())
         .then(|| state.time().after(CHECKPOINT_INTERVAL))
 }
 
@@ -131,7 +131,7 @@ impl Part for LeaseTimer {
         }
         let timer = if self.due_since.is_none() { timer(cx) } else { None };
         let announcement = self.must_announce_time.then_some(start.cluster_time);
-        let times = [cx.cluster_state.next_end(), timer, next_checkpoint(cx), announcement];
+        let times = [cx.cluster_state.next_expiry(), timer, next_checkpoint(cx), announcement];
         let earliest = times.into_iter().flatten().min()?;
         let due_at = start.at + earliest.elapsed().saturating_sub(start.cluster_time.elapsed());
         Some(self.next_append_at.max(due_at))

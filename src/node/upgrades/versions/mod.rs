@@ -146,7 +146,7 @@ impl BinaryVersions {
 
     /// Returns the hash of the initial state while this node may bootstrap a cluster.
     fn initial_state_hash(&self, cx: &Context) -> Option<u64> {
-        if cx.formation.is_founding() { self.initial_state_hash } else { None }
+        if cx.formation.is_bootstrapping() { self.initial_state_hash } else { None }
     }
 
     /// Tells a node which versions this binary supports, if its state machine has a name or it may bootstrap a cluster.
@@ -220,7 +220,7 @@ impl BinaryVersions {
         message: &PeerMessage,
     ) -> bool {
         let is_bootstrapping_peer =
-            matches!(message, PeerMessage::Formation(message) if message.standing().is_founding());
+            matches!(message, PeerMessage::Formation(message) if message.standing().is_bootstrapping());
         let Some(binary) = self.known.get(&from) else {
             return is_bootstrapping_peer && self.awaits_introduction(cx, from);
         };

@@ -207,7 +207,7 @@ impl World {
                 ..LogReport::default()
             };
             let report = DiskReport {
-                asked_at: query.asked_at,
+                sent_at: query.sent_at,
                 capacity: Some(Capacity { free_bytes, used_bytes }),
                 pending_bytes: query.incoming.iter().map(|(_, size)| size).sum(),
                 logs: query.led.iter().map(|id| (*id, log(id))).collect(),

@@ -316,9 +316,9 @@ fn command_pending_in_log_is_not_retried() {
                 let beat = world.beat(node, 0, 1);
                 world.controller.hear(world.now, beat, &world.metadata);
             }
-            world.controller.keep_waiting(world.now, LogIndex::new(applied));
+            world.controller.postpone_retries(world.now, LogIndex::new(applied));
             commands += world.review().len();
-            world.controller.note_appended(LogIndex::new(9));
+            world.controller.record_appended(LogIndex::new(9));
         }
         commands
     };
@@ -340,7 +340,7 @@ fn node_failure_takes_one_command_regardless_of_replica_count() {
 
 /// Lets some seconds pass in which these nodes report that they are unfit to lead.
 fn pass_with_unfit(world: &mut World, nodes: &[u64], seconds: u32) {
-    let slow = Speed { delay: SECOND * 4, delay_to_beat: Some(SECOND), lacks_state: false };
+    let slow = Speed { delay: SECOND * 4, takeover_delay_max: Some(SECOND), lacks_state: false };
     let speed_of = |node: NodeId| if nodes.contains(&node.value()) { slow } else { Speed::default() };
     for _ in 0..seconds {
         world.controller.set_speeds(world.now, &speed_of);
@@ -375,7 +375,7 @@ fn no_leadership_moves_while_all_nodes_are_unfit() {
 #[test]
 fn node_is_fenced_for_as_long_as_it_fetches_its_state() {
     let mut world = World::new(4, 12);
-    let fetching = Speed { delay: SECOND * 4, delay_to_beat: Some(SECOND), lacks_state: true };
+    let fetching = Speed { delay: SECOND * 4, takeover_delay_max: Some(SECOND), lacks_state: true };
     for _ in 0..60 {
         world
             .controller

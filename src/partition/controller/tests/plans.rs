@@ -363,7 +363,7 @@ fn a_plan_is_carried_out_part_by_part() {
 #[test]
 fn plan_computed_by_driver_runs_only_if_still_needed() {
     let mut world = World::new(5, 20);
-    world.controller.search_elsewhere();
+    world.controller.delegate_searches();
     drain(&mut world, 5, true);
     world.pass(SECOND * 30);
     assert_eq!(world.metadata.last_plan(), None, "no search has run");
@@ -371,11 +371,11 @@ fn plan_computed_by_driver_runs_only_if_still_needed() {
     assert!(world.controller.take_search(&world.metadata).is_none(), "one is under way");
     drain(&mut world, 5, false);
     drain(&mut world, 4, true);
-    world.controller.found(search.run());
+    world.controller.handle_repairs(search.run());
     world.pass(SECOND);
     assert_eq!(world.metadata.last_plan(), None, "another node is to be relieved now");
     let search = world.controller.take_search(&world.metadata).unwrap();
-    world.controller.found(search.run());
+    world.controller.handle_repairs(search.run());
     world.pass(SECOND * 60);
     assert_eq!((world.holds(4), world.metadata.plan()), (0, None));
     assert_eq!(world.holds(5), 15);

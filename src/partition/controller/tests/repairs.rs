@@ -221,13 +221,13 @@ fn copy_is_not_canceled_for_a_stall_while_the_metadata_lags() {
     set_factor(&mut world, 4);
     world.pass(SECOND * 5);
     let index = LogIndex::new;
-    world.controller.note_indexes(world.now, index(1), index(2));
+    world.controller.record_indexes(world.now, index(1), index(2));
     world.pass(SECOND * 70);
-    world.controller.note_indexes(world.now, index(2), index(3));
+    world.controller.record_indexes(world.now, index(2), index(3));
     world.pass(SECOND * 2);
     assert_eq!(additions(&world), 1);
     // It still lags, but has all that was committed when the patience ended.
-    world.controller.note_indexes(world.now, index(3), index(4));
+    world.controller.record_indexes(world.now, index(3), index(4));
     world.pass(SECOND * 2);
     assert_eq!(additions(&world), 0);
 }

@@ -12,7 +12,7 @@ impl World {
         let mut world = World::new(1, Settings::default());
         for host in world.hosts.values_mut() {
             host.replicas.note_cluster(Some(ClusterId::new(1)));
-            host.replicas.note_level(FENCING);
+            host.replicas.set_feature_level(FENCING);
         }
         for _ in 0..3 {
             world.produce(1, 0, &["a", "b"]);

@@ -180,7 +180,7 @@ impl World {
         let cluster = host.replicas.cluster;
         host.replicas = Replicas::start(id(node), self.settings, host.disk.stored());
         host.replicas.note_cluster(cluster);
-        host.replicas.note_level(level);
+        host.replicas.set_feature_level(level);
         host.is_up = true;
         host.boot += 1;
         self.register(node);

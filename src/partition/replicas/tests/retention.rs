@@ -211,14 +211,14 @@ fn records_written_with_slow_clock_get_full_retention() {
 }
 
 impl World {
-    fn note_disk(&mut self, node: u64, is_full: bool) {
-        self.hosts.get_mut(&id(node)).unwrap().replicas.note_disk(is_full);
+    fn set_disk_full(&mut self, node: u64, is_full: bool) {
+        self.hosts.get_mut(&id(node)).unwrap().replicas.set_disk_full(is_full);
     }
 
     fn restart_with_full_disk(&mut self, node: u64) {
         self.crash(node);
         self.restart(node);
-        self.note_disk(node, true);
+        self.set_disk_full(node, true);
     }
 
     fn take_deleted(&mut self, node: u64) -> u64 {
@@ -238,7 +238,7 @@ fn followers_with_full_disks_trim_to_leader_log_start() {
         assert_eq!(world.starts(), [start; 3]);
         assert_eq!([2, 3].map(|node| world.take_deleted(node)), [start * BATCH; 2]);
         for node in [2, 3] {
-            world.note_disk(node, false);
+            world.set_disk_full(node, false);
         }
         world.sleep(1000);
         assert_eq!(world.in_sync(0), 3);
@@ -264,7 +264,7 @@ fn follower_with_full_disk_gets_no_records_and_resets_expired_log() {
     world.pass(200);
     assert_eq!((world.starts(), world.in_sync(0)), (vec![13; 3], 2));
     assert_eq!(world.take_deleted(3), 10 * BATCH);
-    world.note_disk(3, false);
+    world.set_disk_full(3, false);
     world.run();
     assert_eq!(world.in_sync(0), 3);
     world.elect(0, 3);

@@ -14,7 +14,7 @@ use core::mem::discriminant;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use crate::base::flow::PIECES;
+use crate::base::flow::CHUNKS_PER_WINDOW;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
 use crate::client::Unanswered;
@@ -29,7 +29,7 @@ use crate::quic::client::leader_request::{Expected, LeaderRequest, RequestOutcom
 
 /// Number of ranges that are read ahead even if they exceed the window, and their maximum number.
 const PREFETCHES_MIN: usize = 2;
-const PREFETCHES_MAX: usize = 8 * PIECES;
+const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
 
 /// The requests in progress.
 #[derive(Default)]
@@ -152,7 +152,7 @@ impl Fetcher {
         let batch_records =
             last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(to_u64(last.len()));
         // Half a chunk leaves room for larger records.
-        let batches = (limit / PIECES / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
+        let batches = (limit / CHUNKS_PER_WINDOW / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let bytes = batches * batch_bytes;
         let records = to_u64(batches) * batch_records;
         let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));

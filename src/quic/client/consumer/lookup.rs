@@ -193,7 +193,7 @@ impl Consumer {
     /// would.
     async fn validate(&mut self) -> Result<Option<LeaderEpoch>, ConsumeFailure> {
         let Some(position) = self.position().cloned() else { return Ok(None) };
-        if position.is_bare() || position.offset() == Offset::default() {
+        if position.has_no_epochs() || position.offset() == Offset::default() {
             // There is no record to compare, but the answer identifies the cluster.
             return match self.request(Question::Epoch(Consume::FINDS_START)).await {
                 Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::queued::{Caller, ProduceFailure, Written};
 use crate::base::id::Offset;
 use crate::base::primitives::to_u64;
-use crate::client::{Lane, Unanswered};
+use crate::client::{ProducerSlot, Unanswered};
 use crate::partition::replicas::io::Answer;
 use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, Target};
 use crate::quic::client::rounds::Round;
@@ -16,7 +16,7 @@ use crate::quic::client::rounds::Round;
 pub(super) struct InFlight {
     pub(super) request: LeaderRequest,
     /// `None` unless the producer is idempotent.
-    pub(super) producer_slot: Option<Lane>,
+    pub(super) producer_slot: Option<ProducerSlot>,
     pub(super) bytes: usize,
     /// The senders of its last records, with their deadlines.
     callers: VecDeque<(Instant, Caller)>,
@@ -28,7 +28,7 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) fn new(
         request: LeaderRequest,
-        producer_slot: Option<Lane>,
+        producer_slot: Option<ProducerSlot>,
         bytes: usize,
         callers: VecDeque<(Instant, Caller)>,
         round: Option<Arc<Round>>,

@@ -30,10 +30,10 @@ use super::settings::ProducerSettings;
 use crate::base::flow::Window;
 use crate::base::primitives::to_usize;
 use crate::base::rng::Stream;
-use crate::client::{Identity, Lane, Payload, Unanswered};
+use crate::client::{Payload, ProducerSlot, ProducerState, Unanswered};
 use crate::partition::records;
 use crate::partition::replica::io::Acks;
-use crate::partition::replica::producers::LANES;
+use crate::partition::replica::producers::PRODUCER_SLOTS;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::quic::client::leader_request::{Expected, LeaderRequest, NewBatch, Target};
@@ -48,7 +48,7 @@ pub(super) struct Writer {
     target: Target,
     settings: ProducerSettings,
     rounds: Arc<Rounds>,
-    producer_state: Identity,
+    producer_state: ProducerState,
     /// Records for the next batch, and their bytes. Their senders can still time out.
     open: VecDeque<Queued>,
     open_bytes: usize,
@@ -71,7 +71,7 @@ impl Writer {
             target,
             settings,
             rounds,
-            producer_state: Identity::new(rng),
+            producer_state: ProducerState::new(rng),
             open: VecDeque::new(),
             open_bytes: 0,
             in_flight: VecDeque::new(),
@@ -167,7 +167,7 @@ impl Writer {
 
     /// Returns whether another batch may follow those in flight.
     fn can_pipeline(&self) -> bool {
-        if !self.may_pipeline || self.in_flight.len() >= to_usize(LANES) {
+        if !self.may_pipeline || self.in_flight.len() >= to_usize(PRODUCER_SLOTS) {
             return false;
         }
         let has_failed = self.in_flight.iter().any(|batch| batch.request.has_failed());
@@ -231,7 +231,8 @@ impl Writer {
             Some(producer_slot) => producer_slot.question(produce),
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
-        let before = self.in_flight.back().and_then(|before| before.producer_slot.as_ref()).map(Lane::stamp);
+        let before =
+            self.in_flight.back().and_then(|before| before.producer_slot.as_ref()).map(ProducerSlot::stamp);
         let batch = NewBatch {
             payload,
             before,
@@ -269,7 +270,7 @@ impl Writer {
                 if !batch.request.resume(&self.target, before) {
                     break;
                 }
-                before = batch.producer_slot.as_ref().map(Lane::stamp);
+                before = batch.producer_slot.as_ref().map(ProducerSlot::stamp);
             }
         }
     }

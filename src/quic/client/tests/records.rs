@@ -15,7 +15,7 @@ use crate::client::{ClientError, PartitionError, StartAt};
 use crate::partition::metadata::Command;
 use crate::partition::records::{OpaqueBatch, RecordsError};
 use crate::partition::replica::io::Batch;
-use crate::partition::replica::producers::LANES;
+use crate::partition::replica::producers::PRODUCER_SLOTS;
 use crate::partition::replicas::io::PartitionRequestError;
 use crate::quic::client::consumer::{ConsumeFailure, Consumer};
 use crate::quic::client::producer::{ProduceFailure, Producer, ProducerSettings};
@@ -114,7 +114,7 @@ async fn only_records_in_flight_are_unknown_after_a_close_or_a_timeout() {
         let mut sends = JoinSet::new();
         let settings = ProducerSettings { batch_records: 1, ..ProducerSettings::default() };
         let producer = Arc::new(Producer::new(Arc::clone(&manager), "t", settings));
-        for producer in vec![producer; to_usize(LANES) + 1] {
+        for producer in vec![producer; to_usize(PRODUCER_SLOTS) + 1] {
             sends.spawn(async move { producer.send(record()).await.unwrap_err() });
         }
         sleep(SECOND).await;

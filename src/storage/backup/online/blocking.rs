@@ -10,8 +10,8 @@ use std::hash::RandomState;
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
 
-use super::cluster::{Cluster, Pending};
-use super::log_copy::{Copier, LogCopy, Replicas, Stepped};
+use super::cluster::{BoxFuture, Cluster};
+use super::log_copy::{Copier, LogCopy, Replicas, StepResult};
 use super::{OnlineBackupError, Sink};
 use crate::base::id::{ClusterName, LogIndex, PeerName};
 use crate::base::primitives::lock;
@@ -76,7 +76,7 @@ struct Blocking<'a> {
 impl Blocking<'_> {
     fn read_metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         let mut call = Call::new(&Request::Metadata, self.now() + REQUEST_TIMEOUT);
-        let mut backoff_rng = Seed::new(self.draw_key()).stream("client backoff", 0);
+        let mut backoff_rng = Seed::new(self.random_key()).stream("client backoff", 0);
         loop {
             let address = call.begin(self.now(), &mut self.nodes())?;
             // A silent node leaves time for the others.
@@ -102,7 +102,7 @@ impl Cluster for Blocking<'_> {
         Instant::ORIGIN + self.origin.elapsed()
     }
 
-    fn patience(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT
     }
 
@@ -110,11 +110,11 @@ impl Cluster for Blocking<'_> {
         lock(&self.nodes)
     }
 
-    fn draw_key(&self) -> u64 {
+    fn random_key(&self) -> u64 {
         RandomState::new().hash_one(())
     }
 
-    fn sleep(&self, time: Duration) -> Pending<'_, ()> {
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
         std::thread::sleep(time);
         Box::pin(ready(()))
     }
@@ -124,7 +124,7 @@ impl Cluster for Blocking<'_> {
         address: &'a PeerName,
         request: Request,
         timeout: Duration,
-    ) -> Pending<'a, Result<Reply, Failure>> {
+    ) -> BoxFuture<'a, Result<Reply, Failure>> {
         Box::pin(ready(lock(&self.send)(address, request, timeout)))
     }
 
@@ -132,23 +132,23 @@ impl Cluster for Blocking<'_> {
         &'a self,
         address: &'a PeerName,
         request: Request,
-    ) -> Pending<'a, Result<Reply, ClientError>> {
+    ) -> BoxFuture<'a, Result<Reply, ClientError>> {
         Box::pin(ready(lock(&self.send)(address, request, REQUEST_TIMEOUT).map_err(ClientError::from)))
     }
 
-    fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>> {
+    fn metadata(&self) -> BoxFuture<'_, Result<(LogIndex, Metadata), ClientError>> {
         Box::pin(ready(self.read_metadata()))
     }
 }
 
 impl Copier for Blocking<'_> {
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>> {
+    fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
         Box::pin(async move { Ok(copy.into_step(self, replicas).await) })
     }
 }
 
 impl Sink for &mut (dyn Write + Send) {
-    fn put(&mut self, bytes: Vec<u8>) -> Pending<'_, io::Result<()>> {
+    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(ready(self.write_all(&bytes)))
     }
 }

@@ -10,30 +10,30 @@ use crate::client::{ClientError, Failure, Nodes};
 use crate::node::{Reply, Request};
 use crate::partition::metadata::Metadata;
 
-pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A client of the cluster that is backed up.
 pub(crate) trait Cluster: Sync {
     fn name(&self) -> ClusterName;
     fn now(&self) -> Instant;
     /// Returns the timeout of a request.
-    fn patience(&self) -> Duration;
+    fn request_timeout(&self) -> Duration;
     fn nodes(&self) -> MutexGuard<'_, Nodes>;
     /// Draws the key of an export.
-    fn draw_key(&self) -> u64;
-    fn sleep(&self, time: Duration) -> Pending<'_, ()>;
+    fn random_key(&self) -> u64;
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()>;
     fn attempt<'a>(
         &'a self,
         address: &'a PeerName,
         request: Request,
         timeout: Duration,
-    ) -> Pending<'a, Result<Reply, Failure>>;
+    ) -> BoxFuture<'a, Result<Reply, Failure>>;
     /// Like `attempt` with the whole timeout, but also fails if the client is closed.
     fn request<'a>(
         &'a self,
         address: &'a PeerName,
         request: Request,
-    ) -> Pending<'a, Result<Reply, ClientError>>;
+    ) -> BoxFuture<'a, Result<Reply, ClientError>>;
     /// Reads the metadata from any node, linearizably.
-    fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>>;
+    fn metadata(&self) -> BoxFuture<'_, Result<(LogIndex, Metadata), ClientError>>;
 }

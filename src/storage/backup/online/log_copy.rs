@@ -13,7 +13,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::cluster::{Cluster, Pending};
+use super::cluster::{BoxFuture, Cluster};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::{Instant, WallSeconds};
@@ -55,11 +55,11 @@ struct ReplicaClient<'a> {
 /// A client that copies several logs at a time.
 pub(crate) trait Copier: Cluster {
     /// Starts [`LogCopy::into_step`]. If possible, it continues while the backup waits for its output.
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>>;
+    fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>>;
 }
 
 /// A copy after a step, with its changes.
-pub(crate) type Stepped = (LogCopy, Result<Vec<What>, CopyError>);
+pub(crate) type StepResult = (LogCopy, Result<Vec<What>, CopyError>);
 
 /// The result of a read.
 enum ReadOutcome {
@@ -111,7 +111,7 @@ impl LogCopy {
     }
 
     /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
-    pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> Stepped {
+    pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> StepResult {
         let changes = self.step(&ReplicaClient { cluster: client, replicas }).await;
         (self, changes)
     }
@@ -203,7 +203,7 @@ impl LogCopy {
     ) -> Result<Batch, CopyError> {
         let waited =
             self.failing_since.map(|since| client.cluster.now().saturating_since(since)).unwrap_or_default();
-        if self.lost.is_empty() && waited < REPAIR_WAIT.min(client.cluster.patience() / 2) {
+        if self.lost.is_empty() && waited < REPAIR_WAIT.min(client.cluster.request_timeout() / 2) {
             return Err(CopyError::Damaged);
         }
         let mut end = remaining.start.next();

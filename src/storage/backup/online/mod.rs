@@ -30,7 +30,7 @@ mod state;
 
 use std::io;
 
-use self::cluster::Pending;
+use self::cluster::BoxFuture;
 use self::log_copy::Copier;
 use super::format::{BackupFrame, Format, Writer};
 use super::{BackupError, Contents, OnGap, Report};
@@ -68,7 +68,7 @@ impl From<io::Error> for OnlineBackupError {
 
 /// Receives the bytes of a backup. It waits for a slow writer, which bounds the memory.
 pub(crate) trait Sink: Send {
-    fn put(&mut self, bytes: Vec<u8>) -> Pending<'_, io::Result<()>>;
+    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>>;
 }
 
 pub(crate) async fn copy(

@@ -7,8 +7,8 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::io;
 
-use super::cluster::Pending;
-use super::log_copy::{Copier, CopyError, LogCopy, Replicas, Stepped};
+use super::cluster::BoxFuture;
+use super::log_copy::{Copier, CopyError, LogCopy, Replicas, StepResult};
 use super::{OnlineBackupError, Output};
 use crate::base::first::first_of;
 use crate::base::id::{LogIndex, PartitionId, TopicId};
@@ -53,7 +53,7 @@ struct RecordCopier<'a> {
     read_bytes: u32,
     /// Copies that can continue.
     ready: SortedMap<Priority, LogCopy>,
-    running: Vec<Pending<'a, io::Result<Stepped>>>,
+    running: Vec<BoxFuture<'a, io::Result<StepResult>>>,
     /// Copies that wait for newer metadata.
     stalled: Vec<LogCopy>,
     deleted: BTreeSet<TopicId>,
@@ -176,7 +176,7 @@ impl RecordCopier<'_> {
     fn stall(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
         let now = self.client.now();
         let failing_since = *copy.failing_since.get_or_insert(now);
-        if now.saturating_since(failing_since) < self.client.patience() {
+        if now.saturating_since(failing_since) < self.client.request_timeout() {
             self.stalled.push(copy);
             return Ok(());
         }

@@ -36,9 +36,9 @@ impl Export<'_> {
         client: &dyn Cluster,
         index_min: LogIndex,
     ) -> Result<Export<'_>, OnlineBackupError> {
-        let key = client.draw_key();
+        let key = client.random_key();
         let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes: index_min }));
-        let mut call = Call::new(&request, client.now() + client.patience());
+        let mut call = Call::new(&request, client.now() + client.request_timeout());
         let mut outdated = None;
         let error = loop {
             let begun = call.begin(client.now(), &mut client.nodes());
@@ -113,8 +113,10 @@ impl Export<'_> {
     /// Lets the node release the export. If this request is lost, the node does so after a timeout.
     pub(super) async fn end(self) {
         let request = NodeRequest::Export(self.key, ExportRequest::End).into();
-        let _ =
-            self.client.attempt(&self.address, request, ATTEMPT_TIMEOUT.min(self.client.patience())).await;
+        let _ = self
+            .client
+            .attempt(&self.address, request, ATTEMPT_TIMEOUT.min(self.client.request_timeout()))
+            .await;
     }
 
     /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
@@ -142,7 +144,9 @@ impl Export<'_> {
             let request = NodeRequest::Export(self.key, ExportRequest::Read(number)).into();
             let (reason, timeout) = match self.client.request(&self.address, request).await {
                 // The node may still be reading for an earlier attempt.
-                Ok(Reply::Rejected(Rejection::Busy)) => (Rejection::Busy.to_string(), self.client.patience()),
+                Ok(Reply::Rejected(Rejection::Busy)) => {
+                    (Rejection::Busy.to_string(), self.client.request_timeout())
+                }
                 Ok(Reply::Rejected(rejection)) => return Err(rejection.to_string()),
                 Ok(reply) => return Ok(reply),
                 Err(error) => (error.to_string(), RETRY_TIMEOUT),
@@ -163,7 +167,7 @@ async fn request_if_supported(
     address: &PeerName,
     request: Request,
 ) -> Option<Result<Reply, Failure>> {
-    let timeout = ATTEMPT_TIMEOUT.min(client.patience());
+    let timeout = ATTEMPT_TIMEOUT.min(client.request_timeout());
     // A node that reports no health would pass an unknown request to its state machine.
     match client.attempt(address, NodeRequest::Health.into(), timeout).await {
         Ok(reply @ Reply::Answer { .. }) if Health::of_reply(&reply).is_none() => return None,

@@ -105,8 +105,7 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let earlier = enrollment.admission_of(joiner).map(|(node, _)| *node);
     let named: BTreeSet<NodeId> =
         joiner.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
-    let earlier_here =
-        enrollment.admissions.iter().filter(|(_, open)| open.newcomer.address == joiner.address);
+    let earlier_here = enrollment.admissions.iter().filter(|(_, open)| open.joiner.address == joiner.address);
     let inherited: BTreeSet<NodeId> =
         earlier_here.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
     let is_former = |member: &NodeId| match cx.address_of(*member) {
@@ -139,7 +138,7 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
         let is_added = |named| cx.is_member(named) && !replaced_members.contains(&named);
-        if open.newcomer.address != joiner.address || named.is_some_and(is_added) {
+        if open.joiner.address != joiner.address || named.is_some_and(is_added) {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
@@ -162,11 +161,10 @@ fn admit_joiner(
     let membership = cx.membership().expect("only a leader admits a node");
     let earlier = check_joiner(cx, &joiner)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
     let replaced_members = replaced_members(cx, &joiner);
-    joiner.replaces =
-        replaced_members.last().copied().or(earlier.and_then(|(_, open)| open.newcomer.replaces));
+    joiner.replaces = replaced_members.last().copied().or(earlier.and_then(|(_, open)| open.joiner.replaces));
     if let Some((node, open)) = earlier {
-        joiner.token = open.newcomer.token;
-        if open.newcomer == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
+        joiner.token = open.joiner.token;
+        if open.joiner == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
             let addresses = membership.members().filter_map(|member| cx.address_of(member));
             return Ok(EnrollmentResponse::Admitted(node, open.certificate.clone(), addresses.collect()));
         }
@@ -203,10 +201,12 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
             false if open.certificate.is_none() => JoinStage::Certificate,
             false => JoinStage::Start,
             true if replaces.is_empty() => return None,
-            true if replaces.iter().any(|former| membership.holds_place(*former)) => JoinStage::Retirement,
+            true if replaces.iter().any(|former| membership.is_member_or_suspended(*former)) => {
+                JoinStage::Retirement
+            }
             true => JoinStage::Replicas,
         };
-        Some(PendingJoin { node: *node, address: open.newcomer.address.clone(), replaces, stage })
+        Some(PendingJoin { node: *node, address: open.joiner.address.clone(), replaces, stage })
     });
     pending.collect()
 }
@@ -233,7 +233,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     let membership = cx.membership().expect("only a leader plans a review");
     let enrollment = cx.cluster_state.enrollment();
     let is_settled = |node: NodeId, former: NodeId| {
-        if membership.holds_place(former) {
+        if membership.is_member_or_suspended(former) {
             steady.contains(&former)
         } else {
             !has_replicas_for(cx, former, node)
@@ -244,7 +244,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
             && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
     });
     let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
-    let is_missing = |former: NodeId| membership.holds_place(former) && !steady.contains(&former);
+    let is_missing = |former: NodeId| membership.is_member_or_suspended(former) && !steady.contains(&former);
     // The admission of a removed node still links its successor to its predecessors.
     let joining = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
     let needed: BTreeSet<NodeId> =
@@ -256,7 +256,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     let change = if let Some(node) = complete {
         Change::Close(*node)
     } else if let Some((node, open)) = expiring {
-        Change::Amend(*node, open.newcomer.clone())
+        Change::Amend(*node, open.joiner.clone())
     } else if is_due {
         Change::Tick
     } else {

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 /// The space that commands may still use, and that they have used since the disk is full, in bytes.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Ration {
+pub(crate) struct SpaceBudget {
     pub(crate) left: u64,
     pub(crate) used: u64,
 }
 
-impl Ration {
+impl SpaceBudget {
     /// Returns the length of the longest command that is accepted.
     ///
     /// It falls from 1 MiB to 1 KiB within the first fifth of the space, and then halves ten more times. Inserts have to stop

@@ -275,7 +275,7 @@ impl SegmentLog {
     }
 
     /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
-    pub(super) fn room_for_entries(&self) -> Option<u64> {
+    pub(super) fn space_for_entries(&self) -> Option<u64> {
         let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
         let free_bytes =
             segments.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes());
