@@ -206,7 +206,7 @@ fn branching_can_drop_some_inputs_but_not_a_completed_write() {
         let turn = Turn { input: *number, then: Duration::from_secs(1) };
         let branched = branch(&flight, turn, &mut Trace::off()).expect("there is such an input");
         assert_eq!(branched.broken, None, "without input {number}");
-        branched.parting.is_none()
+        branched.divergence.is_none()
     };
     let lost = (1..=inputs.len()).find(makes_no_difference).expect("some are said twice, or late");
     let (code, told) = command_line(lost);

@@ -22,7 +22,7 @@ use super::messages::Messages;
 use super::settings::ip_address;
 use super::system::{InstallSystem, System};
 use crate::cluster::app::LimitsByIndex;
-use crate::cluster::world::hosts::pause::Turnstile;
+use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::identities;
 use crate::cluster::world::names::Names;
@@ -95,7 +95,7 @@ impl Context {
     pub(super) fn add_host(&self, name: String) -> u64 {
         let mut kernels = lock(&self.kernels);
         let id = to_u64(kernels.len());
-        self.site.wires.place(ip_address(id), Host(id));
+        self.site.network.register_host(ip_address(id), Host(id));
         kernels.push(Arc::new(Kernel::new(id, name, &self.site)));
         id
     }
@@ -142,7 +142,7 @@ impl Context {
     /// Opens the socket of a QUIC endpoint on a host. Port 0 selects a free port.
     pub(super) fn environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
         let seed = self.site.seed.child("client", self.endpoints.fetch_add(1, Ordering::Relaxed) + 1);
-        let environment = self.site.wires.environment(Host(host), port, seed, Turnstile::default())?;
+        let environment = self.site.network.environment(Host(host), port, seed, PauseGate::default())?;
         Ok(Environment { resolver: Arc::new(HostNames(Arc::clone(self))), ..environment })
     }
 

@@ -243,7 +243,7 @@ impl Host {
         // An earlier node of this process may have left a write in progress.
         hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
         let durable = site.open_disk(*id, *id, hardware).map_err(LaunchError::Storage)?;
-        lock(&site.checkers).understands(*id, config.limits.feature_level_max);
+        lock(&site.checkers).record_feature_level(*id, config.limits.feature_level_max);
         let parts = site.parts(*id, hardware, config, durable, seed).map_err(EndpointError::from)?;
         let bind = SocketAddr::new(ip_address(*id), PORT);
         let builder =

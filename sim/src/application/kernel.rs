@@ -105,7 +105,7 @@ impl Kernel {
 
     /// Returns the time that an asynchronous operation on a file takes.
     pub(super) fn random_latency(&self, site: &Site, is_sync: bool) -> Duration {
-        let slow_sync_max = if is_sync { lock(&site.node_faults).slow(self.id) } else { None };
+        let slow_sync_max = if is_sync { lock(&site.node_faults).extra_sync_time_max(self.id) } else { None };
         let latency_max = slow_sync_max.unwrap_or(if is_sync { 4 } else { 1 });
         Duration::from_millis(lock(&self.state).latency_rng.between(1, latency_max + 1))
     }

@@ -291,7 +291,7 @@ impl Supervisor {
         let host = self.kernel.id;
         self.context.connections.end_process(host, cut);
         if let Some(Running { process, .. }) = self.running.take() {
-            self.context.site.wires.datagrams.end_process(ip_address(host), || process.end());
+            self.context.site.network.datagrams.end_process(ip_address(host), || process.end());
         }
     }
 

@@ -8,7 +8,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::WALL_ORIGIN_UNIX;
 
 use super::journal::Journal;
-use crate::kit::quic::clock::WALL;
+use crate::kit::quic::clock::WALL_START_SECONDS;
 
 /// Makes the standard library use a [`System`] on the present thread, for the rest of its life.
 pub(super) type InstallSystem = fn(System);
@@ -42,7 +42,7 @@ impl System {
     /// Returns the time since 1970 on the wall clock of the nodes.
     #[must_use]
     pub fn wall(&self) -> Duration {
-        Duration::from_secs(WALL_ORIGIN_UNIX + WALL) + self.elapsed()
+        Duration::from_secs(WALL_ORIGIN_UNIX + WALL_START_SECONDS) + self.elapsed()
     }
 
     /// Fills a buffer with random bytes that follow from the seed.

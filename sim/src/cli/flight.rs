@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::flight::{Flight, Payloads, Step};
 use rivven_cluster::raft::SoftState;
-use rivven_sim::cluster::flight::branch::{Branched, Parting, Turn, branch};
+use rivven_sim::cluster::flight::branch::{Branched, Divergence, Turn, branch};
 use rivven_sim::cluster::flight::decode_flight;
 use rivven_sim::cluster::flight::{Ending, Played, replay};
 use rivven_sim::kit::report::{Caption, Verdict, brief};
@@ -87,7 +87,7 @@ fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
 }
 
 fn describe_replay(flight: &Flight, played: &Played) -> Vec<String> {
-    let Played { ending, steps, outputs, unsaid } = played;
+    let Played { ending, steps, outputs, missing_results } = played;
     let mut lines = vec![match ending {
         Ending::Same => format!("the replay matches the recording: {outputs} outputs in {steps} steps"),
         Ending::PanickedAgain(text) => {
@@ -104,8 +104,8 @@ fn describe_replay(flight: &Flight, played: &Played) -> Vec<String> {
         }
         Ending::Broken(step, text) => format!("step {step} of {}: BROKEN: {text}", flight.steps.len()),
     }];
-    if *unsaid > 0 {
-        lines.push(format!("{unsaid} calls to the state machine have no result in the recording"));
+    if *missing_results > 0 {
+        lines.push(format!("{missing_results} calls to the state machine have no result in the recording"));
     }
     lines
 }
@@ -125,13 +125,13 @@ fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
 }
 
 fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
-    let Branched { lost, at, parting, unread, broken, standings: [replayed_state, recorded_state] } =
+    let Branched { lost, at, divergence, unread, broken, soft_states: [replayed_state, recorded_state] } =
         branched;
     let number = arguments.branch.unwrap_or_default();
     let mut lines = vec![format!("omitting input {number} at {:.3} s: {}", at.as_secs_f64(), brief(lost))];
-    match parting {
+    match divergence {
         None => lines.push("all outputs match the recording".to_owned()),
-        Some(Parting { at, now, then }) => {
+        Some(Divergence { at, now, then }) => {
             let or_nothing = |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), brief);
             lines.push(format!("the outputs first differ at {:.3} s", at.as_secs_f64()));
             lines.push(format!("  recorded: {}", or_nothing(then)));

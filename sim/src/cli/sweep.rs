@@ -246,7 +246,7 @@ fn print_gaps(summary: &Summary, world: WorldKind) {
         let runs = summary.tally.judged(rule).runs;
         println!("NOT COVERED: the rule {rule} has judged in {runs} runs, and needs {needed}");
     }
-    for (first, second) in summary.strangers(world) {
+    for (first, second) in summary.idle_feature_pairs(world) {
         println!("NOT COVERED: the features {first:?} and {second:?} never met");
     }
 }

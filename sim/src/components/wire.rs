@@ -19,7 +19,7 @@ use rivven_cluster::time::{self, WallSeconds};
 use tokio::runtime::Builder;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::kit::quic::clock::{SimWall, WALL};
+use crate::kit::quic::clock::{SimWall, WALL_START_SECONDS};
 use crate::kit::quic::entropy;
 use crate::kit::quic::socket::AlwaysWritable;
 
@@ -154,7 +154,8 @@ impl Clock for Wire {
     }
 
     fn wall(&self) -> WallSeconds {
-        WallSeconds(u32::try_from(WALL).unwrap_or_default()).plus(lock(&self.0).started_at.elapsed())
+        WallSeconds(u32::try_from(WALL_START_SECONDS).unwrap_or_default())
+            .plus(lock(&self.0).started_at.elapsed())
     }
 }
 

@@ -109,7 +109,7 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
         let mut until_next = moments.below(EVENTS_APART);
         while written.step() {
             if until_next == 0 {
-                bytes += written.write_nodes_down();
+                bytes += written.round_trip_nodes();
             }
             until_next = until_next.checked_sub(1).unwrap_or_else(|| moments.below(EVENTS_APART));
         }

@@ -14,7 +14,7 @@ const STEP: Duration = Duration::from_millis(100);
 fn checked(setting: Setting) -> World {
     let mut world = World::new(setting);
     world.is_checked = true;
-    world.keeps = |_| true;
+    world.event_filter = |_| true;
     world
 }
 
@@ -118,7 +118,7 @@ fn member_that_receives_only_streams_suspects_no_healthy_member() {
     }
     world.run_for(seconds(90));
     let is_wrong = |event| matches!(event, Event::Suspected(id) if (2..=15).contains(&id.value()));
-    assert!(!world.told.iter().any(|told| is_wrong(told.event)));
+    assert!(!world.reported_events.iter().any(|told| is_wrong(told.event)));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn member_that_crashed_while_paused_rejoins_after_a_restart() {
     world.pause(3, seconds(60));
     world.crash(3);
     world.run_for(seconds(1));
-    world.tell(3, Input::Describe(Vec::new()));
+    world.send_input(3, Input::Describe(Vec::new()));
     world.run_for(seconds(1));
     world.restart(3);
     world.run_for(seconds(10));
@@ -179,7 +179,7 @@ fn members_with_heavy_inbound_loss_cause_no_false_deaths_of_others() {
 fn dead_members_are_distinguished_from_members_that_left() {
     let mut world = checked(Setting::new(10, 4));
     world.run_for(seconds(2));
-    world.tell(3, Input::Leave);
+    world.send_input(3, Input::Leave);
     world.run_for(seconds(10));
     let gone = world.swim(3).unwrap().record().id;
     for (_, swim) in world.running().filter(|(slot, _)| *slot != 3) {
@@ -195,7 +195,10 @@ fn one_way_link_causes_no_false_deaths() {
     }
     world.run_for(seconds(120));
     assert_eq!(world.deaths(..).count(), 0);
-    assert!(world.told.iter().any(|told| matches!(told.event, Event::LinkDegraded(_))), "but it is said");
+    assert!(
+        world.reported_events.iter().any(|told| matches!(told.event, Event::LinkDegraded(_))),
+        "but it is said"
+    );
 }
 
 #[test]
@@ -207,10 +210,11 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
             world.set_side(member, 1);
         }
         world.run_for(seconds(cut));
-        let told = |world: &World| world.told.iter().any(|told| told.event == Event::ZoneUnreachable(2));
+        let told =
+            |world: &World| world.reported_events.iter().any(|told| told.event == Event::ZoneUnreachable(2));
         assert!(told(&world));
         world.reunite();
-        world.told.clear();
+        world.reported_events.clear();
         assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
         assert_eq!(world.deaths(..).count(), 0, "cut off for {cut} s, seed {seed}");
     }
@@ -220,7 +224,7 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
 fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
     let mut world = checked(Setting { is_warm: false, ..Setting::new(40, 8) });
     assert!(world.run_until_done(STEP, seconds(20), is_whole).is_some());
-    world.told.clear();
+    world.reported_events.clear();
     for member in 0..40 {
         world.crash(member);
         world.run_for(Duration::from_millis(500));
@@ -260,9 +264,9 @@ fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
 
 #[test]
 fn loss_of_large_datagrams_neither_blocks_joins_nor_causes_false_deaths() {
-    let mut world = checked(Setting { longest: 600, is_warm: false, ..Setting::new(60, 11) });
+    let mut world = checked(Setting { datagram_bytes_max: 600, is_warm: false, ..Setting::new(60, 11) });
     assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some(), "tables are compared on streams");
-    world.told.clear();
+    world.reported_events.clear();
     world.run_for(seconds(120));
     assert_eq!(world.deaths(..).count(), 0);
     let size = world.join();

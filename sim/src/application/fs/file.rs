@@ -100,7 +100,7 @@ impl OpenOptions {
             }
             None => return Err(error(ErrorKind::NotFound, &name)),
         };
-        let file = file.map(|file| Mutex::new(file.outlasting_its_name()));
+        let file = file.map(|file| Mutex::new(file.keep_after_unlink()));
         let file =
             File(Arc::new(Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) }));
         if self.truncate && found.is_some() {

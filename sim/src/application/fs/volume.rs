@@ -165,7 +165,7 @@ impl Volume {
             drop(work(folder));
             context.messages.release(kernel.id);
             context.connections.end_process(kernel.id, cut);
-            context.site.wires.datagrams.mute();
+            context.site.network.datagrams.mute();
             journal.interrupt(lane, &format!("the crash interrupts this: {text}"));
             journal.stop_if_interrupted();
             return Ok(());

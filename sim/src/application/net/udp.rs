@@ -42,7 +42,8 @@ impl UdpSocket {
         let (context, kernel) = Context::current()?;
         let host = kernel.id;
         check_local(&context, host, address)?;
-        let socket = SimSocket::bind(ip_address(host), address.port(), context.site.wires.datagrams.clone())?;
+        let socket =
+            SimSocket::bind(ip_address(host), address.port(), context.site.network.datagrams.clone())?;
         address.set_port(socket.local_addr()?.port());
         Ok(UdpSocket {
             context,
@@ -109,7 +110,7 @@ impl UdpSocket {
             // No fault reaches the loopback interface.
             let from = SocketAddr::new(target.ip(), self.address.port());
             let to = SocketAddr::new(ip_address(self.host), target.port());
-            self.context.site.wires.datagrams.deliver(from, to, (now + 1) * MILLISECOND, datagram);
+            self.context.site.network.datagrams.deliver(from, to, (now + 1) * MILLISECOND, datagram);
         } else {
             let transmit = Transmit {
                 destination: target,

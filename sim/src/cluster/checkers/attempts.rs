@@ -72,7 +72,7 @@ impl Attempts {
     }
 
     /// Checks an attempt. `id` has the numbers of the request and of the attempt.
-    pub fn sends(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
+    pub fn on_send(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
         let id = AttemptId::from(id);
         self.abandon(now);
         let is_recent = |at: Option<&Instant>, time| at.is_some_and(|at| now < *at + time);
@@ -124,7 +124,7 @@ impl Attempts {
     }
 
     /// Records the outcome of an attempt, before the client handles it.
-    pub fn hears(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
+    pub fn on_response(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
         let id = AttemptId::from(id);
         self.answered_attempt_sent_at =
             self.sent_at.get(&id).copied().unwrap_or(self.answered_attempt_sent_at);

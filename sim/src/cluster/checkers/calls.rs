@@ -19,7 +19,7 @@ const BOOTSTRAP_MILLIS: u64 = 5000;
 
 impl Checkers {
     /// Checks the outcome of a call that has just ended.
-    pub fn called(&mut self, report: CallReport) {
+    pub fn on_call(&mut self, report: CallReport) {
         let began = Duration::from_nanos(report.began);
         let Some((rule, times)) = self.service.active_rule(self.recovery) else { return };
         if !times.contains(&began) || !times.contains(&self.now) {
@@ -74,7 +74,7 @@ impl Checkers {
             } else {
                 Ok(())
             };
-            self.judge(Rule::Leadership, verdict);
+            self.record_check(Rule::Leadership, verdict);
         }
     }
 
@@ -82,7 +82,7 @@ impl Checkers {
     /// disk had reserved.
     pub(super) fn on_leader_halt(&mut self, node: u64) {
         if self.service.record_faulty_halt(node, self.now) {
-            self.disturbed(Exemption::LateHalt, saturating_u64(self.now.as_millis()));
+            self.extend_recovery(Exemption::LateHalt, saturating_u64(self.now.as_millis()));
         }
     }
 
@@ -92,12 +92,12 @@ impl Checkers {
     }
 
     /// Records that the operator has finished all procedures.
-    pub fn operator_is_done(&mut self) {
+    pub fn on_operator_done(&mut self) {
         self.service.on_operator_stop(None, self.copies.metadata(), self.now);
     }
 
     /// Records that the cluster is disturbed until a time in milliseconds, and has to recover from then on.
-    pub(crate) fn disturbed(&mut self, cause: Exemption, until: u64) {
+    pub(crate) fn extend_recovery(&mut self, cause: Exemption, until: u64) {
         if until > self.recovery.since {
             self.recovery.since = until;
             self.exempt(cause);
@@ -105,22 +105,24 @@ impl Checkers {
     }
 
     /// Records that the cluster has not formed before its lasting faults, so that it has no quorum.
-    pub fn cannot_form(&mut self) {
+    pub fn on_bootstrap_failure(&mut self) {
         self.service.trial = None;
         self.exempt(Exemption::FounderMissing);
     }
 
     /// Returns the initial members whose disk was damaged before the cluster had formed, once that is overdue. Their
     /// refusal advises to empty the data directory.
-    pub fn stuck_founders(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
+    pub fn stuck_initial_members(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
-        let exists = self.latest_leader.node != 0 || (1..=shape.founders()).any(|node| self.is_member(node));
+        let exists =
+            self.latest_leader.node != 0 || (1..=shape.initial_members()).any(|node| self.is_member(node));
         if now < shape.faults_until + BOOTSTRAP_MILLIS || exists {
             return Vec::new();
         }
-        let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.quarantined.contains(node)).collect();
+        let stuck: Vec<u64> =
+            (1..=shape.initial_members()).filter(|node| self.quarantined.contains(node)).collect();
         if !stuck.is_empty() {
-            self.disturbed(Exemption::FounderMissing, now);
+            self.extend_recovery(Exemption::FounderMissing, now);
         }
         stuck
     }
@@ -128,7 +130,7 @@ impl Checkers {
     /// Checks the calls of the application's clients, in any run.
     pub(super) fn check_liveness(&mut self, shape: &Shape, history: &History) {
         self.count_all(Rule::Liveness, to_u64(required_calls(shape, history).count()));
-        self.note(Liveness::check(shape, history));
+        self.record_verdict(Liveness::check(shape, history));
         for _ in required_calls(shape, history).filter(|operation| lacks_session(operation)) {
             self.exempt(Exemption::SessionsFull);
         }

@@ -45,7 +45,7 @@ impl Checkers {
             coordination: self.coordination.as_ref(),
         };
         let verdict = model.on_commit(entry, &replayed);
-        self.note(verdict);
+        self.record_verdict(verdict);
     }
 
     /// Checks the claims about a branch of the log that has ended.
@@ -53,7 +53,7 @@ impl Checkers {
         let Some(model) = &mut self.model else { return };
         for verdict in model.check(&self.commands) {
             match verdict {
-                Some(verdict) => self.judge(Rule::Model, verdict),
+                Some(verdict) => self.record_check(Rule::Model, verdict),
                 None => self.exempt(Exemption::IncompleteLog),
             }
         }

@@ -18,7 +18,7 @@ impl Checkers {
             self.service.on_slow_denial(self.now);
         }
         let verdict = self.access.on_output(node, output);
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.steps.on_output(node, output);
         self.machines.on_output(node, output);
         self.compaction.on_output(node, output);
@@ -27,14 +27,14 @@ impl Checkers {
             let verdict = self.conservation.on_reply(node, *id);
             // A release without access control also replies to the announcement of a sender.
             if self.features.supports(node, ACCESS_CONTROL) {
-                self.judge(Rule::Conservation, verdict);
+                self.record_check(Rule::Conservation, verdict);
             }
         }
         if !self.features.is_current(node) {
             return;
         }
         let verdict = self.links.on_output(node, output).and(self.forwards.on_output(node, output));
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.cluster_time.on_output(node, output, self.now);
         if let Output::Write(batch) = output {
             self.disruption.track_proposals(node, &batch.entries);
@@ -43,19 +43,19 @@ impl Checkers {
         if let Message::Dismissed { node: removed } = message
             && let Some(removal) = self.committed.removal_of(*removed)
         {
-            self.note(self.promises.check_dismissal(node, *removed, removal));
+            self.record_verdict(self.promises.check_dismissal(node, *removed, removal));
         }
         let Message::Raft(message) = message else { return };
         self.count_if(Rule::Disruption, matches!(message.body, Body::Vote(_)));
         let verdict = self.disruption.on_send(node, message);
-        self.note(verdict);
+        self.record_verdict(verdict);
         let verdict = self.vote_promises.on_send(node, message, self.now, self.vote_promise);
         let is_excused = !self.has_read_leases && self.clocks.may_distort(self.vote_promise, self.now);
         self.record_unless_excused(is_excused, Exemption::UnevenClocks, verdict);
         let leaves = |node: u64| self.to_remove.iter().any(|leaver| leaver.value() == node);
         if message.body == Body::TimeoutNow && leaves(node) && leaves(message.to.value()) {
             let verdict = self.procedures.check_futile_transfer(message.term);
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
     }
 
@@ -65,7 +65,7 @@ impl Checkers {
     }
 
     /// Checks the state of `node` at the end of a step, at this time of its own clock.
-    pub fn ends_step<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>, local: Instant) {
+    pub fn on_step_end<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>, local: Instant) {
         if self.clusters.is_foreign(node) {
             return;
         }
@@ -93,7 +93,7 @@ impl Checkers {
             },
         ];
         for verdict in verdicts {
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
         let applied = machine.indexes().map(|indexes| indexes.applied).unwrap_or_default();
         self.links.on_step_end(node, applied, machine.deadline().is_some_and(|deadline| deadline <= local));

@@ -45,7 +45,7 @@ impl Checkers {
     /// # Errors
     ///
     /// Returns a description of what is missing.
-    pub fn have_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) -> Result<(), String> {
+    pub fn check_convergence(&mut self, shape: &Shape, running: &BTreeSet<u64>) -> Result<(), String> {
         if !self.has_formed() {
             return Err("no cluster has formed".to_owned());
         }
@@ -145,11 +145,11 @@ impl Checkers {
     }
 
     /// Counts what a run that has converged with these nodes was excused from.
-    pub fn has_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) {
+    pub fn on_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) {
         self.count(Rule::Liveness);
         let absent: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !running.contains(node)).collect();
         if absent.iter().any(|node| {
-            *node > shape.founders() && shape.peers(*node).iter().all(|peer| absent.contains(peer))
+            *node > shape.initial_members() && shape.peers(*node).iter().all(|peer| absent.contains(peer))
         }) {
             self.exempt(Exemption::StrandedNewcomer);
         }
@@ -178,7 +178,7 @@ impl Checkers {
         let has_nothing = |node: &u64| {
             !is_member(*node) || self.wiped.contains(node) || self.commands.has_executed_nothing(*node)
         };
-        let joiners = (shape.founders() + 1..=shape.nodes).filter(has_nothing);
+        let joiners = (shape.initial_members() + 1..=shape.nodes).filter(has_nothing);
         let stranded: Vec<u64> = joiners.filter(has_no_peer).collect();
         lost.extend(stranded);
         lost

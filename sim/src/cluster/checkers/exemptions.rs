@@ -200,7 +200,7 @@ impl Exemption {
             (Exemption::UncheckedRead, shape.uses_transactions() || shape.program == Program::MapUpgrade),
             (Exemption::UnboundedStorage, true),
             (Exemption::CarefulClients, true),
-            (Exemption::LargeRun, shape.is_crowded()),
+            (Exemption::LargeRun, shape.has_many_partitions()),
             (Exemption::CalmHosts, shape.trial.is_some()),
             (Exemption::EndsWhenServed, shape.trial.is_none()),
             (Exemption::PlacementLeftAlone, has_records && has(FaultKind::is_procedure)),

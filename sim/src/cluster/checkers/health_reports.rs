@@ -23,13 +23,13 @@ impl Checkers {
             let metadata =
                 if self.health.placement_changed_at < began { self.copies.metadata() } else { None };
             let verdict = check(&health, &self.health.active_members(members, began), members, metadata);
-            self.judge(Rule::Health, verdict);
+            self.record_check(Rule::Health, verdict);
         }
         self.health.last = Some((began, health));
     }
 
     /// Describes what the cluster has reported since this time, unless it is that the nodes in `running` have recovered.
-    pub fn complaint(&self, since: Duration, running: &BTreeSet<u64>) -> Option<String> {
+    pub fn health_complaint(&self, since: Duration, running: &BTreeSet<u64>) -> Option<String> {
         let Some((_, health)) = self.health.last.as_ref().filter(|(began, _)| *began >= since) else {
             return Some("`health` has not answered".to_owned());
         };

@@ -32,7 +32,7 @@ impl Liveness {
     /// before `from`. Both are in milliseconds.
     pub(crate) fn serves_since(shape: &Shape, history: &History, from: u64) -> Option<u64> {
         let recent = || {
-            let oldest = from.saturating_sub(shape.calm_patience()) * MILLISECOND;
+            let oldest = from.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
             history.operations().iter().rev().take_while(move |operation| operation.called >= oldest)
         };
         let failed = recent()

@@ -8,7 +8,7 @@
 //!
 //! Raft tolerates crashes and the loss of unsynced data, but not the loss of synced data. A node that loses synced
 //! data can vote twice in a term and drop entries that it acknowledged, and no other node can detect this. After such
-//! a fault ([`Checkers::forgive`]), only two invariants are checked: no node panics ([`Rule::Invariant`]), and no
+//! a fault ([`Checkers::stop_checking`]), only two invariants are checked: no node panics ([`Rule::Invariant`]), and no
 //! store returns data that was never written ([`Rule::Stored`]).
 
 mod access;
@@ -237,7 +237,7 @@ pub struct Checkers {
     forgers: BTreeSet<u64>,
     /// Difference that a node has reported in this step. It counts after the commands of the step, which explain it better.
     pending_divergence: Option<String>,
-    has_forgiven: bool,
+    has_stopped_checking: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
     violation: Option<Violation>,
     /// Shortest time for which a follower that has heard from its leader votes for no other node.
@@ -272,7 +272,7 @@ impl Checkers {
     }
 
     /// Records the verdict of a checker.
-    pub fn note(&mut self, verdict: Verdict) {
+    pub fn record_verdict(&mut self, verdict: Verdict) {
         let Err(violation) = verdict else { return };
         if !self.has_failed() && !self.ignored.contains(&violation.rule) {
             self.violation = Some(violation);
@@ -284,14 +284,14 @@ impl Checkers {
         if verdict.is_err() && is_excused {
             self.exempt(exemption);
         } else {
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
     }
 
     /// Counts a case for the coverage of a rule, and records its verdict.
-    pub fn judge(&mut self, rule: Rule, verdict: Verdict) {
+    pub fn record_check(&mut self, rule: Rule, verdict: Verdict) {
         self.count(rule);
-        self.note(verdict);
+        self.record_verdict(verdict);
     }
 
     /// Counts a case for the coverage of a rule.
@@ -323,14 +323,14 @@ impl Checkers {
 
     /// Records that a rule was broken.
     pub fn broken(&mut self, rule: Rule, description: String) {
-        self.note(broken(rule, description));
+        self.record_verdict(broken(rule, description));
     }
 
     /// Stops checking most rules after a fault that Raft does not tolerate. Only [`Rule::Invariant`] and
     /// [`Rule::Stored`] are still checked.
-    pub fn forgive(&mut self, exemption: Exemption) {
+    pub fn stop_checking(&mut self, exemption: Exemption) {
         self.exempt(exemption);
-        self.has_forgiven = true;
+        self.has_stopped_checking = true;
         self.coordination = None;
         let still_checked = [Rule::Invariant, Rule::Stored];
         self.ignored.extend(Rule::ALL.iter().copied().filter(|rule| !still_checked.contains(rule)));
@@ -342,9 +342,9 @@ impl Checkers {
         self.clusters.ignore(node);
     }
 
-    /// Checks whether a fault occurred that Raft does not tolerate (see [`Checkers::forgive`]).
-    pub fn has_forgiven(&self) -> bool {
-        self.has_forgiven
+    /// Checks whether a fault occurred that Raft does not tolerate (see [`Checkers::stop_checking`]).
+    pub fn has_stopped_checking(&self) -> bool {
+        self.has_stopped_checking
     }
 }
 

@@ -10,7 +10,7 @@ use super::{Checkers, Exemption, Rule};
 
 impl Checkers {
     /// Checks the health that `node` reports.
-    pub fn examine<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) {
+    pub fn check_readiness<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) {
         let Some(id) = NodeId::new(node) else { return };
         let Some(members) = machine.membership() else { return };
         let Some(indexes) = machine.indexes() else { return };
@@ -27,11 +27,14 @@ impl Checkers {
             log,
         );
         let predecessors = self.procedures.predecessors(id);
-        self.judge(Rule::Readiness, Readiness::check_duties(id, members, machine.metadata(), predecessors));
+        self.record_check(
+            Rule::Readiness,
+            Readiness::check_duties(id, members, machine.metadata(), predecessors),
+        );
     }
 
     /// Reports that a backup, a recovery or a restore has failed on a disk without a fault.
-    pub(crate) fn cannot_operate(&mut self, node: u64, error: &BackupError) {
+    pub(crate) fn on_operation_failure(&mut self, node: u64, error: &BackupError) {
         self.broken(
             Rule::Invariant,
             format!("an operator can do nothing with the sound disk of node {node}: {error}"),
@@ -39,21 +42,21 @@ impl Checkers {
     }
 
     /// Records that an operator stops a node.
-    pub fn operator_stops(&mut self, node: u64) {
+    pub fn on_operator_stop(&mut self, node: u64) {
         self.service.on_operator_stop(Some(node), self.copies.metadata(), self.now);
     }
 
     /// Records that an operator deletes the volume of a node. With `is_planned`, all nodes have just been ready.
-    pub fn operator_wipes(&mut self, node: u64, is_planned: bool) {
+    pub fn on_operator_wipe(&mut self, node: u64, is_planned: bool) {
         if is_planned && let Some(id) = NodeId::new(node) {
             self.procedures.on_disk_wiped(id, self.now);
             self.records.forget_disk_losses();
         }
-        self.disk_emptied(node);
+        self.on_disk_wiped(node);
     }
 
     /// Records that a node has joined at the address of another one.
-    pub fn replaces(&mut self, node: NodeId, former: u64) {
+    pub fn on_replacement(&mut self, node: NodeId, former: u64) {
         if let Some(former) = NodeId::new(former) {
             self.procedures.record_replacement(node, former);
         }

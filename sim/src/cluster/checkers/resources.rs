@@ -68,7 +68,7 @@ pub(super) fn check_journal(node: u64, excess: u64, sent: u64) -> Verdict {
     )
 }
 
-/// Checks a data directory against the bounds in the library's `storage/segments/room.rs`.
+/// Checks a data directory against the bounds in the library's `storage/segments/reclamation.rs`.
 pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
     let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);

@@ -54,7 +54,7 @@ pub fn add_database(
         && faults.iter().all(|window| {
             !window.fault.kind().is_operation() || window.fault.kind() == FaultKind::SlowMachine
         });
-    let can_replace_databases = world == WorldKind::Pure && is_plain && shape.founders() >= 3;
+    let can_replace_databases = world == WorldKind::Pure && is_plain && shape.initial_members() >= 3;
     if !can_replace_databases || stream.chance(1, 3) {
         return;
     }

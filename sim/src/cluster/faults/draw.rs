@@ -11,7 +11,7 @@ use crate::kit::faults::{FaultKind, Window};
 
 /// Draws the faults of a run.
 pub fn plan(stream: Stream, world: WorldKind, shape: &Shape, without: &BTreeSet<FaultKind>) -> Vec<Window> {
-    let plan = Plan::new(world, shape.nodes, shape.founders(), shape.faults_until);
+    let plan = Plan::new(world, shape.nodes, shape.initial_members(), shape.faults_until);
     let mut windows = plan.complete(stream, |kind| kind.fits(world, shape));
     // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
     windows.retain(|window| !without.contains(&window.fault.kind()));
@@ -20,7 +20,7 @@ pub fn plan(stream: Stream, world: WorldKind, shape: &Shape, without: &BTreeSet<
 
 /// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
 pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
-    let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.founders(), shape.faults_until);
+    let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_members(), shape.faults_until);
     let kinds = plan.kinds(|kind| kind.fits(WorldKind::Pure, shape));
     let mut now = 200;
     while stream.tape_left() > 0 && now < shape.faults_until {
@@ -34,7 +34,7 @@ pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
 ///
 /// Only the remaining initial members count, because the others may not have joined yet.
 pub fn budget(shape: &Shape, taken: usize) -> usize {
-    minority(shape.founders(), taken)
+    minority(shape.initial_members(), taken)
 }
 
 /// Returns the nodes that never come back under their IDs.

@@ -90,9 +90,9 @@ impl Plan<'_> {
     }
 
     fn wrong_founder(&mut self) {
-        if self.shape.founders() > 1 {
+        if self.shape.initial_members() > 1 {
             self.remove_faults_in(0, FORMED_BY + 1000);
-            let node = self.stream.between(1, self.shape.founders() + 1);
+            let node = self.stream.between(1, self.shape.initial_members() + 1);
             let has_other_program = self.stream.chance(1, 2);
             self.add(0, FORMED_BY, Fault::WrongFounder { node, has_other_program });
         }

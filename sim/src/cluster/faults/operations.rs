@@ -99,7 +99,7 @@ impl<'a> Plan<'a> {
 
     /// Ensures a minimum number of initial members.
     pub(super) fn ensure_initial_members(&mut self, min: u64) {
-        let missing = min.saturating_sub(self.shape.founders());
+        let missing = min.saturating_sub(self.shape.initial_members());
         self.shape.nodes = (self.shape.nodes + missing).min(NODES_MAX);
         self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - min);
     }
@@ -260,7 +260,7 @@ impl<'a> Plan<'a> {
         self.shape.replace_after = 0;
         // The leaders alone choose their successors.
         self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
-        let founders = self.shape.founders();
+        let founders = self.shape.initial_members();
         let count = self.stream.between(2, founders - 1);
         let first = self.stream.below(founders);
         let nodes = (first..first + count).map(|node| node % founders + 1).collect();
@@ -274,7 +274,7 @@ impl<'a> Plan<'a> {
         self.remove_node_losses();
         let begins = self.random_start(ALL_JOINED_BY, 25_000);
         let ends = begins + self.stream.between(3000, 8000);
-        let node = self.stream.between(1, self.shape.founders() + 1);
+        let node = self.stream.between(1, self.shape.initial_members() + 1);
         self.remove_faults_in(begins - 500, ends + 1000);
         self.extend_faults_beyond(ends + 1000);
         self.shape.gossip_period = 200;

@@ -190,7 +190,7 @@ impl Plan<'_> {
         shape.retained_bytes = 0;
         let begins = shape.faults_until - DIVERGENCE_MILLIS;
         // A node has no answers to compare until it has joined.
-        if node > shape.founders() {
+        if node > shape.initial_members() {
             shape.extend_faults(ALL_JOINED_BY.saturating_sub(begins));
         }
         let ends = shape.faults_until - 1;

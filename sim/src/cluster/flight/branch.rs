@@ -43,18 +43,18 @@ pub struct Branched {
     /// Time of that input since the beginning of the flight.
     pub at: Duration,
     /// The first different output, if there is one.
-    pub parting: Option<Parting>,
+    pub divergence: Option<Divergence>,
     /// Number of reads that found no records, because the branch has no disk with records.
     pub unread: usize,
     /// Message of a panic or a broken invariant.
     pub broken: Option<String>,
     /// Role, term and leader at the end of the branch, and at the end of the recording.
-    pub standings: [Option<SoftState>; 2],
+    pub soft_states: [Option<SoftState>; 2],
 }
 
 /// The first difference between the branch and the recording.
 #[derive(Debug)]
-pub struct Parting {
+pub struct Divergence {
     /// Time since the beginning of the flight.
     pub at: Duration,
     /// Output in the branch.
@@ -111,17 +111,17 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
     let mut branched = Branched {
         lost: lost.clone(),
         at: at.saturating_since(begins),
-        parting: None,
+        divergence: None,
         unread: 0,
         broken: None,
-        standings: [final_state, recorded_state],
+        soft_states: [final_state, recorded_state],
     };
     let Some((number, difference)) = divergence else { return Ok(branched) };
     let now = tracer.now;
     let replayed = difference.found.map(|found| *found);
     let (recorded, _) = replay_unchanged(flight, number + 1);
-    branched.parting =
-        Some(Parting { at: now.saturating_since(begins), now: replayed.clone(), then: recorded });
+    branched.divergence =
+        Some(Divergence { at: now.saturating_since(begins), now: replayed.clone(), then: recorded });
     let external_inputs = flight.steps[number..].iter().filter_map(external_input).collect();
     let mut world = World { node: player.into_node(), tracer, disk, external_inputs, now };
     let result = caught(|| {
@@ -131,7 +131,7 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
         world.run(ends.min(now + SPAN_MAX) + turn.then)
     });
     branched.broken = result.flatten().err();
-    branched.standings[0] = world.node.standing();
+    branched.soft_states[0] = world.node.standing();
     branched.unread = world.disk.unread;
     Ok(branched)
 }

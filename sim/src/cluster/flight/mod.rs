@@ -47,7 +47,7 @@ pub struct Played {
     /// Number of outputs that were the same.
     pub outputs: usize,
     /// Number of calls to the state machine for which the recording has no answer.
-    pub unsaid: u64,
+    pub missing_results: u64,
 }
 
 impl Played {
@@ -56,7 +56,7 @@ impl Played {
     pub fn is_same(&self) -> bool {
         let is_same =
             matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedOutside);
-        is_same && self.unsaid == 0
+        is_same && self.missing_results == 0
     }
 }
 
@@ -70,7 +70,7 @@ pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
 #[must_use]
 pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     let mut tracer = ReplayTrace::new(flight, trace);
-    let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, unsaid: 0 };
+    let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, missing_results: 0 };
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
         Err(text) => {
@@ -101,7 +101,7 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
             tracer.record_state(player.node());
         }
         played.steps += 1;
-        played.unsaid = player.node().state_machine().missed();
+        played.missing_results = player.node().state_machine().missed();
     }
     if let Reason::Panicked(_) = flight.reason {
         return ending_after_recorded_panic(flight, played, player);
@@ -132,7 +132,7 @@ fn ending_after_recorded_panic(flight: &Flight, mut played: Played, mut player: 
     let missed = player.node().state_machine().missed();
     // The state machine panicked before it could answer these calls.
     played.ending = if missed > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
-    played.unsaid = 0;
+    played.missing_results = 0;
     played
 }
 

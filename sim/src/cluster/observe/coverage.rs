@@ -253,18 +253,18 @@ pub struct Coverage {
 #[macro_export]
 macro_rules! reachable {
     ($marks:expr, $mark:ident) => {
-        $marks.note($crate::cluster::observe::coverage::Mark::$mark)
+        $marks.hit($crate::cluster::observe::coverage::Mark::$mark)
     };
 }
 
 impl Coverage {
     /// Counts a mark as reached. Usually written as `reachable!(marks, Mark)`.
-    pub fn note(&mut self, mark: Mark) {
+    pub fn hit(&mut self, mark: Mark) {
         *self.counts.entry(mark).or_default() += 1;
     }
 
     /// Counts a mark as reached several times.
-    pub fn note_all(&mut self, mark: Mark, count: u64) {
+    pub fn hit_many(&mut self, mark: Mark, count: u64) {
         if count > 0 {
             *self.counts.entry(mark).or_default() += count;
         }
@@ -309,9 +309,9 @@ impl Coverage {
             Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
             Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
             Output::Event(Event::StateFetched { .. }) => reachable!(self, StateFetched),
-            Output::Event(Event::ReaderDropped { .. }) => self.note(Mark::ReaderDropped),
-            Output::Event(Event::DatabaseAdopted { .. }) => self.note(Mark::DatabaseAdopted),
-            Output::Event(Event::Resigning { .. }) => self.note(Mark::Resigned),
+            Output::Event(Event::ReaderDropped { .. }) => self.hit(Mark::ReaderDropped),
+            Output::Event(Event::DatabaseAdopted { .. }) => self.hit(Mark::DatabaseAdopted),
+            Output::Event(Event::Resigning { .. }) => self.hit(Mark::Resigned),
             Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
             // The messages about a state on disk are at index 0, and have their kind as the length.
             Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {

@@ -69,7 +69,7 @@ impl Feature {
 
 /// The pairs of features that have met, each in ascending order.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Meetings(BTreeSet<(Feature, Feature)>);
+pub struct FeaturePairs(BTreeSet<(Feature, Feature)>);
 
 fn pairs(features: &[Feature]) -> impl Iterator<Item = (Feature, Feature)> {
     features.iter().flat_map(|first| {
@@ -77,7 +77,7 @@ fn pairs(features: &[Feature]) -> impl Iterator<Item = (Feature, Feature)> {
     })
 }
 
-impl Meetings {
+impl FeaturePairs {
     /// Adds the pairs of a run.
     pub fn add(&mut self, report: &Report) {
         let has_removal = report.effects.of(FaultKind::Removal) + report.effects.of(FaultKind::ScaleDown) > 0;
@@ -90,7 +90,7 @@ impl Meetings {
     }
 
     /// Adds the pairs of other runs.
-    pub fn merge(&mut self, other: Meetings) {
+    pub fn merge(&mut self, other: FeaturePairs) {
         self.0.extend(other.0);
     }
 
@@ -106,12 +106,12 @@ mod tests {
 
     #[test]
     fn features_meet_only_within_one_run() {
-        let mut meetings = Meetings::default();
+        let mut meetings = FeaturePairs::default();
         let all = meetings.missing().len();
         for marks in [[Mark::LeaseRenewed, Mark::Joined], [Mark::Joined, Mark::Moving]] {
             let mut report = Report::default();
             for mark in marks {
-                report.marks.note(mark);
+                report.marks.hit(mark);
             }
             meetings.add(&report);
         }

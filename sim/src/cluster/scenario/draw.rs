@@ -169,7 +169,7 @@ impl Shape {
     }
 
     /// Returns when this traffic resumes, if it pauses at the time `at`. Both are in milliseconds.
-    pub fn rests_until(&self, traffic: Traffic, at: u64) -> Option<u64> {
+    pub fn idle_until(&self, traffic: Traffic, at: u64) -> Option<u64> {
         let rest = self.rest.filter(|rest| rest.traffic == traffic && (rest.from..rest.until).contains(&at));
         rest.map(|rest| rest.until)
     }

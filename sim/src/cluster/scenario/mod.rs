@@ -311,7 +311,7 @@ impl Scenario {
             } else {
                 0
             };
-            if to_u64(removed) >= shape.founders() {
+            if to_u64(removed) >= shape.initial_members() {
                 return invalid(format!("fault {} removes all founders", window.id));
             }
             let is_duplicate = !ids.insert(window.id);

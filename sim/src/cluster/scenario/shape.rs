@@ -522,7 +522,7 @@ impl Shape {
     }
 
     /// Returns `true` if the shape has thousands of partitions.
-    pub fn is_crowded(&self) -> bool {
+    pub fn has_many_partitions(&self) -> bool {
         self.partitions > 0
     }
 
@@ -595,29 +595,29 @@ impl Shape {
     }
 
     /// Returns the number of initial members.
-    pub fn founders(&self) -> u64 {
+    pub fn initial_members(&self) -> u64 {
         self.nodes - self.newcomers
     }
 
     /// Returns `true` if `node` joins the survivor of a recovery or restore.
-    pub fn succeeds(&self, node: u64) -> bool {
+    pub fn is_successor(&self, node: u64) -> bool {
         node > self.nodes - self.successors && node <= self.nodes
     }
 
     /// Returns the time of a node's first start, in milliseconds.
     pub fn arrives(&self, node: u64) -> u64 {
-        if self.succeeds(node) {
+        if self.is_successor(node) {
             return self.goes_on_at + SUCCESSORS_DELAY * (node + self.successors - self.nodes);
         }
         let latest = if self.is_short() { 4000 } else { 9000 };
         // The factor spreads the starts of the joining nodes.
-        if node <= self.founders() { 0 } else { 2000 + node * 3701 % latest }
+        if node <= self.initial_members() { 0 } else { 2000 + node * 3701 % latest }
     }
 
     /// Returns the peers in the configuration of a node.
     pub fn peers(&self, node: u64) -> Vec<u64> {
-        let founders = self.founders();
-        if self.succeeds(node) {
+        let founders = self.initial_members();
+        if self.is_successor(node) {
             return vec![self.survivor];
         }
         if node > founders {
@@ -628,7 +628,7 @@ impl Shape {
 
     /// Returns `true` if `node` joins as a voter rather than as a standby learner.
     pub fn votes(&self, node: u64) -> bool {
-        node <= self.founders() || self.replace_after == 0 || node.is_multiple_of(2)
+        node <= self.initial_members() || self.replace_after == 0 || node.is_multiple_of(2)
     }
 
     /// Returns the gossip configuration of a node, if it gossips. Other nodes reach it at `address`.
@@ -653,7 +653,7 @@ impl Shape {
     }
 
     /// Returns the times when nodes restart with the other version, each with its node.
-    pub fn changes_version(&self) -> Vec<(u64, u64)> {
+    pub fn version_changes(&self) -> Vec<(u64, u64)> {
         let mut restarts = Vec::new();
         if (1..NEVER).contains(&self.upgrade_at) {
             restarts.extend((1..=self.nodes).map(|node| (self.upgraded_at(node), node)));
@@ -690,7 +690,7 @@ impl Shape {
             calm: beat_interval * 30,
             replace_after: Duration::from_millis(self.relieve_after),
             plan_patience: beat_interval * 15,
-            limits: if self.is_crowded() {
+            limits: if self.has_many_partitions() {
                 steps::Limits { per_node: 500, total: 2000 }
             } else {
                 steps::Limits { per_node: 1, total: 3 }

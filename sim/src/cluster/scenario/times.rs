@@ -64,7 +64,7 @@ impl Shape {
     }
 
     /// Returns whether the nodes without a planned fault must be healthy at this time.
-    pub(crate) fn is_on_trial_at(&self, now: u64) -> bool {
+    pub(crate) fn is_liveness_mode_at(&self, now: u64) -> bool {
         self.trial.is_some_and(|trial| trial == Trial::Graceful || now >= self.faults_until)
     }
 
@@ -77,7 +77,7 @@ impl Shape {
     ///
     /// A call needs more than their usual timeout if it has to get past a faulty node, or to queue for a leader
     /// with a tiny limit.
-    pub(crate) fn calm_patience(&self) -> u64 {
+    pub(crate) fn timeout_after_faults(&self) -> u64 {
         let queues = self.proposals_max < self.clients + 3 * self.coordinators + 2 * self.group_members;
         if self.trial.is_some() || queues { PRODUCTION_TIMEOUT } else { self.patience }
     }

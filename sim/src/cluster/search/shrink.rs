@@ -122,7 +122,7 @@ impl Shrink for Scenario {
     fn is_within_budget(&self) -> bool {
         let leaves_voters = |window: &Window| {
             let removed = if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
-            to_u64(removed) < self.shape.founders()
+            to_u64(removed) < self.shape.initial_members()
         };
         if !self.faults.iter().all(leaves_voters) {
             return false;

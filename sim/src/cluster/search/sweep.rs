@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::app::history::Counts;
 use crate::cluster::checkers::{Rule, Tally, Violation};
 use crate::cluster::observe::coverage::{Coverage, Mark};
-use crate::cluster::observe::features::{Feature, Meetings};
+use crate::cluster::observe::features::{Feature, FeaturePairs};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind, Window};
@@ -100,7 +100,7 @@ pub struct Summary {
     pub marks: Coverage,
     /// Pairs of features that have met in a run.
     #[serde(default)]
-    pub meetings: Meetings,
+    pub meetings: FeaturePairs,
     /// How often each rule was checked, and the exemptions that have applied.
     #[serde(default)]
     pub tally: Tally,
@@ -184,7 +184,7 @@ impl Summary {
     }
 
     /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
-    pub fn strangers(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
+    pub fn idle_feature_pairs(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
         if world == WorldKind::Pure { self.meetings.missing() } else { Vec::new() }
     }
 
@@ -198,7 +198,7 @@ impl Summary {
         let covers = self.idle_faults().is_empty()
             && self.idle_marks(world).is_empty()
             && self.idle_rules(world).is_empty()
-            && self.strangers(world).is_empty();
+            && self.idle_feature_pairs(world).is_empty();
         self.violations.is_empty() && (covers || !self.is_covering())
     }
 }

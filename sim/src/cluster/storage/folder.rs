@@ -330,7 +330,7 @@ impl SimFolder {
         lock(&self.space).has_run_out
     }
 
-    pub(crate) fn forget_lack_of_room(&self) {
+    pub(crate) fn clear_out_of_space(&self) {
         lock(&self.space).has_run_out = false;
     }
 
@@ -594,7 +594,7 @@ impl Folder for SimFolder {
 
 impl SimFile {
     /// Keeps the content while this handle exists, even if the file is removed or replaced.
-    pub(crate) fn outlasting_its_name(mut self) -> SimFile {
+    pub(crate) fn keep_after_unlink(mut self) -> SimFile {
         lock(&self.folder.disk).change(|files| files.held.push(self.file));
         self.is_held = true;
         self

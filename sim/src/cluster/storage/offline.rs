@@ -15,7 +15,7 @@ use crate::cluster::storage::folder::SimFolder;
 
 /// What the last remaining node held before a recovery or restore.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct SurvivorState {
     /// Its durable state at that time.
     pub durable: Durable,
     /// What it holds of the partitions, as reported to the operator.
@@ -36,12 +36,16 @@ pub struct OfflineBackup {
 /// # Errors
 ///
 /// The error that the operator gets.
-pub fn recover(storage: &mut dyn Storage, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+pub fn recover(
+    storage: &mut dyn Storage,
+    owner: &Owner,
+    wall: WallSeconds,
+) -> Result<SurvivorState, BackupError> {
     let durable = storage.recover()?;
     let survivor = durable.survive_at(owner.node, wall)?;
     storage.write(&survivor.batch)?;
     let holdings = survivor.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
-    Ok(Held { durable, holdings })
+    Ok(SurvivorState { durable, holdings })
 }
 
 /// Number of damaged copies that are tried before a restore, and the size of the segments into which they go.
@@ -92,7 +96,7 @@ pub fn restore(
     database: Option<&Stored>,
     wall: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
-) -> Result<Held, BackupError> {
+) -> Result<SurvivorState, BackupError> {
     reject_damaged_copies(owner, copy, wall);
     let mut backup = Backup::open(&copy.file[..], owner)?.at(wall);
     if let Some(database) = database {
@@ -101,7 +105,7 @@ pub fn restore(
     let holdings = backup.survivor()?.holdings(owner.node);
     let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
     write(backup)?;
-    Ok(Held { durable: copy.durable.clone(), holdings })
+    Ok(SurvivorState { durable: copy.durable.clone(), holdings })
 }
 
 /// Checks that copies of a backup with one flipped bit cannot be restored.

@@ -11,8 +11,8 @@ use rivven_cluster::quic::OnlineBackupError;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
+use super::actor::{Actor, WorkloadEvent};
 use super::calls::CallError;
-use super::stage::{Actor, WorkloadEvent};
 use crate::cluster::checkers::{Exemption, Needs};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::identities::node_id;

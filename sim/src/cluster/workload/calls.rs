@@ -12,7 +12,7 @@ use rivven_cluster::partition::replicas::io::PartitionRequestError;
 use rivven_cluster::quic::AccessError;
 use rivven_cluster::quic::{OnlineBackupError, TokenError};
 
-use super::stage::{Actor, WorkloadEvent};
+use super::actor::{Actor, WorkloadEvent};
 use crate::cluster::checkers::{CallReport, Needs};
 
 /// An error of the library's client.

@@ -4,7 +4,7 @@ use core::fmt::Debug;
 use core::panic::Location;
 use std::sync::Arc;
 
-use super::stage::{Actor, WorkloadEvent};
+use super::actor::{Actor, WorkloadEvent};
 use crate::cluster::checkers::{Claim, Rule, State, When};
 
 impl Actor {

@@ -25,8 +25,8 @@ use rivven_cluster::{Client, Consumer, LockGuard, PartitionManager, Producer, Wa
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::actor::{Actor, Phase, random_lifetime};
 use super::records;
-use super::stage::{Actor, Phase, random_lifetime};
 use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::checkers::{Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;

@@ -10,7 +10,7 @@ use rivven_cluster::quic::{AccessError, Client, ClientError};
 use rivven_cluster::session::{Release, SessionSelector};
 use tokio::time::{sleep, timeout};
 
-use super::stage::{Actor, Phase};
+use super::actor::{Actor, Phase};
 use super::tenants::holder;
 use crate::cluster::checkers::Needs;
 use crate::cluster::observe::coverage::Mark;

@@ -19,8 +19,8 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::{Instant, sleep};
 
+use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
 use super::records::{open_manager, report_records};
-use super::stage::{Actor, Phase, WorkloadEvent, random_lifetime};
 use crate::cluster::app::formats::{GROUP, PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{Delivery, Needs, Processed};

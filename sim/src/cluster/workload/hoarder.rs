@@ -8,8 +8,8 @@ use rivven_cluster::kv::own_command;
 use rivven_cluster::node::{Caller, Rejection};
 use tokio::time::{Instant, sleep_until};
 
+use super::actor::{Actor, Phase};
 use super::default_app::{DISCARD, HIDDEN_HOARD, HOARD};
-use super::stage::{Actor, Phase};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 

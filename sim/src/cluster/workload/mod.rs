@@ -39,6 +39,7 @@
 //! mostly send queries, which exposes a deposed leader that still serves stale reads. Clients cancel requests at random
 //! moments. In the pure world they also pause, and a third of them are in-process clients of a node.
 
+pub(crate) mod actor;
 pub mod admin;
 pub mod app;
 mod backups;
@@ -56,7 +57,6 @@ mod operator;
 mod procedures;
 pub(crate) mod programs;
 pub mod records;
-pub(crate) mod stage;
 mod suspensions;
 pub(crate) mod tenants;
 pub mod upgrades;

@@ -5,7 +5,7 @@ use core::time::Duration;
 use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
-use super::stage::{Actor, Phase, WorkloadEvent, random_lifetime};
+use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
 use crate::cluster::checkers::{LONG_SESSION, Needs};
 use crate::kit::runtime::MILLISECOND;
 

@@ -9,8 +9,8 @@ use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::Step;
 use tokio::time::sleep;
 
+use super::actor::{Actor, Phase, WorkloadEvent};
 use super::admin::move_replicas;
-use super::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Names;

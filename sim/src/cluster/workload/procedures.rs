@@ -15,9 +15,9 @@ use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, ClientError};
 use tokio::time::sleep;
 
+use super::actor::{Actor, HostCommand, Phase, WorkloadEvent};
 use super::admin::create_unreplicated;
 use super::records::open_manager;
-use super::stage::{Actor, HostCommand, Phase, WorkloadEvent};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::authority;

@@ -6,8 +6,8 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::BoxFuture;
 use tokio::task::JoinSet;
 
+use super::actor::{Actor, Phase, WorkloadEnvironment, WorkloadEvent, WorldHandle};
 use super::generator::{self, Role};
-use super::stage::{Actor, Phase, WorkloadEnvironment, WorkloadEvent, WorldHandle};
 use super::{
     backups, coordination, embedder, evictions, group, hoarder, monitor, operator, procedures, records,
     suspensions, tenants,

@@ -17,7 +17,7 @@ use rivven_cluster::{Client, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::stage::{Actor, Phase};
+use super::actor::{Actor, Phase};
 use crate::cluster::app::formats::{FORMAT, ordered_value};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};

@@ -9,7 +9,7 @@ use rivven_cluster::quic::{AccessError, Client};
 use rivven_cluster::session::{Release, SessionSelector};
 use tokio::time::sleep;
 
-use super::stage::{Actor, Phase, WorkloadEvent};
+use super::actor::{Actor, Phase, WorkloadEvent};
 use super::tenants::programs;
 use crate::cluster::app::names::grants_of_programs;
 use crate::cluster::observe::coverage::Mark;

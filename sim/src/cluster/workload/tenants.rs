@@ -19,7 +19,7 @@ use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::session::{Proposal, Ticket};
 use rivven_cluster::state_machine::StateMachine as _;
 
-use super::stage::{Actor, Phase};
+use super::actor::{Actor, Phase};
 use crate::cluster::app::Application;
 use crate::cluster::app::names::{KEYS, PROGRAMS};
 use crate::cluster::observe::coverage::Mark;

@@ -63,7 +63,7 @@ impl Upgrades {
     }
 
     /// Checks whether a node has ever run a later release than at this time.
-    pub fn went_back(&self, node: u64, at: u64) -> bool {
+    pub fn was_rolled_back(&self, node: u64, at: u64) -> bool {
         self.releases_until(node, at).max() > Some(self.release(node, at))
     }
 

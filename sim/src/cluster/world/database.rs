@@ -11,7 +11,7 @@ use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
-use crate::cluster::storage::offline::{Held, OfflineBackup, power_loss};
+use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss};
 
 /// Returns whether the last release of an application keeps its state on disk.
 pub(super) fn is_on_disk(app: &impl Application) -> bool {
@@ -123,7 +123,7 @@ impl NodeDisk {
         owner: &Owner,
         copy: &OfflineBackup,
         wall: WallSeconds,
-    ) -> Result<Held, BackupError> {
+    ) -> Result<SurvivorState, BackupError> {
         self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))
     }
 
@@ -141,7 +141,7 @@ impl NodeDisk {
     pub(super) fn rows_not_from_log(
         &mut self,
         binary: Binary<'_, impl Application>,
-        held: &Held,
+        held: &SurvivorState,
     ) -> Result<Option<Contents>, BackupError> {
         if !self.database.is_used || !held.durable.refers_to_database() {
             return Ok(None);

@@ -15,7 +15,7 @@ use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Exemption, Liveness, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::workload::stage::{Phase, WorldHandle};
+use crate::cluster::workload::actor::{Phase, WorldHandle};
 
 /// Interval between the checks whether a phase can end, in milliseconds.
 pub(super) const CHECK_INTERVAL: u64 = 100;
@@ -65,7 +65,7 @@ impl Phases {
         let bits_max = 3 * 8 * planned.on_disk.map_or(0, |limits| limits.capacity);
         let latest = planned.faults_until + planned.service_bound() + bits_max / planned.link_kbits;
         if bytes > self.awaited_bytes && now < checkers.recovery.deadline().min(latest) {
-            checkers.disturbed(Exemption::QuorumFetches, now);
+            checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
         self.awaited_bytes = bytes;
     }
@@ -87,7 +87,7 @@ impl Phases {
             return;
         }
         if core::mem::take(&mut self.awaits_operator) {
-            checkers.operator_is_done();
+            checkers.on_operator_done();
             shape.faults_until = now;
             shape.quorum_until = now;
         }
@@ -95,7 +95,7 @@ impl Phases {
         let has_minority = now < shape.quorum_until;
         let since = if has_minority { shape.faults_until } else { shape.quorum_until };
         if has_minority && checkers.commit_index() <= BIRTH.index {
-            checkers.cannot_form();
+            checkers.on_bootstrap_failure();
             shape.quorum_until = now;
             return;
         }
@@ -121,7 +121,7 @@ impl Phases {
         let must_drain = !self.is_drained && shape.group_members > 0;
         let backlog = checkers.backlog(present);
         self.is_drained = !must_drain || backlog.is_none();
-        let converged = checkers.have_converged(shape, present);
+        let converged = checkers.check_convergence(shape, present);
         if must_drain && let Some(what) = backlog {
             return Some((Rule::Groups, what));
         }
@@ -134,7 +134,7 @@ impl Phases {
         if self.is_settled {
             return None;
         }
-        let complaint = checkers.complaint(Duration::from_millis(shape.work_until), present);
+        let complaint = checkers.health_complaint(Duration::from_millis(shape.work_until), present);
         if shape.is_monitored
             && let Some(what) = complaint
         {
@@ -169,7 +169,7 @@ impl Phases {
         } else if let Some(what) = checkers.unanswered(present) {
             (Rule::Conservation, what)
         } else {
-            checkers.has_converged(shape, present);
+            checkers.on_converged(shape, present);
             return true;
         };
         let hash = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
@@ -185,12 +185,12 @@ impl Phases {
             // A request, also one for the health, may wait for the result of a job.
             let delayed =
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };
-            checkers.disturbed(Exemption::SlowProgress, advanced.max(delayed));
+            checkers.extend_recovery(Exemption::SlowProgress, advanced.max(delayed));
             if shape.has_defaults
                 && let Some(timeout) = checkers.awaited_timeout(may_produce)
             {
                 let until = shape.work_until + saturating_u64(timeout.as_millis());
-                checkers.disturbed(Exemption::DefaultTimeouts, now.min(until));
+                checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(until));
             }
         }
         let is_overdue = now >= shape.ends.max(checkers.recovery.deadline());

@@ -112,7 +112,7 @@ impl Roster {
     /// Installs a new node on a host.
     pub(super) fn join(&mut self, host: u64, id: NodeId, peers: Vec<PeerName>, checkers: &mut Checkers) {
         if host != self.spare() {
-            checkers.replaces(id, self.id(host));
+            checkers.on_replacement(id, self.id(host));
         }
         self.joined.insert(host, (id, peers));
         self.upgrade(host);
@@ -120,7 +120,7 @@ impl Roster {
 
     /// Returns the times at which the scenario restarts a host with another version, each with its host.
     pub(super) fn version_changes(&self) -> Vec<(u64, u64)> {
-        self.shape.changes_version().into_iter().chain(self.upgrades.steps()).collect()
+        self.shape.version_changes().into_iter().chain(self.upgrades.steps()).collect()
     }
 
     /// Returns the highest feature level of a process that starts at this time.
@@ -135,7 +135,7 @@ impl Roster {
 
     /// Checks whether a host has run a later release of the application before.
     pub(super) fn was_downgraded(&self, host: u64, at: u64) -> bool {
-        !self.upgraded.contains(&host) && self.upgrades.went_back(host, at)
+        !self.upgraded.contains(&host) && self.upgrades.was_rolled_back(host, at)
     }
 
     /// Returns when the node of a host may bootstrap a cluster.

@@ -288,7 +288,7 @@ impl Medium for SimFolder {
         owner: &Owner,
         inventory: &Inventory,
     ) -> Result<(Box<dyn Storage>, Durable), StorageError> {
-        self.forget_lack_of_room();
+        self.clear_out_of_space();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
         let before = self.disk_faults().misdirects_by.is_some().then(|| self.duplicate());

@@ -104,7 +104,7 @@ impl Node<'_> {
     fn start(&mut self) -> Option<Store> {
         self.run.narrate(format_args!("a process starts on {:?}", layout::names(&self.disk, "")));
         self.disk.limit(None);
-        self.disk.forget_lack_of_room();
+        self.disk.clear_out_of_space();
         let is_verified = !layout::names(&self.disk, "verify-").is_empty();
         let is_readable = self.resume(ReadOnly(self.disk.attach())).is_ok();
         let opened = self.resume(self.disk.attach());

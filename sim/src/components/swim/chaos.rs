@@ -120,7 +120,7 @@ fn start(members: u64, rng: &mut Stream, seed: u64) -> World {
     let mut world = World::new(setting);
     world.is_checked = true;
     world.forges_ppm = if rng.chance(1, 4) { 20_000 } else { 0 };
-    world.keeps = is_conflict;
+    world.event_filter = is_conflict;
     world
 }
 
@@ -139,7 +139,7 @@ fn false_alarm(world: &World) -> Option<String> {
     if world.has_forged() {
         return None;
     }
-    let report = world.told.first()?;
+    let report = world.reported_events.first()?;
     Some(format!("{report:?}, but no id is used twice"))
 }
 
@@ -151,11 +151,11 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let setting = Setting::new(to_usize(members), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
     world.is_checked = true;
-    world.keeps = is_conflict;
+    world.event_filter = is_conflict;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let original = to_usize(rng.below(members));
     if rng.chance(1, 2) {
-        world.tell(original, Input::Leave);
+        world.send_input(original, Input::Leave);
         world.run_for(Duration::from_secs(3));
     }
     world.crash(original);
@@ -163,8 +163,9 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let copy = world.start_clone(original);
     world.run_for(Duration::from_millis(rng.between(0, 20_000)));
     world.restart(original);
-    let reported_after =
-        world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, |world| !world.told.is_empty());
+    let reported_after = world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, |world| {
+        !world.reported_events.is_empty()
+    });
     world.run_for(Duration::from_secs(60));
     *trace = world.trace();
     let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
@@ -199,13 +200,13 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     if is_long {
         world.run_for(Duration::from_millis(rng.between(70_000, 100_000)));
     }
-    world.keeps = is_death;
+    world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.reunite();
     let elapsed =
         world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, is_whole_without_suspects);
     *trace = world.trace();
-    if let Some(death) = world.told.first() {
+    if let Some(death) = world.reported_events.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
     }
     elapsed.is_none().then(|| describe(&world))
@@ -230,11 +231,11 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
         7 if slots < 16 => {
             world.join();
         }
-        8 if is_up && member >= 3 => world.tell(member, Input::Leave),
+        8 if is_up && member >= 3 => world.send_input(member, Input::Leave),
         9 if is_up => {
             let mut metadata = vec![0; to_usize(rng.below(100))];
             rng.fill(&mut metadata);
-            world.tell(member, Input::Describe(metadata));
+            world.send_input(member, Input::Describe(metadata));
         }
         10 => {
             let other = (member + 1) % slots;
@@ -243,7 +244,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
             }
         }
         11 if is_up && member >= 3 => {
-            world.tell(member, Input::Leave);
+            world.send_input(member, Input::Leave);
             world.run_for(Duration::from_secs(3));
             world.crash(member);
             world.restart_behind(member, u32::try_from(rng.below(3600)).expect("an hour"));

@@ -74,7 +74,7 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
     let mut world =
         World::new(Setting { loss_ppm, zones: between(&mut rng, 1, 3), ..Setting::new(members, seed) });
     world.is_checked = true;
-    world.keeps = is_death;
+    world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     for slot in survivors..members {
         world.crash(slot);
@@ -101,7 +101,7 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     let isolated = between(&mut rng, 1, 2);
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
-    world.keeps = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
+    world.event_filter = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let longest = suspicion_longest(members);
     let duration = longest * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
@@ -109,7 +109,7 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     world.run_for(duration);
     let failed: u64 =
         (0..isolated).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
-    let suspected = world.told.iter().filter(|report| report.member == 0).count();
+    let suspected = world.reported_events.iter().filter(|report| report.member == 0).count();
     if duration < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
         return Some(format!("{suspected} suspects after {failed} failed probes in {duration:?}"));
     }
@@ -146,7 +146,7 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
             if may_restart && rng.chance(1, 8) {
                 world.restart_with(slot, vec![round; length]);
             } else {
-                world.tell(slot, Input::Describe(vec![round; length]));
+                world.send_input(slot, Input::Describe(vec![round; length]));
             }
         }
         if round % 5 == 0 {

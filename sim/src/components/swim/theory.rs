@@ -218,7 +218,7 @@ pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
     let mut times = Vec::new();
     for number in 0..tries {
         let member = to_usize(number * 13) % members;
-        world.tell(member, Input::Describe(number.to_le_bytes().to_vec()));
+        world.send_input(member, Input::Describe(number.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
         let epoch = world.swim(member).expect("it runs").record().epoch;
         let all = to_u64(members) - to_u64(members / 10_000);
@@ -256,7 +256,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     world.split(members / 2);
     world.run_for(Duration::from_secs(cut));
     world.reunite();
-    world.keeps = is_death;
+    world.event_filter = is_death;
     let held_dead = world.running().next().map_or(0, |(_, swim)| members - swim.size());
     let sent = world.datagrams;
     let limit = if members <= 100 {
@@ -268,7 +268,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     };
     let elapsed = world.run_until_done(TICK, Duration::from_secs(2 * limit), is_whole_without_suspects);
     world.run_for(Duration::from_secs(5));
-    let deaths = world.told.len();
+    let deaths = world.reported_events.len();
     let name = format!(
         "whole after {cut} s in halves ({held_dead} declared dead), {} datagrams",
         world.datagrams - sent
@@ -341,7 +341,7 @@ pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
     let mut deaths = 0;
     for number in 0..tries {
         let mut world = World::new(Setting::new(members, seed + number));
-        world.keeps = is_death;
+        world.event_filter = is_death;
         world.run_for(Duration::from_secs(3) + Duration::from_millis(number * 91));
         world.pause(0, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
@@ -371,7 +371,7 @@ fn slow_members(caution: Caution, seed: u64) -> u64 {
     for slow in [1, 4, 16, 32_usize] {
         for pause in [1_000, 4_000, 16_000, 32_000] {
             let mut world = World::new(Setting { caution, ..Setting::new(100, seed + to_u64(slow)) });
-            world.keeps = is_death;
+            world.event_filter = is_death;
             let mut played = 0;
             while played < 120_000 {
                 // They run only for a moment between pauses: long enough to send their claims and to receive a few

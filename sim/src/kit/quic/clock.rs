@@ -27,7 +27,7 @@ pub(crate) fn sim_nanos() -> u64 {
 }
 
 /// Time on the wall clock when a run begins, in seconds after [`WALL_ORIGIN_UNIX`].
-pub(crate) const WALL: u64 = 200_000_000;
+pub(crate) const WALL_START_SECONDS: u64 = 200_000_000;
 
 /// The wall clock of TLS and of quinn's tokens.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct SimWall;
 
 impl SimWall {
     fn since_unix_epoch() -> Duration {
-        Duration::from_secs(WALL_ORIGIN_UNIX + WALL) + Duration::from_nanos(sim_nanos())
+        Duration::from_secs(WALL_ORIGIN_UNIX + WALL_START_SECONDS) + Duration::from_nanos(sim_nanos())
     }
 }
 

@@ -246,7 +246,7 @@ impl Network {
     /// Opens a socket on the current turmoil host, whose name is `host`. One that the network lacks meets the faults of clients.
     pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         for (number, name) in (1..).zip(&*self.hosts) {
-            self.datagrams.place(turmoil::lookup(name.as_str()), Host(number));
+            self.datagrams.register_host(turmoil::lookup(name.as_str()), Host(number));
         }
         self.start.call_once(|| entropy::begin(self.seed));
         Ok(Arc::new(LinkSocket::bind(

@@ -69,7 +69,7 @@ impl Datagrams {
     }
 
     /// Sets the IP address of a host.
-    pub(crate) fn place(&self, address: IpAddr, host: Host) {
+    pub(crate) fn register_host(&self, address: IpAddr, host: Host) {
         lock(&self.sockets).hosts.insert(address, host);
     }
 

@@ -31,7 +31,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::formats::{origin_of, records_in};
 use crate::cluster::checkers::Exemption;
 use crate::cluster::observe::questions::questions;
-use crate::kit::quic::clock::WALL;
+use crate::kit::quic::clock::WALL_START_SECONDS;
 
 mod answers;
 mod backup;
@@ -398,7 +398,7 @@ impl Records {
     /// Returns whether `written` is far too early and the node has no later record: then a new node with a wrong clock
     /// has written it. This is a known issue: see `docs/known-issues.md#topics`.
     fn is_from_wrong_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
-        let is_early = u64::from(written.0) + CLOCK_TRUST_SECONDS < WALL + now.as_secs();
+        let is_early = u64::from(written.0) + CLOCK_TRUST_SECONDS < WALL_START_SECONDS + now.as_secs();
         let is_later = |batch: &Entry<()>| batch.time > written && batch.time != WallSeconds::UNKNOWN;
         let mut logs = self.logs.get(&node).into_iter().flat_map(Logs::iter);
         is_early && !logs.any(|(_, log)| log.batches().any(is_later))

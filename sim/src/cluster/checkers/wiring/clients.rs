@@ -27,7 +27,7 @@ impl Checkers {
             | Observation::Relies { .. }
             | Observation::Held(_) => Ok(()),
         };
-        self.note(verdict);
+        self.record_verdict(verdict);
         if let Some(coordination) = &mut self.coordination {
             coordination.on_observation(observation);
         }
@@ -45,12 +45,12 @@ impl Checkers {
         let done = history.counts().done;
         self.count_all(Rule::Acknowledged, done);
         self.count_all(Rule::Oracle, done);
-        self.note(acknowledged::check(history, &self.commands));
-        self.note(oracle::check(app, history, &self.commands));
+        self.record_verdict(acknowledged::check(history, &self.commands));
+        self.record_verdict(oracle::check(app, history, &self.commands));
         self.check_liveness(shape, history);
         self.check_claims();
         self.count_at_end();
-        self.note(self.records.check_unwritten());
+        self.record_verdict(self.records.check_unwritten());
         let mut is_excused = |lifetime, at| {
             let is_distorted = self.clocks.may_distort(lifetime, at);
             if is_distorted {
@@ -61,12 +61,12 @@ impl Checkers {
         let verdicts =
             self.coordination.as_ref().map(|coordination| coordination.check(shape, &mut is_excused));
         for verdict in verdicts.into_iter().flatten() {
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
-        self.note(self.groups.check_revocations(changes, &self.records));
+        self.record_verdict(self.groups.check_revocations(changes, &self.records));
         for (mark, count) in self.coordination.iter().flat_map(Coordination::marks) {
-            marks.note_all(mark, count);
+            marks.hit_many(mark, count);
         }
         if !seed.is_multiple_of(LINEARIZABILITY_SAMPLING) {
             return Ok(());
@@ -78,7 +78,7 @@ impl Checkers {
             }
         };
         self.count_all(Rule::Linearizability, done);
-        self.note(verdict);
+        self.record_verdict(verdict);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Records that the disk of `node` was emptied. The node starts again from nothing.
-    pub fn disk_emptied(&mut self, node: u64) {
+    pub fn on_disk_wiped(&mut self, node: u64) {
         self.databases.allow_missing_state(node);
         self.wiped.insert(node);
         self.last_index_at_wipe = self.last;
@@ -24,7 +24,7 @@ impl Checkers {
     }
 
     /// Checks whether the disk of `node` was ever emptied.
-    pub fn was_emptied(&self, node: u64) -> bool {
+    pub fn was_wiped(&self, node: u64) -> bool {
         self.wiped.contains(&node)
     }
 
@@ -45,14 +45,14 @@ impl Checkers {
             self.broken(rule, format!("node {node} {description}"));
         }
         self.decayed.remove(&node);
-        self.disk_emptied(node);
+        self.on_disk_wiped(node);
         self.awaiting_first_write.insert(node);
         self.quarantined.insert(node);
         self.started(node, &Durable::default());
     }
 
     /// Records that `node` refuses to start on its disk, which must be a damaged one.
-    pub fn refuses_to_start(&mut self, node: u64, error: &str) {
+    pub fn on_start_refused(&mut self, node: u64, error: &str) {
         if !self.suspects(node) {
             self.broken(Rule::Invariant, format!("node {node} refuses to start on a sound disk: {error}"));
         }
@@ -65,7 +65,7 @@ impl Checkers {
     }
 
     /// Records that the disk of `node` is short of space.
-    pub(crate) fn lacks_room(&mut self, node: u64) {
+    pub(crate) fn on_out_of_space(&mut self, node: u64) {
         self.controller.unsuitable.insert(node);
     }
 
@@ -75,7 +75,7 @@ impl Checkers {
     }
 
     /// Records damage that could be repaired and is still there, or that there is none. The run does not end before that.
-    pub fn awaits_repair(&mut self, unrepaired: Option<String>) {
+    pub fn set_unrepaired(&mut self, unrepaired: Option<String>) {
         self.unrepaired = if self.ignored.contains(&Rule::Repair) { None } else { unrepaired };
     }
 
@@ -85,16 +85,16 @@ impl Checkers {
     }
 
     /// Records one more damage of the disk of `node`.
-    pub fn damaged(&mut self, node: u64) {
+    pub fn on_damage(&mut self, node: u64) {
         self.suspect(node);
         self.stored.on_damage(node);
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
-    pub fn roll_back(&mut self, node: u64) {
+    pub fn on_disk_reverted(&mut self, node: u64) {
         self.suspect(node);
         self.stored.on_disk_reverted(node);
-        self.forgive(Exemption::RevertedDisk);
+        self.stop_checking(Exemption::RevertedDisk);
     }
 
     /// Checks whether the disk of `node` may have lost or changed data without an error.
@@ -103,8 +103,8 @@ impl Checkers {
     }
 
     /// Checks the size of the data directory of an idle node.
-    pub(crate) fn measure_log(&mut self, node: u64, usage: LogUsage) {
-        self.judge(Rule::Resources, resources::check_directory(node, usage));
+    pub(crate) fn check_log_size(&mut self, node: u64, usage: LogUsage) {
+        self.record_check(Rule::Resources, resources::check_directory(node, usage));
     }
 
     /// Records that a process of `node` started with this durable state.
@@ -139,14 +139,14 @@ impl Checkers {
         match durability {
             // The store could not detect this: its newest blocks were misdirected or damaged.
             Err(_) if self.suspects.contains(&node) && !is_forgotten => {
-                self.note(verdict);
-                self.forgive(Exemption::RevertedDisk);
+                self.record_verdict(verdict);
+                self.stop_checking(Exemption::RevertedDisk);
             }
-            durability => self.note(durability),
+            durability => self.record_verdict(durability),
         }
         self.formation.record_state(node, &durable.standing);
         let verdict = self.logs.on_start(node, durable);
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.monotone.on_start(node);
         self.append_only.on_start(node);
         self.gossip.on_start(node);

@@ -15,13 +15,13 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Checks the commands that `node` has applied.
-    pub fn executed(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
+    pub fn on_execute(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
         if self.clusters.is_foreign(node) {
             return;
         }
         for command in executed {
             let verdict = self.commands.on_apply(app, node, command);
-            self.judge(Rule::StateMachineSafety, verdict);
+            self.record_check(Rule::StateMachineSafety, verdict);
             if let Some(coordination) = &mut self.coordination {
                 coordination.on_execute(command);
             }
@@ -30,7 +30,7 @@ impl Checkers {
     }
 
     /// Checks the rules of the application on the state machine of `node`.
-    pub fn holds<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
+    pub fn check_application<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
         if self.clusters.is_foreign(node) {
             return;
         }
@@ -41,7 +41,7 @@ impl Checkers {
     }
 
     /// Checks the ended sessions that the state machine of `node` has learned of.
-    pub fn sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
+    pub fn on_sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
         if !self.clusters.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
@@ -99,7 +99,7 @@ impl Checkers {
     }
 
     /// Checks that some node has reported the wrong results of `node`.
-    pub fn has_diverged(&mut self, node: u64) {
+    pub fn check_divergence_reported(&mut self, node: u64) {
         self.count(Rule::Divergence);
         if self.divergence == InjectedDivergence::Unreported {
             self.broken(
@@ -110,7 +110,7 @@ impl Checkers {
     }
 
     /// Records the calls that a node has made to a state on disk, and a snapshot that has replaced some.
-    pub(crate) fn changed<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
+    pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
         let changes = machine.state_machine().take_changes();
         if !self.clusters.is_foreign(node) {
             self.databases.record_calls(node, &changes);
@@ -118,7 +118,7 @@ impl Checkers {
     }
 
     /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
-    pub(crate) fn restored<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
+    pub(crate) fn on_restore<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
         let recorded = machine.state_machine();
         if recorded.stored().is_some() && machine.pending_task().is_none() && recorded.take_restored() {
             self.databases.allow_missing_state(node);
@@ -127,12 +127,12 @@ impl Checkers {
     }
 
     /// Records that the database of a node was replaced, or has failed.
-    pub fn database_changed(&mut self, node: u64) {
+    pub fn on_database_replaced(&mut self, node: u64) {
         self.databases.allow_missing_state(node);
     }
 
-    /// Records the rows of a survivor whose log does not lead to them. [`Self::continues_alone`] follows.
-    pub(crate) fn adopts_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
+    /// Records the rows of a survivor whose log does not lead to them. [`Self::on_recovery`] follows.
+    pub(crate) fn adopt_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
         let Some(rows) = rows else { return };
         let Some(until) = durable.continues_at() else { return };
         self.databases.adopt(app, &rows, until);
@@ -140,23 +140,23 @@ impl Checkers {
     }
 
     /// Checks that the journal of a node is no longer than its size and its readers allow.
-    pub(crate) fn measure_journal<M: StateMachine>(&mut self, node: u64, machine: &Node<M>) {
+    pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, machine: &Node<M>) {
         if let Some(stored) = machine.state_machine().stored()
             && !machine.lacks_state()
             && let Some(excess) = stored.excess_journal_bytes()
         {
             let verdict = resources::check_journal(node, excess, machine.health().state_bytes_sent);
-            self.judge(Rule::Resources, verdict);
+            self.record_check(Rule::Resources, verdict);
         }
     }
 
     /// Checks what a node has found in its database when it started.
-    pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
+    pub fn check_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
         if self.divergence != InjectedDivergence::None {
             self.exempt(Exemption::UncheckedCopy);
-        } else if !self.has_forgiven && !self.clusters.is_foreign(node) {
+        } else if !self.has_stopped_checking && !self.clusters.is_foreign(node) {
             let verdict = self.databases.check(app, node, found);
-            self.judge(Rule::Database, verdict);
+            self.record_check(Rule::Database, verdict);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::cluster::checkers::controller::Controller;
 use crate::cluster::checkers::election_safety::ElectionSafety;
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::log_matching::LogMatching;
-use crate::cluster::storage::offline::Held;
+use crate::cluster::storage::offline::SurvivorState;
 use crate::kit::rule::{Rule, broken};
 
 impl Checkers {
@@ -39,7 +39,7 @@ impl Checkers {
     pub fn on_enroll(&mut self, node: NodeId) {
         let is_new = self.enrolled.insert(node) && !self.promises.is_member(node.value());
         let violation = || broken(Rule::Survivor, format!("the ID {node} is given to a second node"));
-        self.judge(Rule::Survivor, if is_new { Ok(()) } else { violation() });
+        self.record_check(Rule::Survivor, if is_new { Ok(()) } else { violation() });
     }
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
@@ -48,9 +48,9 @@ impl Checkers {
     }
 
     /// Records that a second cluster may arise. Both may acknowledge writes until this time, and nothing else is checked.
-    pub fn splits(&mut self, until: Duration) {
+    pub fn on_split_brain(&mut self, until: Duration) {
         let is_checked = !self.ignored.contains(&Rule::OneCluster);
-        self.forgive(Exemption::SplitBrain);
+        self.stop_checking(Exemption::SplitBrain);
         if is_checked {
             self.ignored.remove(&Rule::OneCluster);
         }
@@ -58,7 +58,7 @@ impl Checkers {
     }
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
-    pub(crate) fn founder_was_reachable(&mut self, node: u64) {
+    pub(crate) fn check_no_second_bootstrap(&mut self, node: u64) {
         if self.clusters.is_foreign(node) {
             self.broken(
                 Rule::OneCluster,
@@ -68,13 +68,13 @@ impl Checkers {
     }
 
     /// Returns whether the cluster has continued with one node.
-    pub fn has_gone_on_alone(&self) -> bool {
+    pub fn has_recovered_by_force(&self) -> bool {
         self.lost_at.is_some()
     }
 
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `survivor` is what the
     /// operator's command read, and `durable` is the state on the disk after it.
-    pub fn continues_alone(&mut self, node: u64, survivor: &Held, durable: &Durable) {
+    pub fn on_recovery(&mut self, node: u64, survivor: &SurvivorState, durable: &Durable) {
         if let Some(snapshot) = &durable.snapshot {
             self.databases.forget_after(snapshot.at.index);
         }
@@ -85,7 +85,11 @@ impl Checkers {
         self.exempt(Exemption::LostWrites);
         self.count(Rule::Survivor);
         self.health.members_changed = self.now;
-        self.note(self.tokens.check_recovery_term(node, durable.hard_state.term, self.latest_leader.term));
+        self.record_verdict(self.tokens.check_recovery_term(
+            node,
+            durable.hard_state.term,
+            self.latest_leader.term,
+        ));
         self.controller = Controller::default();
         let shared = self.committed.common_prefix_end(&self.logs.prefixes_of(&survivor.durable));
         self.commands.on_recovery(shared, self.last);
@@ -120,20 +124,20 @@ impl Checkers {
     }
 
     /// Records the feature level of the process that starts.
-    pub fn understands(&mut self, node: u64, level: u16) {
+    pub fn record_feature_level(&mut self, node: u64, level: u16) {
         self.features.on_start(node, level);
     }
 
     /// Records that `node` halts or refuses to start because the cluster uses a feature level that it does not
     /// support.
-    pub fn outdated(&mut self, node: u64) {
+    pub fn on_outdated(&mut self, node: u64) {
         let verdict = self.features.check_outdated(node);
-        self.note(verdict);
+        self.record_verdict(verdict);
     }
 
     /// Records that `node` halts or refuses to start because its program does not support the rules in force. Only a program
     /// that was rolled back may do so.
-    pub fn lacks_rules(&mut self, node: u64, went_back: bool, error: &str) {
+    pub fn on_unsupported_rules(&mut self, node: u64, went_back: bool, error: &str) {
         if !went_back {
             self.broken(
                 Rule::Features,

@@ -11,20 +11,20 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Checks the metadata of `node`. Returns whether it has changed.
-    pub fn knows(&mut self, node: u64, metadata: &Metadata) -> bool {
+    pub fn check_metadata(&mut self, node: u64, metadata: &Metadata) -> bool {
         if self.clusters.is_foreign(node) {
             return false;
         }
         let verdict = self.survivor.on_drained(node, metadata);
-        self.note(verdict);
+        self.record_verdict(verdict);
         let (verdict, is_new) = self.metadata.on_drained(node, metadata);
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.count_if(Rule::Metadata, is_new);
         if is_new
             && !self.ignored.contains(&Rule::Records)
             && let Some(newest) = newest_metadata(&self.copies, &self.metadata)
         {
-            self.note(self.records.check_candidates(newest));
+            self.record_verdict(self.records.check_candidates(newest));
         }
         is_new
     }
@@ -36,10 +36,10 @@ impl Checkers {
 
     /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
     /// outputs.
-    pub fn told(&mut self, node: u64, response: ClientResponse) {
+    pub fn on_node_response(&mut self, node: u64, response: ClientResponse) {
         match response {
             ClientResponse::End { partition, end, asked_in } if self.features.is_current(node) => {
-                self.note(self.records.check_end(node, partition, end, asked_in));
+                self.record_verdict(self.records.check_end(node, partition, end, asked_in));
             }
             // Earlier releases report an end before they know it.
             ClientResponse::End { .. } => {}
@@ -65,7 +65,7 @@ impl Checkers {
     /// Checks a report of a member of the consumer group.
     pub fn on_delivery(&mut self, delivery: Delivery) {
         let verdict = self.groups.on_delivery(delivery, &self.records);
-        self.judge(Rule::Groups, verdict);
+        self.record_check(Rule::Groups, verdict);
     }
 
     /// Records that a backup of the running cluster begins.
@@ -74,29 +74,29 @@ impl Checkers {
     }
 
     /// Checks a node that was restored from that backup.
-    pub fn backup_restored(&mut self, restored: &Restored) {
+    pub fn check_backup(&mut self, restored: &Restored) {
         self.claim_backup(restored);
-        self.judge(
+        self.record_check(
             Rule::Survivor,
             self.records.check_backup(restored, newest_metadata(&self.copies, &self.metadata)),
         );
     }
 
     /// Checks the replicas of `node`, if it has any.
-    pub fn replicates(&mut self, node: u64, replicas: Option<&Replicas>, metadata: &Metadata) {
+    pub fn check_replicas(&mut self, node: u64, replicas: Option<&Replicas>, metadata: &Metadata) {
         if !self.clusters.is_foreign(node)
             && let Some(replicas) = replicas
         {
             let verdict = self.records.on_drained(node, replicas, metadata);
-            self.note(verdict);
+            self.record_verdict(verdict);
             let newest = newest_metadata(&self.copies, &self.metadata).unwrap_or(metadata);
             let verdict = self.records.check_moves(node, metadata, newest);
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
     }
 
     /// Records the deletions of `node`, in a step after which its replicas are not checked.
-    pub fn deletes(&mut self, node: u64, replicas: Option<&Replicas>) {
+    pub fn record_deletions(&mut self, node: u64, replicas: Option<&Replicas>) {
         if !self.clusters.is_foreign(node)
             && let Some(replicas) = replicas
         {
@@ -105,10 +105,10 @@ impl Checkers {
     }
 
     /// Checks the replicas of a node of an earlier release, which shows only these states.
-    pub fn shows_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
+    pub fn check_old_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
         if !self.clusters.is_foreign(node) {
             let verdict = self.records.check_old_release(node, replicas);
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
     }
 }

@@ -34,17 +34,18 @@ impl Checkers {
     /// Creates the checkers for a scenario and an application.
     pub fn of(scenario: &Scenario, app: &impl Application, mut ignored: BTreeSet<Rule>) -> Checkers {
         let shape = &scenario.shape;
-        if shape.is_crowded() {
+        if shape.has_many_partitions() {
             // Checking thousands of replicas after each step would take hours.
             ignored.insert(Rule::Records);
         }
-        let mut checkers = Checkers::new(shape.founders(), ignored);
+        let mut checkers = Checkers::new(shape.initial_members(), ignored);
         checkers.vote_promise = vote_promise_of(shape);
         checkers.clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
         checkers.recovery = Recovery::of(shape);
         checkers.records.retries_within = shape.retries_within();
-        checkers.model = (!shape.is_crowded()).then(|| model::Model::new(shape.program, BIRTH.index));
+        checkers.model =
+            (!shape.has_many_partitions()).then(|| model::Model::new(shape.program, BIRTH.index));
         checkers.service = Service::of(scenario);
         for exemption in Exemption::of_plan(scenario) {
             checkers.exempt(exemption);

@@ -10,7 +10,7 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Records the Raft state of `node` after each of its steps.
-    pub fn stepped(&mut self, node: u64, soft_state: Option<SoftState>, indexes: Option<Indexes>) {
+    pub fn on_step(&mut self, node: u64, soft_state: Option<SoftState>, indexes: Option<Indexes>) {
         if self.clusters.is_foreign(node) {
             return;
         }
@@ -45,18 +45,18 @@ impl Checkers {
         if let Some(description) = self.pending_divergence.take() {
             self.broken(Rule::StateMachineSafety, description);
         }
-        self.judge(Rule::Resources, resources::check_outputs(node, outputs));
+        self.record_check(Rule::Resources, resources::check_outputs(node, outputs));
         let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
         if self.clusters.is_foreign(node) {
             return;
         }
         let verdict = self.monotone.on_drained(node, soft_state.term, indexes);
-        self.judge(Rule::Monotone, verdict);
+        self.record_check(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
         let settled = indexes.commit.min(indexes.persisted);
         let verdict = self.committed.advance(node, settled, soft_state.term, &self.logs, &self.promises);
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.access.on_drained(node, indexes.commit, indexes.applied);
         for at in self.committed.take_new_commits() {
             self.on_commit(at);
@@ -73,7 +73,7 @@ impl Checkers {
             self.service.old_session_refused = Some(self.now);
         }
         let verdict = self.access.on_commit(at.index, self.copies.content(at));
-        self.note(verdict);
+        self.record_verdict(verdict);
         if let Some(coordination) = &mut self.coordination {
             let content = self.copies.content(at);
             let level = self.copies.feature_level();
@@ -82,7 +82,7 @@ impl Checkers {
         let verdict = self.cluster_time.on_commit(at, self.copies.content(at), self.copies.feature_level());
         let is_distorted = self.clocks.may_distort(self.now - self.cluster_time.measured_since, self.now);
         self.record_unless_excused(is_distorted, Exemption::UnevenClocks, verdict);
-        self.note(self.features.on_commit(
+        self.record_verdict(self.features.on_commit(
             self.copies.content(at),
             self.copies.feature_level(),
             self.copies.version(),
@@ -91,7 +91,7 @@ impl Checkers {
         self.compaction.on_commit(at.index, self.copies.content(at));
         let content = self.copies.content(at).cloned();
         let verdict = self.copies.on_commit(at);
-        self.note(verdict);
+        self.record_verdict(verdict);
         if let Some(content) = content {
             self.advance_model(Entry { at, content });
         }
@@ -101,14 +101,14 @@ impl Checkers {
             self.controller.unsuitable.extend(members.removed().iter().map(|node| node.value()));
             self.controller.suspended = members.suspended().keys().copied().collect();
             let verdict = self.controller.on_command(&ordered, state);
-            self.judge(Rule::Efficiency, verdict);
+            self.record_check(Rule::Efficiency, verdict);
             self.on_metadata_change(&ordered.deltas);
         }
         if let Some(metadata) = self.copies.metadata() {
             self.health.record_factors(metadata, self.now);
         }
         let verdict = self.procedures.check_members(self.committed.members(), self.now);
-        self.note(verdict);
+        self.record_verdict(verdict);
     }
 
     /// Records committed changes of the metadata.
@@ -121,34 +121,34 @@ impl Checkers {
     }
 
     /// Checks the work of one step of `node`.
-    pub fn works(&mut self, node: u64, effort: u64) {
-        self.note(resources::check_effort(node, effort));
+    pub fn check_effort(&mut self, node: u64, effort: u64) {
+        self.record_verdict(resources::check_effort(node, effort));
     }
 
     /// Checks the fencing token of a leader.
-    pub fn shows_token(&mut self, node: u64, token: Term) {
+    pub fn check_token(&mut self, node: u64, token: Term) {
         if !self.clusters.is_foreign(node) {
             let verdict = self.tokens.check_token(node, token);
-            self.judge(Rule::FencingTokens, verdict.and(self.promises.check_token(node, token)));
+            self.record_check(Rule::FencingTokens, verdict.and(self.promises.check_token(node, token)));
         }
     }
 
     /// Checks that `node` was not elected while another node still has a lease for reads. `leases` has the nodes with one,
     /// and the terms of these leases.
-    pub fn elected(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
+    pub fn check_election_against_leases(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
         if !self.clusters.is_foreign(node) {
             let of_this_cluster =
                 leases.iter().copied().filter(|(holder, _)| !self.clusters.is_foreign(*holder));
             let verdict = read_leases::check(node, term, &of_this_cluster.collect::<Vec<_>>());
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
     }
 
     /// Checks the gossip state of `node`, if it gossips.
-    pub fn gossips(&mut self, node: u64, swim: Option<&Swim>) {
+    pub fn check_gossip(&mut self, node: u64, swim: Option<&Swim>) {
         if let Some(swim) = swim {
             let verdict = self.gossip.on_drained(node, swim);
-            self.judge(Rule::Gossip, verdict);
+            self.record_check(Rule::Gossip, verdict);
         }
     }
 

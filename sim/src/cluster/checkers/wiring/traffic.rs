@@ -15,13 +15,13 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Sets the simulated time, in nanoseconds since the run began.
-    pub fn note_time(&mut self, now: u64) {
+    pub fn set_time(&mut self, now: u64) {
         self.records.set_time(Duration::from_nanos(now));
-        self.note_time_of_leases(now);
+        self.set_time_without_ages(now);
     }
 
     /// Sets the simulated time for all rules but the one about the ages of records, which not every world can check.
-    pub fn note_time_of_leases(&mut self, now: u64) {
+    pub fn set_time_without_ages(&mut self, now: u64) {
         self.now = Duration::from_nanos(now);
         if let Some(coordination) = &mut self.coordination {
             coordination.set_time(now);
@@ -30,14 +30,14 @@ impl Checkers {
 
     /// Records that the monotonic clock of a node jumps or drifts. Nodes check their wall clocks against it, so the
     /// ages of records can no longer be checked.
-    pub fn clocks_are_uneven(&mut self) {
+    pub fn on_uneven_clocks(&mut self) {
         if self.records.stop_checking_ages() {
             self.exempt(Exemption::RecordAges);
         }
     }
 
     /// Records that the wall clock of `node` becomes wrong or right again.
-    pub fn misled(&mut self, node: u64) {
+    pub fn on_wall_clock_change(&mut self, node: u64) {
         self.gossip.on_wall_clock_change(node);
     }
 
@@ -64,7 +64,7 @@ impl Checkers {
         self.records.on_input(input);
         if self.features.is_current(node) {
             let verdict = self.links.on_input(node, input, || self.promises.is_member(node));
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
         if let Input::WallClock(wall) = input {
             self.records.record_wall_clock(node, *wall);
@@ -82,25 +82,25 @@ impl Checkers {
                 self.formation.record_state(node, formation_state);
             }
             let verdict = self.logs.on_written(node, &batch);
-            self.judge(Rule::LogMatching, verdict);
+            self.record_check(Rule::LogMatching, verdict);
             self.copies.on_written(&batch.entries);
             for snapshot in batch.snapshot.iter().chain(&batch.compact) {
                 self.copies.on_snapshot_saved(snapshot);
             }
             if let Some(snapshot) = &batch.snapshot {
                 let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.logs);
-                self.note(verdict);
+                self.record_verdict(verdict);
             }
             if let Some(first) = batch.entries.first() {
                 let verdict = self.committed.check_rewrite(node, first.at.index, &self.logs);
-                self.note(verdict);
+                self.record_verdict(verdict);
             }
         }
     }
 
     fn on_receive(&mut self, node: u64, from: u64, message: &Message) {
         let verdict = self.features.on_receive(node, message);
-        self.judge(Rule::Features, verdict);
+        self.record_check(Rule::Features, verdict);
         if let Message::Raft(message) = message {
             self.count(Rule::Alarm);
             self.health.record_contact(node, self.now);
@@ -125,31 +125,31 @@ impl Checkers {
             self.count_if(Rule::OneCluster, matches!(reply, Reply::Done { .. }));
             self.count_if(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }));
             let verdict = self.clusters.on_reply(node, reply, self.now);
-            self.note(verdict);
+            self.record_verdict(verdict);
         }
         if self.clusters.is_foreign(node) {
             return;
         }
         let verdict = self.read_indexes.on_output(node, output, self.commit);
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.check_conduct(node, output);
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {
                 let verdict = self.sessions.on_open(node, *session);
-                self.judge(Rule::SessionIds, verdict);
+                self.record_check(Rule::SessionIds, verdict);
             }
             Output::Write(batch) => self.on_write(node, batch),
             Output::Send { message: Message::Raft(message), .. } => {
                 self.read_leases.on_send(node, message);
                 let verdict = self.promises.on_send(node, message.to.value(), message);
-                self.judge(Rule::DurablePromise, verdict);
+                self.record_check(Rule::DurablePromise, verdict);
             }
             Output::Send { message: Message::Records(io::Message::Fetched(deliveries)), .. } => {
                 self.records.on_fetch_response(node, deliveries);
             }
             Output::Gossip(_) => {
                 let verdict = self.gossip.on_send(node);
-                self.note(verdict);
+                self.record_verdict(verdict);
             }
             Output::Event(event) => self.on_event(node, event),
             Output::SaveSnapshot(snapshot) => self.promises.on_snapshot_save(node, snapshot.at),
@@ -166,8 +166,8 @@ impl Checkers {
     fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         self.count_if(Rule::LeaderAppendOnly, self.latest_leader.node == node && !batch.entries.is_empty());
         let verdict = self.append_only.on_write(node, batch, &self.logs);
-        self.note(verdict);
-        self.note(resources::check_batch(node, batch));
+        self.record_verdict(verdict);
+        self.record_verdict(resources::check_batch(node, batch));
         self.stored.on_write(node, batch);
         let is_poison = |entry: &&Entry| {
             entry
@@ -178,12 +178,12 @@ impl Checkers {
         };
         self.poisoned.extend(batch.entries.iter().filter(is_poison).map(|entry| entry.at.index));
         let verdict = self.formation.on_write(node, batch);
-        self.note(verdict);
+        self.record_verdict(verdict);
         let verdict = self.promises.on_write(node, batch);
-        self.note(verdict);
+        self.record_verdict(verdict);
         self.commands.on_write(node, batch);
         let verdict = self.records.on_write(node, batch);
-        self.note(verdict);
+        self.record_verdict(verdict);
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "no rule is about the others")]
@@ -202,7 +202,7 @@ impl Checkers {
             Event::Halted { reason: Halt::Superseded(stop) } => {
                 self.broken(Rule::OneCluster, format!("node {node} of the latest generation stops: {stop}"));
             }
-            Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
+            Event::Halted { reason: Halt::Outdated(_) } => self.on_outdated(node),
             Event::Halted { .. } if self.latest_leader.node == node => self.on_leader_halt(node),
             Event::Formed { .. } | Event::TakenIn => {
                 self.count(Rule::Formation);
@@ -227,7 +227,7 @@ impl Checkers {
             }
             Event::FetchingState(gap) if !self.suspects(node) => {
                 let verdict = self.databases.check_missing_state(node, *gap);
-                self.note(verdict);
+                self.record_verdict(verdict);
             }
             Event::RecordsRepaired { .. } | Event::SnapshotRepaired { .. } => self.on_repair(node),
             _ => {}
@@ -238,10 +238,10 @@ impl Checkers {
         self.append_only.record_soft_state(node, soft_state);
         if soft_state.role == Role::Leader {
             let verdict = self.elections.check_leader(node, soft_state.term);
-            self.judge(Rule::ElectionSafety, verdict);
+            self.record_check(Rule::ElectionSafety, verdict);
             self.check_election(node);
             let verdict = leader_completeness::check(node, soft_state.term, &self.logs, &self.committed);
-            self.judge(Rule::LeaderCompleteness, verdict);
+            self.record_check(Rule::LeaderCompleteness, verdict);
         }
     }
 }

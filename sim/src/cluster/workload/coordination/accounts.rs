@@ -18,7 +18,7 @@ use crate::cluster::app::formats::UNMODELLED;
 use crate::cluster::checkers::transactions::is_first_page_of;
 use crate::cluster::checkers::{Observation, Rule, When};
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, random_lifetime};
+use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::world::names::Names;
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.

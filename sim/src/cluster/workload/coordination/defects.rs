@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::cluster::app::ledger::{Command, Encoding, Ledger};
 use crate::cluster::app::recorded::{poison, probe};
-use crate::cluster::workload::stage::Actor;
+use crate::cluster::workload::actor::Actor;
 use crate::kit::faults::Window;
 
 /// Interval between the commands that trigger a defect.

@@ -5,7 +5,7 @@ use rivven_cluster::Client;
 use rivven_cluster::kv::{Changes, Outcome, Page, Range, Transacted};
 
 use crate::cluster::app::formats::PREFIX;
-use crate::cluster::workload::stage::Actor;
+use crate::cluster::workload::actor::Actor;
 
 /// Number of accounts.
 const ACCOUNTS: u64 = 5;

@@ -21,8 +21,8 @@ use rivven_cluster::rng::Stream;
 
 pub(super) use self::defects::{garble_state, probe_results, send_poison};
 use self::recipes::Recipe;
+use super::actor::Actor;
 use super::generator::{self, Role};
-use super::stage::Actor;
 pub use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 

@@ -14,7 +14,7 @@ use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{Observation, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, Phase, random_lifetime};
+use crate::cluster::workload::actor::{Actor, Phase, random_lifetime};
 use crate::kit::runtime::choice::pick;
 
 /// Number of permits of the semaphore.

@@ -11,7 +11,7 @@ use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{Observation, Watched};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, Phase};
+use crate::cluster::workload::actor::{Actor, Phase};
 
 /// Prefix of keys that nobody writes.
 const UNUSED_PREFIX: &str = "unused/";

@@ -12,7 +12,7 @@ use rivven_cluster::session::SessionSelector;
 
 use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::When;
-use crate::cluster::workload::stage::Actor;
+use crate::cluster::workload::actor::Actor;
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let absent: Principal = "absent.client".parse().expect("a valid name");

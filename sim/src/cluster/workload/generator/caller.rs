@@ -8,8 +8,8 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::quic::JoinToken;
 use rivven_cluster::{Client, PartitionManager, node};
 
+use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::workload::records::share;
-use crate::cluster::workload::stage::{Actor, random_lifetime};
 
 /// `None` if a call has ended early, because it lacks an argument or has failed. The checkers have seen any failure.
 pub(super) type CallResult = Option<()>;

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
+use crate::cluster::workload::actor::Actor;
 use crate::cluster::workload::records::{choose, report_records};
-use crate::cluster::workload::stage::Actor;
 
 /// The consumers of one caller, by their topic and partition.
 #[derive(Default)]

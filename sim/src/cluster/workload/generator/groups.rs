@@ -14,9 +14,9 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::app::formats::GROUP;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, State, When};
+use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::workload::group::topic;
 use crate::cluster::workload::records::report_records;
-use crate::cluster::workload::stage::{Actor, random_lifetime};
 
 /// Name of the group that the generator changes. Its slash must be escaped in the keys.
 const OWN_GROUP: &str = "spare/group";

@@ -13,7 +13,7 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::app::formats::PREFIX;
 use crate::cluster::app::names::RECIPE;
 use crate::cluster::checkers::{State, When};
-use crate::cluster::workload::stage::{Actor, Phase, random_lifetime};
+use crate::cluster::workload::actor::{Actor, Phase, random_lifetime};
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;

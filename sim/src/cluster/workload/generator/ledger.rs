@@ -13,7 +13,7 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::app::ledger::{Command, Ledger, Query};
 use crate::cluster::checkers::{Needs, State, When};
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::workload::stage::{Actor, Phase};
+use crate::cluster::workload::actor::{Actor, Phase};
 
 /// Longest delay of an alarm.
 const ALARM_MILLIS: u64 = 1000;

@@ -16,9 +16,9 @@ use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 use super::caller::{CallResult, Caller, open};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
+use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::workload::admin::create_unreplicated;
 use crate::cluster::workload::records::choose;
-use crate::cluster::workload::stage::{Actor, random_lifetime};
 use crate::cluster::world::identities::node_id;
 
 /// An ID that no node of a run has.

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use self::caller::Caller;
 use self::consumers::Consumers;
-use super::stage::{Actor, Phase};
+use super::actor::{Actor, Phase};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
 /// Number of administrators. A call that hangs stops only one of them, and they overtake each other.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{Exemption, Needs, State, When};
-use crate::cluster::workload::stage::WorkloadEvent;
+use crate::cluster::workload::actor::WorkloadEvent;
 
 pub(super) async fn call(caller: &Caller) -> CallResult {
     let Caller { actor, client, .. } = caller;

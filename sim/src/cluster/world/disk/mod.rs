@@ -22,7 +22,7 @@ use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
-use crate::cluster::storage::offline::{self, Held, OfflineBackup};
+use crate::cluster::storage::offline::{self, OfflineBackup, SurvivorState};
 
 /// The disk of a node. At most one write of its log is in progress.
 pub(super) struct NodeDisk {
@@ -137,7 +137,7 @@ impl NodeDisk {
     }
 
     /// Forces a recovery with this node alone. Its process must have ended.
-    pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+    pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<SurvivorState, BackupError> {
         match &mut self.log {
             LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
             LogDisk::Stored(disk) => {
@@ -170,7 +170,7 @@ impl NodeDisk {
         copy: &OfflineBackup,
         wall: WallSeconds,
         database: Option<&state_machine::Stored>,
-    ) -> Result<Held, BackupError> {
+    ) -> Result<SurvivorState, BackupError> {
         self.empty_log();
         match &mut self.log {
             LogDisk::Batches(disk) => {

@@ -7,7 +7,7 @@ use rivven_cluster::driver::Clock;
 use rivven_cluster::primitives::{lock, saturating_u32};
 use rivven_cluster::time::{Instant, WallSeconds};
 
-pub(crate) use crate::kit::quic::clock::{SimWall, WALL, sim_nanos};
+pub(crate) use crate::kit::quic::clock::{SimWall, WALL_START_SECONDS, sim_nanos};
 use crate::kit::runtime::clock::Skew;
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
@@ -51,5 +51,5 @@ pub(crate) fn sim_millis() -> u64 {
 
 /// Returns what a correct wall clock shows at a time in nanoseconds.
 pub(crate) fn wall_at(now: u64) -> WallSeconds {
-    WallSeconds(saturating_u32(WALL + now / SECOND))
+    WallSeconds(saturating_u32(WALL_START_SECONDS + now / SECOND))
 }

@@ -15,7 +15,7 @@ use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::faults::NodeFaults;
-use super::pause::Turnstile;
+use super::pause::PauseGate;
 use crate::cluster::checkers::Checkers;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::disk::NodeDisk;
@@ -31,7 +31,7 @@ pub(crate) struct SimDisk {
     pub(super) node: u64,
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// The tasks that pause during a lone write, if the process has a dedicated runtime.
-    pub(super) dedicated: Option<Turnstile>,
+    pub(super) dedicated: Option<PauseGate>,
     pub(super) latency: Stream,
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
@@ -47,7 +47,7 @@ pub(super) struct PendingOperation {
 
 impl SimDisk {
     /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
-    pub(crate) fn choose_runtime(&mut self, tasks: &Turnstile) {
+    pub(crate) fn choose_runtime(&mut self, tasks: &PauseGate) {
         self.dedicated = self.latency.chance(1, 2).then(|| tasks.clone());
     }
 
@@ -57,7 +57,7 @@ impl SimDisk {
         if self.latency.chance(1, self.shape.slow_write_in) {
             micros += self.latency.below(self.shape.slow_write * 1000);
         }
-        if let Some(extra_millis_max) = lock(&self.node_faults).slow(self.host) {
+        if let Some(extra_millis_max) = lock(&self.node_faults).extra_sync_time_max(self.host) {
             micros += self.latency.below(extra_millis_max * 1000);
         }
         Duration::from_micros(micros)

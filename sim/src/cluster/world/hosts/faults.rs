@@ -62,7 +62,7 @@ impl NodeFaults {
 
     /// Returns the longest extra time of a sync in milliseconds, if syncs of the node are slow. Counts that as an
     /// effect.
-    pub(crate) fn slow(&mut self, node: u64) -> Option<u64> {
+    pub(crate) fn extra_sync_time_max(&mut self, node: u64) -> Option<u64> {
         let window = self.active.get(&(node, FaultKind::SlowSync))?;
         let Fault::SlowSync { most, .. } = window.fault else { return None };
         lock(&self.effects).count(window.id, FaultKind::SlowSync);

@@ -6,7 +6,7 @@ use rivven_cluster::primitives::lock;
 use rivven_cluster::rng::Stream;
 
 use super::clock::SkewedClock;
-use super::pause::Turnstile;
+use super::pause::PauseGate;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::Device;
 use crate::cluster::world::decay::SEGMENT_BYTES;
@@ -18,7 +18,7 @@ use crate::kit::faults::{Cut, Fault};
 pub(crate) struct Hardware {
     pub(in crate::cluster::world) disk: Arc<Mutex<NodeDisk>>,
     pub(crate) clock: SkewedClock,
-    pub(crate) pause_gate: Turnstile,
+    pub(crate) pause_gate: PauseGate,
     /// Number of nodes that have started.
     pub(crate) started: Arc<Mutex<u64>>,
 }
@@ -28,7 +28,7 @@ impl Hardware {
         Hardware {
             disk: Arc::new(Mutex::new(NodeDisk::new(store))),
             clock: SkewedClock::start(),
-            pause_gate: Turnstile::default(),
+            pause_gate: PauseGate::default(),
             started: Arc::default(),
         }
     }

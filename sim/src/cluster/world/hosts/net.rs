@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::clock::{SimWall, sim_millis};
 use super::faults::NodeFaults;
-use super::pause::{PausableRuntime, Turnstile};
+use super::pause::{PausableRuntime, PauseGate};
 use crate::cluster::scenario::shape::SLOW_LOOKUP;
 use crate::cluster::world::names::{Address, Names};
 use crate::kit::faults::{FaultKind, Host, NetworkFaults};
@@ -66,7 +66,7 @@ impl NetworkState {
         host: Host,
         port: u16,
         entropy: Seed,
-        pause_gate: Turnstile,
+        pause_gate: PauseGate,
     ) -> io::Result<Environment> {
         self.environment_at(self.datagrams.address_of(host)?, port, entropy, pause_gate)
     }
@@ -77,7 +77,7 @@ impl NetworkState {
         ip: IpAddr,
         port: u16,
         entropy: Seed,
-        pause_gate: Turnstile,
+        pause_gate: PauseGate,
     ) -> io::Result<Environment> {
         Ok(Environment {
             socket: Arc::new(SimSocket::bind(ip, port, self.datagrams.clone())?),
@@ -90,8 +90,8 @@ impl NetworkState {
     }
 
     /// Sets the IP address of a host.
-    pub(crate) fn place(&self, address: IpAddr, host: Host) {
-        self.datagrams.place(address, host);
+    pub(crate) fn register_host(&self, address: IpAddr, host: Host) {
+        self.datagrams.register_host(address, host);
     }
 }
 

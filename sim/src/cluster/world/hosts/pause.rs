@@ -16,7 +16,7 @@ use rivven_cluster::primitives::lock;
 
 /// A switch that pauses and resumes the tasks of one host.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Turnstile(Arc<Mutex<State>>);
+pub(crate) struct PauseGate(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -26,7 +26,7 @@ struct State {
     waiting: Vec<Waker>,
 }
 
-impl Turnstile {
+impl PauseGate {
     pub(crate) fn close(&self) {
         lock(&self.0).is_closed = true;
     }
@@ -65,7 +65,7 @@ impl Turnstile {
 }
 
 /// A blocking system call in progress.
-pub(crate) struct Blocked(Turnstile);
+pub(crate) struct Blocked(PauseGate);
 
 impl Drop for Blocked {
     fn drop(&mut self) {
@@ -78,9 +78,9 @@ impl Drop for Blocked {
     }
 }
 
-/// The runtime of quinn, with every task wrapped by [`Turnstile::guard`].
+/// The runtime of quinn, with every task wrapped by [`PauseGate::guard`].
 #[derive(Debug)]
-pub(crate) struct PausableRuntime(pub(crate) Turnstile);
+pub(crate) struct PausableRuntime(pub(crate) PauseGate);
 
 impl Runtime for PausableRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {

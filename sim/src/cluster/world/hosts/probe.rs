@@ -30,7 +30,7 @@ impl<A: Application> Inspect<A::Machine> for A {
     }
 
     fn has_applied(&self, checkers: &mut Checkers, node: u64, machine: &A::Machine) {
-        checkers.holds(self, node, machine);
+        checkers.check_application(self, node, machine);
     }
 }
 
@@ -61,7 +61,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn input(&mut self, now: Instant, input: &Input) {
         self.trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
         let mut checkers = lock(&self.site.checkers);
-        checkers.note_time_of_leases(sim_nanos());
+        checkers.set_time_without_ages(sim_nanos());
         checkers.input(self.node, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
             let is_explained = lock(&self.site.node_faults).write_failed(self.host);
@@ -104,32 +104,32 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         lock(&self.site.trace).draw(draw);
         let outputs = core::mem::take(&mut self.outputs);
         let mut checkers = lock(&self.site.checkers);
-        checkers.note_time_of_leases(sim_nanos());
+        checkers.set_time_without_ages(sim_nanos());
         let executed = node.state_machine().take_executed();
-        checkers.executed(&self.app, self.node, &executed);
-        checkers.changed(self.node, node);
-        checkers.restored(self.node, node);
+        checkers.on_execute(&self.app, self.node, &executed);
+        checkers.record_database_calls(self.node, node);
+        checkers.on_restore(self.node, node);
         for output in self.first.take().iter().flatten() {
             checkers.output(self.node, output);
         }
         if !executed.is_empty() {
             self.app.has_applied(&mut checkers, self.node, node.state_machine().machine());
         }
-        checkers.stepped(self.node, node.standing(), node.indexes());
-        checkers.ends_step(self.node, node, now);
-        checkers.sessions_ended(self.node, &node.state_machine().take_ended());
+        checkers.on_step(self.node, node.standing(), node.indexes());
+        checkers.on_step_end(self.node, node, now);
+        checkers.on_sessions_ended(self.node, &node.state_machine().take_ended());
         checkers.settled(self.node, outputs, node.standing(), node.indexes());
         if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {
-            checkers.shows_token(self.node, soft_state.term);
+            checkers.check_token(self.node, soft_state.term);
         }
-        checkers.gossips(self.node, node.gossip());
-        checkers.replicates(self.node, node.replicas(), node.metadata());
-        if checkers.knows(self.node, node.metadata()) {
+        checkers.check_gossip(self.node, node.gossip());
+        checkers.check_replicas(self.node, node.replicas(), node.metadata());
+        if checkers.check_metadata(self.node, node.metadata()) {
             lock(&self.site.marks).observe_metadata(node.metadata());
         }
-        checkers.examine(self.node, node);
+        checkers.check_readiness(self.node, node);
     }
 }
 

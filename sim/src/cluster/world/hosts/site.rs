@@ -34,7 +34,7 @@ pub(crate) const PORT: u16 = 9093;
 pub(crate) struct Site {
     pub(crate) seed: Seed,
     pub(crate) shape: Shape,
-    pub(crate) wires: NetworkState,
+    pub(crate) network: NetworkState,
     pub(crate) network_faults: Arc<Mutex<NetworkFaults>>,
     pub(crate) node_faults: Arc<Mutex<NodeFaults>>,
     pub(crate) checkers: Arc<Mutex<Checkers>>,
@@ -64,18 +64,18 @@ impl Site {
         let network_faults = shape.network(seed.child("weather", 0));
         let network_faults = Arc::new(Mutex::new(network_faults));
         let node_faults = Arc::default();
-        let wires = NetworkState::new(
+        let network = NetworkState::new(
             Arc::clone(&network_faults),
             Arc::clone(&node_faults),
             Arc::clone(&trace),
             lookup,
         );
-        lock(&wires.names).are_slow = shape.slow_names;
-        lock(&wires.names).are_stale = shape.stale_names;
+        lock(&network.names).are_slow = shape.slow_names;
+        lock(&network.names).are_stale = shape.stale_names;
         let checkers = Arc::new(Mutex::new(checkers));
         let marks = Arc::default();
         let counts = Arc::default();
-        Site { seed, shape, wires, network_faults, node_faults, checkers, marks, trace, counts }
+        Site { seed, shape, network, network_faults, node_faults, checkers, marks, trace, counts }
     }
 
     /// Records that a fault begins or ends at `now`, in milliseconds. The network and slow disks act on it by themselves.
@@ -119,7 +119,8 @@ impl Site {
         durable: Durable,
         seed: Seed,
     ) -> io::Result<Parts<SimDisk, SkewedClock>> {
-        let listen = |port, seed| self.wires.environment(Host(host), port, seed, hardware.pause_gate.clone());
+        let listen =
+            |port, seed| self.network.environment(Host(host), port, seed, hardware.pause_gate.clone());
         let gossip = config.gossip.as_ref().map(|_| listen(GOSSIP_PORT, seed.child("gossip endpoint", 0)));
         Ok(Parts {
             gossip: gossip.transpose()?,
@@ -152,12 +153,12 @@ impl Site {
         hardware: &Hardware,
         seed: Seed,
     ) -> impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + use<> {
-        let wires = self.wires.clone();
+        let network = self.network.clone();
         let pause_gate = hardware.pause_gate.clone();
         let opened = AtomicU64::new(0);
         move |bind| {
             let seed = seed.child("client", opened.fetch_add(1, Ordering::Relaxed));
-            wires.environment(Host(host), bind.port(), seed, pause_gate.clone())
+            network.environment(Host(host), bind.port(), seed, pause_gate.clone())
         }
     }
 }

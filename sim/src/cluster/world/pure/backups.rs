@@ -21,9 +21,9 @@ use crate::cluster::world::hosts::clock::wall_at;
 
 impl<A: Application> World<A> {
     pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {
-        self.marks.note(Mark::BackedUpOnline);
+        self.marks.hit(Mark::BackedUpOnline);
         match self.restore_elsewhere(file, report) {
-            Ok(restored) => self.checkers.backup_restored(&restored),
+            Ok(restored) => self.checkers.check_backup(&restored),
             Err(error) => {
                 self.checkers.broken(Rule::Survivor, format!("a backup of the cluster is unusable: {error}"))
             }

@@ -39,10 +39,10 @@ impl<A: Application> World<A> {
 
     /// Empties the data directory of each initial member that keeps the cluster from forming.
     pub(super) fn unblock_bootstrap(&mut self) {
-        for node in self.checkers.stuck_founders(&self.scenario.shape, self.now / MILLISECOND) {
+        for node in self.checkers.stuck_initial_members(&self.scenario.shape, self.now / MILLISECOND) {
             self.end_process(node, Cut::Killed);
             self.host(node).disk.empty();
-            self.checkers.disk_emptied(node);
+            self.checkers.on_disk_wiped(node);
             self.start_soon(node);
         }
     }
@@ -61,7 +61,7 @@ impl<A: Application> World<A> {
         if !self.scenario.shape.has_founding_record || !self.effects.had(window.id) {
             return;
         }
-        self.checkers.founder_was_reachable(node);
+        self.checkers.check_no_second_bootstrap(node);
         if !self.can_spare(node) && !self.checkers.has_committed_since_wipe() {
             self.checkers.exempt(Exemption::QuorumWiped);
             self.is_over = true;

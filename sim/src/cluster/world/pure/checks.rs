@@ -41,7 +41,7 @@ impl<A: Application> World<A> {
         let id = self.roster.id(node);
         let host = &self.hosts[index_of(node)];
         let Some(process) = &host.process else { return };
-        self.checkers.stepped(id, process.standing(), process.indexes());
+        self.checkers.on_step(id, process.standing(), process.indexes());
         if let Some(machine) = process.node() {
             if let Some(what) = machine.state_machine().end_step() {
                 self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
@@ -52,7 +52,7 @@ impl<A: Application> World<A> {
                     format!("node {id} calls its state machine on its own task, at {location}"),
                 );
             }
-            self.checkers.ends_step(id, machine, host.clock.local(self.now));
+            self.checkers.on_step_end(id, machine, host.clock.local(self.now));
         }
         if outputs > 0 || self.now >= host.checked_at + CHECK_INTERVAL {
             self.check_node(node, outputs);
@@ -64,7 +64,7 @@ impl<A: Application> World<A> {
     /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
     pub(super) fn check_node(&mut self, node: u64, outputs: u64) {
         let id = self.roster.id(node);
-        let is_crowded = self.scenario.shape.is_crowded();
+        let is_crowded = self.scenario.shape.has_many_partitions();
         let host = &mut self.hosts[index_of(node)];
         let interval = if is_crowded { SECOND } else { CHECK_INTERVAL };
         let is_new_second = self.now / SECOND != host.checked_at / SECOND;
@@ -78,14 +78,14 @@ impl<A: Application> World<A> {
         }
         let Some(process) = &mut host.process else { return };
         let executed = process.take_executed();
-        self.checkers.executed(&self.app, id, &executed);
+        self.checkers.on_execute(&self.app, id, &executed);
         if let Some(machine) = process.node() {
-            self.checkers.restored(id, machine);
+            self.checkers.on_restore(id, machine);
         }
         if !executed.is_empty()
             && let Some(machine) = process.node()
         {
-            self.checkers.holds(&self.app, id, machine.state_machine().machine());
+            self.checkers.check_application(&self.app, id, machine.state_machine().machine());
         }
         self.trace.draw(|picture| {
             for Executed { command, answer, .. } in &executed {
@@ -99,15 +99,15 @@ impl<A: Application> World<A> {
         if self.app.releases() > 1 && executed.iter().any(|executed| executed.version > 1) {
             reachable!(self.marks, VersionRaised);
         }
-        self.checkers.sessions_ended(id, &process.take_ended());
+        self.checkers.on_sessions_ended(id, &process.take_ended());
         self.checkers.settled(id, outputs, process.standing(), process.indexes());
         if let Some(soft_state) = process.standing()
             && process.has_committed_in_its_term()
         {
-            self.checkers.shows_token(id, soft_state.term);
+            self.checkers.check_token(id, soft_state.term);
         }
         let Some(machine) = process.node() else {
-            return self.checkers.shows_replicas(id, &process.released_replicas());
+            return self.checkers.check_old_replicas(id, &process.released_replicas());
         };
         if checks_all_partitions {
             machine.assert_invariants();
@@ -115,20 +115,20 @@ impl<A: Application> World<A> {
         if machine.commands_waiting() > 0 {
             reachable!(self.marks, CommandsWaited);
         }
-        self.checkers.gossips(id, machine.gossip());
+        self.checkers.check_gossip(id, machine.gossip());
         if checks_all_partitions {
-            self.checkers.replicates(id, machine.replicas(), machine.metadata());
+            self.checkers.check_replicas(id, machine.replicas(), machine.metadata());
         } else {
-            self.checkers.deletes(id, machine.replicas());
+            self.checkers.record_deletions(id, machine.replicas());
         }
-        if checks_all_partitions && self.checkers.knows(id, machine.metadata()) {
+        if checks_all_partitions && self.checkers.check_metadata(id, machine.metadata()) {
             self.marks.observe_metadata(machine.metadata());
         }
         if is_new_second && self.is_on_disk {
-            self.checkers.measure_journal(id, machine);
+            self.checkers.check_journal_size(id, machine);
         }
         if is_due || machine.halted().is_some() {
-            self.checkers.examine(id, machine);
+            self.checkers.check_readiness(id, machine);
         }
     }
 }

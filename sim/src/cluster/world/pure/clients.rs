@@ -97,7 +97,7 @@ impl<A: Application> World<A> {
         if number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.marks, Retried);
         }
-        self.clients[index_of(client)].attempts.hears(now, (id, number), &outcome);
+        self.clients[index_of(client)].attempts.on_response(now, (id, number), &outcome);
         self.clients[index_of(client)]
             .machine
             .handle(now, ClientInput::Answered { id, attempt: number, outcome });
@@ -116,7 +116,7 @@ impl<A: Application> World<A> {
                     let now = self.instant();
                     let node = Address::of(&to).node;
                     let client = &mut self.clients[index];
-                    self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
+                    self.checkers.record_verdict(client.attempts.on_send(now, (id, attempt), &to, &request));
                     let attempt = Attempt::new(client.number, id, attempt, node);
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
@@ -127,7 +127,7 @@ impl<A: Application> World<A> {
                 ClientOutput::Done { id, result } => {
                     let now = self.instant();
                     let client = &mut self.clients[index];
-                    self.checkers.note(client.attempts.done(now, &result, &client.machine));
+                    self.checkers.record_verdict(client.attempts.done(now, &result, &client.machine));
                     if let Some((attempt, request)) = client.last_command.take()
                         && result.is_ok()
                     {

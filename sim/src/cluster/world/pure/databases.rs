@@ -40,7 +40,7 @@ impl<A: Application> World<A> {
         let database = &mut self.host(node).disk.database;
         database.replace(image);
         database.may_be_foreign |= substitute == Substitute::Foreign;
-        self.checkers.database_changed(self.roster.id(node));
+        self.checkers.on_database_replaced(self.roster.id(node));
         self.effects.count(window.id, FaultKind::WrongDatabase);
         self.start_within(node, 10, 300);
     }
@@ -157,7 +157,7 @@ impl<A: Application> World<A> {
         let database = &self.host(node).disk.database;
         if database.may_be_foreign && error.contains("another cluster") {
             self.host(node).disk.database.replace(DatabaseImage::default());
-            self.checkers.database_changed(self.roster.id(node));
+            self.checkers.on_database_replaced(self.roster.id(node));
         } else if !database.may_fail {
             let what =
                 format!("node {} cannot use its database, on a sound disk: {error}", self.roster.id(node));

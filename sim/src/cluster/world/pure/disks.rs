@@ -159,7 +159,7 @@ impl<A: Application> World<A> {
         let is_unnamed =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
         if self.host(node).is_impostor && is_unnamed() {
-            self.checkers.forgive(Exemption::WrongProgramSnapshot);
+            self.checkers.stop_checking(Exemption::WrongProgramSnapshot);
         }
         self.checkers.saves(&self.app, self.roster.id(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
@@ -212,7 +212,7 @@ impl<A: Application> World<A> {
     pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
         let shape = &self.scenario.shape;
         let now = self.now / MILLISECOND;
-        let may_be_slow = !shape.is_on_trial_at(now) && now < shape.ends;
+        let may_be_slow = !shape.is_liveness_mode_at(now) && now < shape.ends;
         let stream = self.choices.stream(Draw::Plan, node);
         let millis_max = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(millis_max) * MILLISECOND;
@@ -287,7 +287,7 @@ impl<A: Application> World<A> {
                 segment: SEGMENT_BYTES,
                 segments_per_snapshot: state.segments_per_snapshot,
             };
-            self.checkers.measure_log(id, usage);
+            self.checkers.check_log_size(id, usage);
         }
     }
 

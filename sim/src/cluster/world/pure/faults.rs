@@ -74,7 +74,7 @@ impl<A: Application> World<A> {
                 if self.host(*node).disk.empty() {
                     self.effects.count(window.id, FaultKind::DiskWiped);
                 }
-                self.checkers.disk_emptied(*node);
+                self.checkers.on_disk_wiped(*node);
             }
             Fault::OldDisk { node, .. } => self.roll_back_disk(fault_index, *node, window),
             Fault::BitRot { node } => self.inject_bit_rot(*node, window),
@@ -88,7 +88,7 @@ impl<A: Application> World<A> {
             }
             Fault::WallClock { node, ahead } => self.set_wall_clock(*node, *ahead, window.id),
             Fault::ClockJump { node, ahead } => {
-                self.checkers.clocks_are_uneven();
+                self.checkers.on_uneven_clocks();
                 self.host(*node).clock.jump(now, ahead * MILLISECOND);
                 let host = self.host(*node);
                 if let Some(process) = host.process.as_ref().map(|process| process.number) {
@@ -97,7 +97,7 @@ impl<A: Application> World<A> {
                 }
             }
             Fault::ClockDrift { node, ppm } => {
-                self.checkers.clocks_are_uneven();
+                self.checkers.on_uneven_clocks();
                 self.host(*node).clock.drift(now, *ppm);
                 self.host(*node).clock_drift = Some(fault_index);
             }
@@ -122,7 +122,7 @@ impl<A: Application> World<A> {
     fn limit_disk(&mut self, node: u64, window: &Window) {
         let free_space = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
         self.host(node).disk.limit(Some(free_space));
-        self.checkers.lacks_room(self.roster.id(node));
+        self.checkers.on_out_of_space(self.roster.id(node));
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`network_faults` has those of the network")]
@@ -152,7 +152,7 @@ impl<A: Application> World<A> {
                 let machine = self.host(*node).node();
                 if machine.is_some_and(|machine| machine.state_machine().converge() > 0) {
                     self.effects.count(window.id, FaultKind::Divergence);
-                    self.checkers.has_diverged(self.roster.id(*node));
+                    self.checkers.check_divergence_reported(self.roster.id(*node));
                 }
             }
             Fault::DiskFills { node } => {
@@ -276,7 +276,7 @@ impl<A: Application> World<A> {
         let Some(image) = host.images.remove(&fault_index) else { return };
         if host.disk.replace(image) {
             self.effects.count(window.id, FaultKind::OldDisk);
-            self.checkers.roll_back(node);
+            self.checkers.on_disk_reverted(node);
         }
     }
 
@@ -286,7 +286,7 @@ impl<A: Application> World<A> {
         let mut random = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
         if self.host(node).disk.rot(&mut random) > 0 {
             self.effects.count(window.id, FaultKind::BitRot);
-            self.checkers.damaged(node);
+            self.checkers.on_damage(node);
         }
     }
 }

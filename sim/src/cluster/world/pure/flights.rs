@@ -12,7 +12,7 @@ impl<A: Application> World<A> {
     /// Replaces the nodes by their images, replays what they have recorded, and schedules the next time.
     pub(super) fn replay_flights(&mut self) {
         // A new node is recorded only after the next recording has begun.
-        self.write_nodes_down();
+        self.round_trip_nodes();
         let flights = Flights::of(self.seed);
         for tape in self.take_tapes(|| flights.ring()) {
             flights.check(tape, &mut self.checkers, &mut self.marks);

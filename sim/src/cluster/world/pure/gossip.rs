@@ -16,7 +16,7 @@ use crate::cluster::checkers::Rule;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fate, FaultKind, Host};
-use crate::kit::quic::clock::WALL;
+use crate::kit::quic::clock::WALL_START_SECONDS;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND, SECOND};
 use crate::kit::trace::Record;
 use crate::reachable;
@@ -43,7 +43,7 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
-        let seconds = i64::try_from(WALL + self.now / SECOND).unwrap_or(i64::MAX);
+        let seconds = i64::try_from(WALL_START_SECONDS + self.now / SECOND).unwrap_or(i64::MAX);
         let seconds = seconds.saturating_add(self.host(node).wall_ahead).max(0);
         Input::WallClock(WallSeconds(saturating_u32(seconds)))
     }
@@ -51,7 +51,7 @@ impl<A: Application> World<A> {
     /// Sets the error of a node's wall clock, and lets the node read the clock.
     pub(super) fn set_wall_clock(&mut self, node: u64, ahead: i64, fault_id: u64) {
         self.host(node).wall_ahead = ahead;
-        self.checkers.misled(self.roster.id(node));
+        self.checkers.on_wall_clock_change(self.roster.id(node));
         let host = self.host(node);
         if host.process.is_some() && !host.is_paused {
             let process = host.started;

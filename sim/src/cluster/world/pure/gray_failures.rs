@@ -128,7 +128,7 @@ impl<A: Application> World<A> {
             }
             let verdict =
                 self.check_diagnosis(host, failure).or_else(|reason| broken(Rule::Diagnosis, reason));
-            self.checkers.judge(Rule::Diagnosis, verdict);
+            self.checkers.record_check(Rule::Diagnosis, verdict);
         }
         self.gray_failure = None;
     }

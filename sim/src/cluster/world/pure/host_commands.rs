@@ -9,7 +9,7 @@ use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::stage::HostCommand;
+use crate::cluster::workload::actor::HostCommand;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
@@ -30,7 +30,7 @@ impl<A: Application> World<A> {
                 self.roster.stop(node);
                 self.end_process(node, Cut::Killed);
                 self.host(node).disk.empty();
-                self.checkers.operator_wipes(id, is_planned);
+                self.checkers.on_operator_wipe(id, is_planned);
             }
             HostCommand::Join(id, peers) => {
                 self.roster.join(node, id, peers, &mut self.checkers);
@@ -40,7 +40,7 @@ impl<A: Application> World<A> {
     }
 
     fn stop(&mut self, node: u64) {
-        self.checkers.operator_stops(self.roster.id(node));
+        self.checkers.on_operator_stop(self.roster.id(node));
         self.roster.stop(node);
         let until = self.now + LEAVE_TIMEOUT;
         let Some(process) = &mut self.host(node).process else { return self.workload.has_stopped(node) };

@@ -60,7 +60,7 @@ impl<A: Application> World<A> {
         let installed = self.original(node);
         let features = self.roster.features(installed, at);
         let release = self.roster.release(installed, at);
-        self.checkers.understands(self.roster.id(node), features);
+        self.checkers.record_feature_level(self.roster.id(node), features);
         let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
         let config = self.roster.config(installed, features, self.names, gossips_at);
         let seed = self.seed.child("node", process_key(node, number));
@@ -88,7 +88,7 @@ impl<A: Application> World<A> {
         match Process::start(number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
-                self.checkers.executed(&self.app, self.roster.id(node), &process.take_executed());
+                self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
                 if let Some(node) = process.node() {
                     node.state_machine().take_restored();
                 }
@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
                 self.host(node).disk.database.settle();
                 self.record_database_changes(node);
                 if !may_be_foreign && let Some(contents) = &contents {
-                    self.checkers.found_database(&self.app, self.roster.id(node), contents);
+                    self.checkers.check_database(&self.app, self.roster.id(node), contents);
                 }
                 self.update_machines();
                 self.check_not_superseded(node);
@@ -120,7 +120,7 @@ impl<A: Application> World<A> {
             }
             StartError::Removed => self.roster.retire(node),
             StartError::Superseded(_) if self.roster.has_returned(node) => self.roster.retire(node),
-            StartError::NoFoundingRecord if self.checkers.was_emptied(node) => self.roster.retire(node),
+            StartError::NoFoundingRecord if self.checkers.was_wiped(node) => self.roster.retire(node),
             StartError::Outdated(_) => self.on_outdated(node),
             error => self.on_start_refused(node, &error.to_string()),
         }
@@ -129,7 +129,7 @@ impl<A: Application> World<A> {
     fn on_database_open_error(&mut self, node: u64, error: &str) {
         self.on_database_failure(node, error);
         if self.host(node).disk.database.image().is_empty() {
-            self.checkers.database_changed(self.roster.id(node));
+            self.checkers.on_database_replaced(self.roster.id(node));
         }
         self.end_process(node, Cut::Killed);
         self.start_within(node, 300, 700);
@@ -155,14 +155,14 @@ impl<A: Application> World<A> {
             self.host(node).wall_ahead = 0;
             self.checkers.exempt(Exemption::ClockAtFirstRecord);
         }
-        let had_forgiven = self.checkers.has_forgiven();
+        let had_forgiven = self.checkers.has_stopped_checking();
         if starts_after_quarantine(&durable) {
             self.checkers.starts_after_quarantine(id);
             reachable!(self.marks, StoreSetAside);
         } else {
             self.checkers.started(id, &durable);
         }
-        if self.checkers.has_forgiven() && !had_forgiven {
+        if self.checkers.has_stopped_checking() && !had_forgiven {
             reachable!(self.marks, RolledBack);
         }
         Some(durable)
@@ -228,13 +228,13 @@ impl<A: Application> World<A> {
         let number = self.host(node).started;
         self.trace.record(self.now, &Record::Start { node, process: number, refused: Some(error) });
         self.roster.retire(node);
-        self.checkers.refuses_to_start(self.roster.id(node), error);
+        self.checkers.on_start_refused(self.roster.id(node), error);
     }
 
     /// Records that the program of a node does not support the rules in force.
     fn on_unsupported_rules(&mut self, node: u64, error: &OtherRules) {
         let was_downgraded = self.roster.was_downgraded(self.original(node), self.now / MILLISECOND);
-        self.checkers.lacks_rules(self.roster.id(node), was_downgraded, &error.to_string());
+        self.checkers.on_unsupported_rules(self.roster.id(node), was_downgraded, &error.to_string());
     }
 
     /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
@@ -307,7 +307,7 @@ impl<A: Application> World<A> {
 
     fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
         let process = self.host(node).process.take()?;
-        self.marks.note_all(Mark::ReadByLease, process.reads_by_lease());
+        self.marks.hit_many(Mark::ReadByLease, process.reads_by_lease());
         self.trace.draw(|picture| picture.ended(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);

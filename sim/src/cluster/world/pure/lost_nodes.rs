@@ -22,7 +22,7 @@ impl<A: Application> World<A> {
     pub(super) fn bring_back(&mut self, survivor: u64, held: &Durable) {
         let has_lineage = has_lineage_in(held, LogIndex::new(u64::MAX));
         for node in 1..=self.scenario.shape.nodes {
-            if node == survivor || self.scenario.shape.succeeds(node) || !self.checkers.is_member(node) {
+            if node == survivor || self.scenario.shape.is_successor(node) || !self.checkers.is_member(node) {
                 continue;
             }
             let durable = self.host(node).disk.read_all(&owner(node));

@@ -101,7 +101,7 @@ impl<A: Application> World<A> {
         self.effects.count(window.id, FaultKind::WrongFounder);
         self.end_process(node, Cut::Killed);
         self.host(node).disk.empty();
-        self.checkers.disk_emptied(node);
+        self.checkers.on_disk_wiped(node);
         self.start(node);
     }
 
@@ -142,7 +142,7 @@ impl<A: Application> World<A> {
     /// Passes the calls that a node has made to a state on disk to the checkers.
     pub(super) fn record_database_changes(&mut self, node: u64) {
         if let Some(machine) = self.hosts[super::index_of(node)].node() {
-            self.checkers.changed(self.roster.id(node), machine);
+            self.checkers.record_database_calls(self.roster.id(node), machine);
         }
     }
 

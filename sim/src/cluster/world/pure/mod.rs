@@ -85,7 +85,7 @@ use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::releases::Release;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::storage::offline::OfflineBackup;
-use crate::cluster::workload::stage::WorldHandle;
+use crate::cluster::workload::actor::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::kit::faults::{Effects, NetworkFaults};
 use crate::kit::runtime::MILLISECOND;
@@ -254,7 +254,7 @@ impl<A: Application> World<A> {
 
     /// Replaces every running node by a copy that is decoded from its encoded image. The copy must behave the same,
     /// down to each record of the trace. Returns the total length of the images in bytes.
-    pub fn write_nodes_down(&mut self) -> usize {
+    pub fn round_trip_nodes(&mut self) -> usize {
         let _knobs = self.knobs.enter();
         let processes =
             self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
@@ -309,7 +309,7 @@ impl<A: Application> World<A> {
         debug_assert!(at >= self.now, "time goes forward");
         self.now = at;
         self.events += 1;
-        self.checkers.note_time(at);
+        self.checkers.set_time(at);
         let _knobs = self.knobs.enter();
         self.dispatch(event);
         true
@@ -336,7 +336,7 @@ impl<A: Application> World<A> {
             records: self.trace.records(),
             hash: self.trace.hash(),
             undecided: self.undecided,
-            forgiven: self.checkers.has_forgiven(),
+            forgiven: self.checkers.has_stopped_checking(),
             violation: self.checkers.violation().cloned(),
         }
     }

@@ -207,7 +207,7 @@ impl<A: Application> World<A> {
             Some((self.roster.id(holder), host.node()?.read_lease(host.clock.local(self.now))?))
         };
         let leases: Vec<_> = (1..).zip(&self.hosts).filter_map(with_a_lease).collect();
-        self.checkers.elected(self.roster.id(node), term, &leases);
+        self.checkers.check_election_against_leases(self.roster.id(node), term, &leases);
     }
 
     /// Sets the timer for the next deadline of a node, unless it has halted or left.

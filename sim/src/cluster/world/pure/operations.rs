@@ -12,7 +12,7 @@ use super::event::Event;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::storage::offline::Held;
+use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
 use crate::cluster::world::identities::{node_id, owner};
@@ -48,7 +48,7 @@ impl<A: Application> World<A> {
             }
             Fault::SplitBrain { node } if self.can_spare(*node) => {
                 let window = self.scenario.faults[fault_index].clone();
-                self.checkers.splits(Duration::from_millis(window.begins + RESOLVED_AFTER));
+                self.checkers.on_split_brain(Duration::from_millis(window.begins + RESOLVED_AFTER));
                 self.replace_disk(*node, &window);
             }
             Fault::WrongFounder { .. } => {
@@ -131,7 +131,7 @@ impl<A: Application> World<A> {
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 match self.hosts[super::index_of(*node)].disk.back_up_as(binary, &owner(*node)) {
                     Some(Ok(copy)) => _ = self.backups.insert(fault_index, copy),
-                    Some(Err(error)) => self.checkers.cannot_operate(*node, &error),
+                    Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
                     None => self.checkers.exempt(Exemption::SurvivorLacksState),
                 }
                 self.start_soon(*node);
@@ -160,7 +160,7 @@ impl<A: Application> World<A> {
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
     fn lose_all_but(&mut self, survivor: u64) {
         for node in 1..=self.scenario.shape.nodes {
-            if node == survivor || self.scenario.shape.succeeds(node) {
+            if node == survivor || self.scenario.shape.is_successor(node) {
                 continue;
             }
             self.end_process(node, Cut::Killed);
@@ -176,7 +176,7 @@ impl<A: Application> World<A> {
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
+    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<SurvivorState, BackupError>) {
         let binary = Binary { app: &self.app, release: self.installed_release(node) };
         let disk = &mut self.hosts[super::index_of(node)].disk;
         let read = held.and_then(|held| {
@@ -186,11 +186,11 @@ impl<A: Application> World<A> {
             Ok((rows, held, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
                 self.bring_back(node, &held.durable);
-                self.checkers.adopts_rows(&self.app, rows, &durable);
-                self.checkers.continues_alone(node, &held, &durable);
+                self.checkers.adopt_rows(&self.app, rows, &durable);
+                self.checkers.on_recovery(node, &held, &durable);
                 self.start_soon(node);
             }
-            Err(error) => self.checkers.cannot_operate(node, &error),
+            Err(error) => self.checkers.on_operation_failure(node, &error),
         }
     }
 
@@ -211,11 +211,11 @@ impl<A: Application> World<A> {
         if window.fault.kind() == FaultKind::FounderDamaged {
             self.checkers.suspect(node);
             if let Err(error) = self.host(node).disk.quarantine() {
-                self.checkers.cannot_operate(node, &error.into());
+                self.checkers.on_operation_failure(node, &error.into());
             }
         } else {
             self.host(node).disk.empty();
-            self.checkers.disk_emptied(node);
+            self.checkers.on_disk_wiped(node);
         }
         self.effects.count(window.id, window.fault.kind());
         self.start_soon(node);
@@ -249,7 +249,7 @@ impl<A: Application> World<A> {
         self.roster.start(copy);
         self.cloned = Some(node);
         self.checkers.ignore(copy);
-        self.checkers.forgive(Exemption::ClonedHost);
+        self.checkers.stop_checking(Exemption::ClonedHost);
         self.start_soon(node);
         self.start_soon(copy);
     }

@@ -76,7 +76,7 @@ impl<A: Application> World<A> {
             is_work_done && all_run && !fetching.any(|node| present.contains(&node.status().node.value()));
         let is_idle = self.have_lost_nodes_stopped() && is_idle;
         self.decay_at_rest();
-        self.checkers.awaits_repair(self.unrepaired(&present));
+        self.checkers.set_unrepaired(self.unrepaired(&present));
         self.phases.can_end(
             &self.scenario.shape,
             self.now / MILLISECOND,
@@ -93,7 +93,7 @@ impl<A: Application> World<A> {
         self.undecided =
             self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.marks).is_err();
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        self.marks.note_all(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
+        self.marks.hit_many(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
     }
 
     fn compare_states(&mut self) {

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, advance, sleep_until};
 
 use super::event::{Attempt, FIRST_CLIENT};
-use crate::cluster::workload::stage::WorkloadEnvironment;
+use crate::cluster::workload::actor::WorkloadEnvironment;
 use crate::cluster::world::identities::{Holder, credentials, node_id};
 use crate::cluster::world::names::{Address, Names};
 

@@ -22,8 +22,8 @@ use super::program_runtime::{Outbox, Outcome, RequestQueues, Running, UnsentRequ
 use crate::cluster::app::Application;
 use crate::cluster::app::names::PROGRAMS;
 use crate::cluster::checkers::Rule;
+use crate::cluster::workload::actor::{WorkloadEnvironment, WorkloadEvent};
 use crate::cluster::workload::programs::Programs;
-use crate::cluster::workload::stage::{WorkloadEnvironment, WorkloadEvent};
 use crate::kit::runtime::MILLISECOND;
 
 /// Longest time between two turns, in milliseconds.
@@ -75,7 +75,7 @@ impl<A: Application> World<A> {
         let Some(mut programs) = self.programs.take_if(|programs| programs.due == now) else { return };
         self.workload.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
         let have_ended = programs.take_turn(now);
-        for event in self.workload.take_acts() {
+        for event in self.workload.take_events() {
             if let WorkloadEvent::BackedUp(file, report) = &event {
                 self.check_backup(file, report);
             }

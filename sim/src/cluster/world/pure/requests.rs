@@ -162,7 +162,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
         let Some(attempt) = process.requests.remove(&id) else { return };
         for answer in process.claims.of_reply(id, &reply) {
-            self.checkers.told(key, answer);
+            self.checkers.on_node_response(key, answer);
         }
         self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.request_id()));
         if attempt.is_local {

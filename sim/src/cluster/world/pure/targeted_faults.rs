@@ -80,7 +80,7 @@ impl<A: Application> World<A> {
                 continue;
             }
             self.effects.count(window.id, FaultKind::Strike);
-            self.marks.note(transition.into());
+            self.marks.hit(transition.into());
             match victim {
                 Victim::Node => self.cut_power_soon(host),
                 Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),

@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
             Err(error) => return self.on_start_refused(node, &error.to_string()),
         };
         self.checkers.started(node, &found);
-        self.checkers.understands(node, release.feature_level);
+        self.checkers.record_feature_level(node, release.feature_level);
         match release.start(config, seed, local, files, SEGMENT_BYTES) {
             Ok((released, turn)) => {
                 self.host(node).process = Some(Process::released(number, released, turn));
@@ -69,7 +69,7 @@ impl<A: Application> World<A> {
     /// Records that a node is too old to start. It starts again after its upgrade.
     pub(super) fn on_outdated(&mut self, node: u64) {
         reachable!(self.marks, Outdated);
-        self.checkers.outdated(self.roster.id(node));
+        self.checkers.on_outdated(self.roster.id(node));
     }
 
     /// Restarts a node with the other version, on the same disk.

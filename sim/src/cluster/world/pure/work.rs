@@ -35,7 +35,7 @@ const FIRST_REQUEST_ID: u64 = 1 << 59;
 impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
     pub(super) fn charge_effort(&mut self, node: u64, effort: u64) {
-        self.checkers.works(self.roster.id(node), effort);
+        self.checkers.check_effort(self.roster.id(node), effort);
         let unit = saturating_u64(effort::UNIT.as_nanos());
         let work_time = effort.saturating_mul(unit);
         let mut cost = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };

@@ -102,7 +102,7 @@ impl<A: Application> World<A> {
             self.finish_call(index, outcome);
             return self.run_worker(index, has_faults, is_over);
         }
-        if let Some(until) = self.scenario.shape.rests_until(Traffic::Log, now / MILLISECOND) {
+        if let Some(until) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
             worker.next_call_at = until * MILLISECOND;
         }
         if is_over {
@@ -114,8 +114,11 @@ impl<A: Application> World<A> {
         worker.ticket.operation += 1;
         // After the faults, each call must succeed. Before, some programs have a short timeout.
         let has_short_timeout = has_faults && worker.rng.chance(1, 8);
-        let usual_timeout =
-            if has_faults { self.scenario.shape.patience } else { self.scenario.shape.calm_patience() };
+        let usual_timeout = if has_faults {
+            self.scenario.shape.patience
+        } else {
+            self.scenario.shape.timeout_after_faults()
+        };
         let timeout_millis = if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout };
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
@@ -201,7 +204,7 @@ impl<A: Application> World<A> {
         }
         self.history.end(ticket, now, outcome);
         if let Some(operation) = self.history.find(ticket) {
-            self.checkers.called(operation.into());
+            self.checkers.on_call(operation.into());
         }
     }
 }

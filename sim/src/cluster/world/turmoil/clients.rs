@@ -16,10 +16,10 @@ use super::renewal::Renewals;
 use super::shared::{Enrolled, Shared};
 use super::worker::Worker;
 use crate::cluster::scenario::Scenario;
+use crate::cluster::workload::actor::{Actor, WorkloadEnvironment};
 use crate::cluster::workload::programs::Programs;
-use crate::cluster::workload::stage::{Actor, WorkloadEnvironment};
 use crate::cluster::world::hosts::net::NetworkState;
-use crate::cluster::world::hosts::pause::Turnstile;
+use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::identities::{Holder, cluster};
 use crate::cluster::world::names::Names;
@@ -28,7 +28,7 @@ use crate::kit::quic::tls::key_pair;
 
 /// Opens clients on the host of the clients.
 struct ClientHost {
-    wires: NetworkState,
+    network: NetworkState,
     renewals: Renewals,
     /// Addresses at which clients look for nodes.
     addresses: Vec<PeerName>,
@@ -38,7 +38,7 @@ struct ClientHost {
 impl WorkloadEnvironment for ClientHost {
     fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
         let environment =
-            self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default()).expect("a port is free");
+            self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default()).expect("a port is free");
         let config = ClientConfig {
             addresses: only.map_or_else(|| self.addresses.clone(), |only| vec![only]),
             timeout,
@@ -52,7 +52,7 @@ impl WorkloadEnvironment for ClientHost {
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
-        let environment = self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default());
+        let environment = self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default());
         let enrolled = Arc::clone(&self.enrolled);
         Box::pin(async move {
             let (pair, key) = key_pair(seed)?;
@@ -71,10 +71,10 @@ pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
 }
 
 fn client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
-    let wires = shared.site.wires.clone();
+    let network = shared.site.network.clone();
     let renewals = shared.renewals;
     let enrolled = shared.enrolled.clone();
-    Arc::new(ClientHost { wires, renewals, addresses, enrolled })
+    Arc::new(ClientHost { network, renewals, addresses, enrolled })
 }
 
 /// Runs all clients until their work is done.
@@ -95,7 +95,7 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
         let short_timeout_client = host.client(Caller::Client, Duration::from_millis(shape.patience), seed);
         let long_timeout_client = host.client(
             Caller::Client,
-            Duration::from_millis(shape.calm_patience()),
+            Duration::from_millis(shape.timeout_after_faults()),
             seed.child("patient", 0),
         );
         let app = app.clone();
@@ -109,7 +109,8 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     }
     if shape.has_noisy_neighbor {
         let actor = workload.actor(&host, seed);
-        tasks.spawn(Neighbor { actor, wires: shared.site.wires.clone(), renewals: shared.renewals }.run());
+        tasks
+            .spawn(Neighbor { actor, network: shared.site.network.clone(), renewals: shared.renewals }.run());
     }
     while let Some(ended) = tasks.join_next().await {
         ended?;

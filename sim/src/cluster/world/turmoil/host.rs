@@ -70,7 +70,7 @@ pub(super) async fn run_node(
             Exit::Refused(refusal) if !has_disk_fault => {
                 let mut roster = lock(&shared.roster);
                 roster.retire(host);
-                lock(&shared.site.checkers).refuses_to_start(roster.id(host), &refusal);
+                lock(&shared.site.checkers).on_start_refused(roster.id(host), &refusal);
             }
             Exit::Failed(failure) | Exit::Refused(failure) => {
                 tracing::debug!(host, failure, "the process ended")
@@ -89,9 +89,9 @@ pub(super) async fn run_node(
 /// Returns the configuration with which a node starts at this time.
 fn config_of(shared: &Shared, host: u64) -> Config {
     let roster = lock(&shared.roster);
-    let names = *lock(&shared.site.wires.names);
+    let names = *lock(&shared.site.network.names);
     let features = roster.features(host, sim_millis());
-    lock(&shared.site.checkers).understands(roster.id(host), features);
+    lock(&shared.site.checkers).record_feature_level(roster.id(host), features);
     let mut config =
         roster.config(host, features, names, SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT));
     // Reconnecting takes longer here than in the pure world.
@@ -208,13 +208,13 @@ fn open_machine(
     let node = lock(&shared.roster).id(host);
     let mut checkers = lock(&shared.site.checkers);
     if opened.is_err() && database.image().is_empty() {
-        checkers.database_changed(node);
+        checkers.on_database_replaced(node);
     }
     let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
     // The survivor of a forced recovery has yet to repeat its calls.
     match Contents::of(&machine) {
-        Some(_) if checkers.has_gone_on_alone() => checkers.exempt(Exemption::UncheckedCopy),
-        Some(found) => checkers.found_database(&shared.app, node, &found),
+        Some(_) if checkers.has_recovered_by_force() => checkers.exempt(Exemption::UncheckedCopy),
+        Some(found) => checkers.check_database(&shared.app, node, &found),
         None => {}
     }
     let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
@@ -247,10 +247,12 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
         RaftNodeError::Launch(LaunchError::Start(error)) => match error {
             StartError::Removed => return Exit::Removed,
             // The supervisor restarts the node until it starts with the later version.
-            StartError::Outdated(_) => checkers.outdated(roster.id(host)),
-            StartError::OtherRules(_) => {
-                checkers.lacks_rules(roster.id(host), roster.was_downgraded(host, sim_millis()), &text)
-            }
+            StartError::Outdated(_) => checkers.on_outdated(roster.id(host)),
+            StartError::OtherRules(_) => checkers.on_unsupported_rules(
+                roster.id(host),
+                roster.was_downgraded(host, sim_millis()),
+                &text,
+            ),
             StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
             _ => return Exit::Refused(text),
         },

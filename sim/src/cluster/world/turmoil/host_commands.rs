@@ -6,7 +6,7 @@ use turmoil::Sim;
 use super::run::Run;
 use super::shared::host_name;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::workload::stage::HostCommand;
+use crate::cluster::workload::actor::HostCommand;
 use crate::kit::faults::Fault;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
@@ -14,8 +14,8 @@ use crate::reachable;
 impl Run {
     /// Takes what the programs have reported in the last tick, and shows them the next one.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
-        lock(&self.shared.site.checkers).note_time_of_leases(self.now * MILLISECOND);
-        for event in self.shared.workload.take_acts() {
+        lock(&self.shared.site.checkers).set_time_without_ages(self.now * MILLISECOND);
+        for event in self.shared.workload.take_events() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
             let command = event.record(
                 &mut lock(&self.shared.site.checkers),
@@ -64,7 +64,7 @@ impl Run {
         let id = lock(&roster).id(host);
         match command {
             HostCommand::Stop => {
-                lock(&self.shared.site.checkers).operator_stops(id);
+                lock(&self.shared.site.checkers).on_operator_stop(id);
                 lock(&roster).stop(host);
                 if let Some(stop) = lock(&self.installation(host).stop).upgrade() {
                     stop.notify_one();
@@ -84,7 +84,7 @@ impl Run {
                 lock(&roster).stop(host);
                 self.crash(sim, host, Cut::Killed);
                 lock(&self.hardware(host).disk).empty();
-                lock(&self.shared.site.checkers).operator_wipes(id, is_planned);
+                lock(&self.shared.site.checkers).on_operator_wipe(id, is_planned);
                 sim.bounce(host_name(host));
             }
             HostCommand::Join(id, peers) => {

@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 
 use super::renewal::Renewals;
 use crate::cluster::checkers::Rule;
-use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
+use crate::cluster::workload::actor::{Actor, Phase, WorkloadEvent};
 use crate::cluster::world::hosts::net::NetworkState;
-use crate::cluster::world::hosts::pause::Turnstile;
+use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::identities::{authority, cluster};
 use crate::cluster::world::names::Names;
 
@@ -34,7 +34,7 @@ pub(super) const LIMITS: ConnectionLimits = ConnectionLimits {
 
 pub(super) struct Neighbor {
     pub(super) actor: Actor,
-    pub(super) wires: NetworkState,
+    pub(super) network: NetworkState,
     pub(super) renewals: Renewals,
 }
 
@@ -87,7 +87,7 @@ impl Neighbor {
         let mut calls = JoinSet::new();
         for _ in 0..count {
             let seed = Seed::new(self.actor.draw(Stream::draw));
-            let environment = self.wires.environment_at(ADDRESS, 0, seed, Turnstile::default());
+            let environment = self.network.environment_at(ADDRESS, 0, seed, PauseGate::default());
             let client = Client::open(&environment.expect("a port is free"), credentials, config.clone());
             let client = client.expect("the credentials are well-formed");
             for request in requests.iter().cloned() {

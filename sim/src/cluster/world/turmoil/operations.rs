@@ -7,7 +7,7 @@ use turmoil::Sim;
 use super::run::Run;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::storage::offline::Held;
+use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
@@ -18,11 +18,12 @@ use crate::kit::runtime::MILLISECOND;
 impl Run {
     /// Empties the data directory of each initial member that keeps the cluster from forming.
     pub(super) fn unblock_bootstrap(&mut self, sim: &mut Sim<'_>) {
-        let initial_members = lock(&self.shared.site.checkers).stuck_founders(&self.scenario.shape, self.now);
+        let initial_members =
+            lock(&self.shared.site.checkers).stuck_initial_members(&self.scenario.shape, self.now);
         for node in initial_members {
             self.crash(sim, node, Cut::Killed);
             lock(&self.hardware(node).disk).empty();
-            lock(&self.shared.site.checkers).disk_emptied(node);
+            lock(&self.shared.site.checkers).on_disk_wiped(node);
             self.restart_soon(node);
         }
     }
@@ -39,7 +40,7 @@ impl Run {
                 let copy = lock(&self.hardware(*node).disk).back_up_as(self.binary(*node), &owner(*node));
                 match copy {
                     Some(Ok(copy)) => self.operation.backup = Some(copy),
-                    Some(Err(error)) => lock(&self.shared.site.checkers).cannot_operate(*node, &error),
+                    Some(Err(error)) => lock(&self.shared.site.checkers).on_operation_failure(*node, &error),
                     None => lock(&self.shared.site.checkers).exempt(Exemption::SurvivorLacksState),
                 }
                 self.restart_soon(*node);
@@ -47,7 +48,7 @@ impl Run {
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
                 self.operation.initial_member_fault = Some(fault_index);
             }
-            Fault::TwoNames => lock(&self.shared.site.wires.names).use_aliases = true,
+            Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
                     self.crash(sim, node, Cut::Killed);
@@ -64,7 +65,7 @@ impl Run {
             Fault::Recovery { node } if self.operation.has_begun => {
                 self.crash(sim, *node, Cut::Killed);
                 if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
-                    return lock(&self.shared.site.checkers).forgive(Exemption::SurvivorLacksState);
+                    return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
                 let held = lock(&self.hardware(*node).disk).recover(&owner(*node), wall);
                 self.continue_alone(*node, window, held);
@@ -83,11 +84,11 @@ impl Run {
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.operation.initial_member_fault = None;
-                lock(&self.shared.site.checkers).founder_was_reachable(*node);
+                lock(&self.shared.site.checkers).check_no_second_bootstrap(*node);
             }
-            Fault::TwoNames => lock(&self.shared.site.wires.names).use_aliases = false,
+            Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = false,
             Fault::Relocation => {
-                lock(&self.shared.site.wires.names).have_moved = true;
+                lock(&self.shared.site.network.names).have_moved = true;
                 lock(&self.shared.site.node_faults).count_operation(FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
                     self.restart_soon(node);
@@ -119,11 +120,11 @@ impl Run {
             lock(&self.shared.site.checkers).suspect(node);
             let quarantine = lock(&self.hardware(node).disk).quarantine();
             if let Err(error) = quarantine {
-                lock(&self.shared.site.checkers).cannot_operate(node, &error.into());
+                lock(&self.shared.site.checkers).on_operation_failure(node, &error.into());
             }
         } else {
             lock(&self.hardware(node).disk).empty();
-            lock(&self.shared.site.checkers).disk_emptied(node);
+            lock(&self.shared.site.checkers).on_disk_wiped(node);
         }
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
         // This is the worst case: with a new key, the initial member cannot reset the connections that its peers still use.
@@ -139,14 +140,14 @@ impl Run {
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
     fn lose_all_but(&mut self, sim: &mut Sim<'_>, node: u64) {
         let shape = self.scenario.shape.clone();
-        for other in (1..=shape.nodes).filter(|other| *other != node && !shape.succeeds(*other)) {
+        for other in (1..=shape.nodes).filter(|other| *other != node && !shape.is_successor(*other)) {
             self.crash(sim, other, Cut::Killed);
             lock(&self.shared.roster).retire(other);
         }
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
+    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<SurvivorState, BackupError>) {
         let read = held.and_then(|held| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
@@ -155,11 +156,11 @@ impl Run {
         match read {
             Ok((rows, held, durable)) => {
                 lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
-                lock(&self.shared.site.checkers).adopts_rows(&self.shared.app, rows, &durable);
-                lock(&self.shared.site.checkers).continues_alone(node, &held, &durable);
+                lock(&self.shared.site.checkers).adopt_rows(&self.shared.app, rows, &durable);
+                lock(&self.shared.site.checkers).on_recovery(node, &held, &durable);
                 self.restart_soon(node);
             }
-            Err(error) => lock(&self.shared.site.checkers).cannot_operate(node, &error),
+            Err(error) => lock(&self.shared.site.checkers).on_operation_failure(node, &error),
         }
     }
 }

@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::shared::Shared;
-use crate::cluster::workload::stage::Phase;
+use crate::cluster::workload::actor::Phase;
 use crate::cluster::world::flights::Flights;
 
 /// An observer of one process.

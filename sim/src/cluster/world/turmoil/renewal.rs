@@ -12,7 +12,7 @@ use rivven_cluster::time::WALL_ORIGIN_UNIX;
 use crate::cluster::app::names::PROGRAMS;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::world::hosts::clock::{WALL, sim_millis};
+use crate::cluster::world::hosts::clock::{WALL_START_SECONDS, sim_millis};
 use crate::cluster::world::identities::{Holder, authority, cluster, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
@@ -62,7 +62,9 @@ impl Renewals {
             None => credentials(holder, issuer),
             Some(expiry) => {
                 let expiry = UNIX_EPOCH
-                    + Duration::from_secs(WALL_ORIGIN_UNIX + WALL + expiry / 1000 + holder.certificate);
+                    + Duration::from_secs(
+                        WALL_ORIGIN_UNIX + WALL_START_SECONDS + expiry / 1000 + holder.certificate,
+                    );
                 authority(issuer).issue_named(holder.principal, cluster(), expiry).expect("a valid identity")
             }
         };

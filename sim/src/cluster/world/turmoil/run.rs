@@ -20,8 +20,8 @@ use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{Shape, Store};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::OfflineBackup;
+use crate::cluster::workload::actor::WorldHandle;
 use crate::cluster::workload::default_app::DefaultApp;
-use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::cluster::world::flights::Flights;
 use crate::cluster::world::hosts::hardware::Hardware;
@@ -178,10 +178,10 @@ impl Run {
             let shared = self.shared.clone();
             let host = host.clone();
             sim.host(host_name(number), move || run_node(shared.clone(), number, host.clone()));
-            self.shared.site.wires.place(sim.lookup(host_name(number)), Host(number));
+            self.shared.site.network.register_host(sim.lookup(host_name(number)), Host(number));
         }
         sim.client("clients", run_clients(self.shared.clone(), self.scenario.clone()));
-        self.shared.site.wires.place(sim.lookup("clients"), Host::CLIENTS);
+        self.shared.site.network.register_host(sim.lookup("clients"), Host::CLIENTS);
     }
 
     fn finish(&mut self) {
@@ -254,8 +254,8 @@ impl Run {
             Fault::DiskWiped { node } => {
                 self.crash(sim, *node, Cut::Killed);
                 let held = lock(&self.hardware(*node).disk).empty();
-                self.shared.site.wires.keep_old_address_until(*node, self.scenario.shape.faults_until);
-                lock(&self.shared.site.checkers).disk_emptied(*node);
+                self.shared.site.network.keep_old_address_until(*node, self.scenario.shape.faults_until);
+                lock(&self.shared.site.checkers).on_disk_wiped(*node);
                 if held {
                     self.count_effect(*node, kind);
                 }
@@ -264,7 +264,7 @@ impl Run {
                 self.crash(sim, *node, Cut::Killed);
                 let Some(image) = self.images.remove(&fault_index) else { return };
                 if lock(&self.hardware(*node).disk).replace(image) {
-                    lock(&self.shared.site.checkers).roll_back(*node);
+                    lock(&self.shared.site.checkers).on_disk_reverted(*node);
                     self.count_effect(*node, kind);
                 }
             }
@@ -272,7 +272,7 @@ impl Run {
                 self.crash(sim, *node, Cut::Killed);
                 let mut random = self.shared.site.seed.stream("bit rot", window.id);
                 if lock(&self.hardware(*node).disk).rot(&mut random) > 0 {
-                    lock(&self.shared.site.checkers).damaged(*node);
+                    lock(&self.shared.site.checkers).on_damage(*node);
                     self.count_effect(*node, kind);
                 }
             }
@@ -397,7 +397,7 @@ impl Run {
             records: trace.records(),
             hash: trace.hash(),
             undecided: self.undecided,
-            forgiven: checkers.has_forgiven(),
+            forgiven: checkers.has_stopped_checking(),
             violation: checkers.violation().cloned(),
         };
     }

@@ -11,9 +11,9 @@ use tokio::sync::Notify;
 
 use super::renewal::Renewals;
 use crate::cluster::app::history::History;
+use crate::cluster::workload::actor::WorldHandle;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::embedder::Past;
-use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::roster::Roster;

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use crate::cluster::app::history::{History, Outcome};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::actor::{Actor, Phase, WorkloadEvent};
 use crate::cluster::workload::default_app::DefaultApp;
-use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::kit::trace::{Record, Trace};
 

@@ -115,10 +115,10 @@ pub struct World {
     pub forges_ppm: u64,
     has_forged: bool,
     /// Events reported by members, as far as the filter below selects them.
-    pub told: Vec<ReportedEvent>,
+    pub reported_events: Vec<ReportedEvent>,
     /// Selects the reported events to keep; none by default. After a partition, ten thousand members report fifty
     /// million events.
-    pub keeps: fn(&Event) -> bool,
+    pub event_filter: fn(&Event) -> bool,
     /// Time of the first ping to a crashed member (first index) from each other member (second index).
     pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
     /// Whether all invariants and transitions are checked after each step.
@@ -190,8 +190,8 @@ impl World {
             ingress_loss_ppm: BTreeMap::new(),
             forges_ppm: 0,
             has_forged: false,
-            told: Vec::new(),
-            keeps: |_| false,
+            reported_events: Vec::new(),
+            event_filter: |_| false,
             pings_to_crashed: BTreeMap::new(),
             is_checked: false,
             last_known: SortedMap::new(),
@@ -308,7 +308,9 @@ impl World {
 
     /// Returns the kept reports that a member in one of these slots is dead.
     pub fn deaths(&self, slots: impl RangeBounds<usize>) -> impl Iterator<Item = &ReportedEvent> {
-        self.told.iter().filter(move |it| matches!(it.event, Event::Dead(id) if slots.contains(&slot_of(id))))
+        self.reported_events
+            .iter()
+            .filter(move |it| matches!(it.event, Event::Dead(id) if slots.contains(&slot_of(id))))
     }
 
     /// Returns a hash of all events so far.
@@ -342,7 +344,7 @@ impl World {
     }
 
     /// Passes an input to a member.
-    pub fn tell(&mut self, member: usize, input: Input) {
+    pub fn send_input(&mut self, member: usize, input: Input) {
         self.push(self.now, member, MemberEvent::Input(Box::new(input)));
     }
 
@@ -575,8 +577,8 @@ impl World {
                 if NARRATES.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
                 }
-                if (self.keeps)(&event) {
-                    self.told.push(ReportedEvent { at: self.now, member, event });
+                if (self.event_filter)(&event) {
+                    self.reported_events.push(ReportedEvent { at: self.now, member, event });
                 }
             }
         }
@@ -600,7 +602,7 @@ impl World {
         let other = self.path(member, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network.chance(self.setting.loss_ppm, 1_000_000);
         let latency = self.latency();
-        let fits = bytes.len() <= self.setting.longest;
+        let fits = bytes.len() <= self.setting.datagram_bytes_max;
         let from = self.slots[member].id;
         let Some(other) = other else { return };
         // Members reject a connection with their own certificate.

@@ -28,7 +28,7 @@ pub struct Setting {
     pub zones: usize,
     /// Maximum size of a datagram in bytes. Longer ones are lost on every path, as behind a tunnel with a smaller
     /// MTU.
-    pub longest: usize,
+    pub datagram_bytes_max: usize,
 }
 
 impl Setting {
@@ -45,7 +45,7 @@ impl Setting {
             is_warm: true,
             seeds: Vec::new(),
             zones: 1,
-            longest: usize::MAX,
+            datagram_bytes_max: usize::MAX,
         }
     }
 }

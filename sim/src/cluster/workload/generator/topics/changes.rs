@@ -15,16 +15,17 @@ use super::reads::look_up;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
 use crate::cluster::checkers::{State, When};
+use crate::cluster::workload::actor::{Actor, Phase};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
 use crate::cluster::workload::generator::caller::{CallResult, Caller};
-use crate::cluster::workload::stage::{Actor, Phase};
 
 /// Makes a change, until all nodes are healed.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the manager has no method for the others")]
 pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     // Thousands of partitions take longer to settle.
-    let settles = actor.shape().is_crowded() && actor.millis_elapsed() >= actor.shape().faults_until / 2;
+    let settles =
+        actor.shape().has_many_partitions() && actor.millis_elapsed() >= actor.shape().faults_until / 2;
     if settles || actor.phase() >= Phase::Healed {
         return None;
     }
@@ -333,13 +334,13 @@ fn name_of(manager: &PartitionManager, topic: TopicId) -> Option<String> {
 fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-    let are_up = active >= REPLICAS_MAX.min(to_usize(shape.founders()));
+    let are_up = active >= REPLICAS_MAX.min(to_usize(shape.initial_members()));
 
     actor.draw(|rng| match metadata.topic_named(FIRST_TOPIC) {
         None if are_up => create(metadata, FIRST_TOPIC.to_owned(), rng),
         None if rng.chance(4, 5) => None,
         None | Some(_) => {
-            if shape.is_crowded()
+            if shape.has_many_partitions()
                 && let Some(command) = create_large(metadata, shape.partitions)
             {
                 return Some(command);

@@ -12,8 +12,8 @@ use rivven_cluster::{Client, Consumer, PartitionManager};
 use tokio::time::timeout;
 
 use crate::cluster::checkers::{State, When};
+use crate::cluster::workload::actor::Actor;
 use crate::cluster::workload::generator::caller::{CallResult, Caller};
-use crate::cluster::workload::stage::Actor;
 use crate::cluster::world::identities::node_id;
 
 pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> CallResult {

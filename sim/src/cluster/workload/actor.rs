@@ -134,7 +134,7 @@ impl WorkloadEvent {
             WorkloadEvent::Told(response) => checkers.on_client_response(response),
             WorkloadEvent::Delivered(delivery) => checkers.on_delivery(delivery),
             WorkloadEvent::Violated(rule, description) => checkers.broken(rule, description),
-            WorkloadEvent::Called(report) => checkers.called(report),
+            WorkloadEvent::Called(report) => checkers.on_call(report),
             WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
             WorkloadEvent::Suspends(begins) => checkers.on_suspension(begins),
             WorkloadEvent::Health { began, health } => checkers.on_health_report(began, *health),
@@ -145,7 +145,7 @@ impl WorkloadEvent {
                 }
                 effects.count(id, kind);
             }
-            WorkloadEvent::Reached(mark) => marks.note(mark),
+            WorkloadEvent::Reached(mark) => marks.hit(mark),
             WorkloadEvent::Removes(nodes) => checkers.on_removal_request(&nodes),
             WorkloadEvent::Enrolled(node) => checkers.on_enroll(node),
             WorkloadEvent::BackupBegins => checkers.on_backup_start(),
@@ -251,7 +251,7 @@ impl WorldHandle {
     }
 
     /// Returns what the programs have reported since the last call.
-    pub(crate) fn take_acts(&self) -> Vec<WorkloadEvent> {
+    pub(crate) fn take_events(&self) -> Vec<WorkloadEvent> {
         core::mem::take(&mut lock(&self.0.state).events)
     }
 
@@ -402,7 +402,7 @@ impl Actor {
 
     /// Checks that the work is not over, and that this traffic does not pause.
     pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
-        !self.is_over() && self.shape().rests_until(traffic, self.millis_elapsed()).is_none()
+        !self.is_over() && self.shape().idle_until(traffic, self.millis_elapsed()).is_none()
     }
 
     /// Waits for a result, but not beyond the start of a phase.
@@ -427,7 +427,7 @@ impl Actor {
 
     /// Waits while this traffic pauses.
     pub(crate) async fn rest(&self, traffic: Traffic) {
-        if let Some(until) = self.shape().rests_until(traffic, self.millis_elapsed()) {
+        if let Some(until) = self.shape().idle_until(traffic, self.millis_elapsed()) {
             self.wait_until(until).await;
         }
     }
