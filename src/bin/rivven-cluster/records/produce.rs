@@ -183,22 +183,12 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     {
         eprintln!("no line contains the separator {separator:?}, so no record has a key");
     }
-    println!(
-        "{} written, to {}",
-        counted_are(tally.written, "record"),
-        counted(tally.used.len(), "partition")
-    );
+    tally.print();
     client.close();
     if let Some(Err(error)) = ended {
         return Err(Failure(format!("cannot read the input after line {number}: {error}")));
     }
-    match tally.failed {
-        0 => Ok(()),
-        failed => Err(Failure(format!(
-            "{failed} of {} failed, or may not have been written",
-            counted(number, "line")
-        ))),
-    }
+    tally.check(number)
 }
 
 async fn send(
@@ -225,6 +215,25 @@ struct Tally {
 }
 
 impl Tally {
+    fn print(&self) {
+        println!(
+            "{} written, to {}",
+            counted_are(self.written, "record"),
+            counted(self.used.len(), "partition")
+        );
+    }
+
+    /// Fails if any of so many lines has failed.
+    fn check(&self, lines: u64) -> Result<(), Failure> {
+        match self.failed {
+            0 => Ok(()),
+            failed => Err(Failure(format!(
+                "{failed} of {} failed, or may not have been written",
+                counted(lines, "line")
+            ))),
+        }
+    }
+
     fn record(&mut self, number: u64, result: Result<Written, String>) {
         match result {
             Ok(written) => {
