@@ -123,7 +123,13 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     nodes.run_in(&second, 2);
     nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(2));
 
-    // The former host of the restored node still has its files.
+    join_from_former_host(&mut nodes, &first, &token);
+}
+
+/// Joins the restored node in the directory `first` from its former host, which still has its files.
+fn join_from_former_host(nodes: &mut Nodes, first: &str, token: &str) {
+    let file = format!("{first}/node.yaml");
+    let member = nodes.address(4);
     let former = nodes.path("former");
     let own = nodes.address(3);
     fs::create_dir(&former).expect("it is ours");
