@@ -7,8 +7,7 @@
 
 use rivven_cluster::rng::Stream;
 
-use crate::cluster::storage::block_device::Cut;
-use crate::kit::faults::Fault;
+use crate::kit::faults::{Cut, Fault};
 
 /// The contents of a disk, and of the page cache above it. Copies are made often, so they share their bytes.
 pub trait Contents: Clone + Default {

@@ -15,10 +15,10 @@ use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 
-use crate::cluster::storage::block_device::{Cut, DiskFaults, Loss};
-use crate::cluster::storage::busy_disk::{BusyDisk, Contents};
+use crate::cluster::storage::busy_disk::{BusyDisk, Contents, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
+use crate::kit::faults::Cut;
 use crate::kit::runtime::choice::below;
 
 /// Error number of the system for data that a disk cannot read.

@@ -14,8 +14,9 @@ use bytes::Bytes;
 use rivven_cluster::rng::Stream;
 
 pub use super::content::{PAGE_BYTES, SECTOR_BYTES};
-use crate::cluster::storage::block_device::{Cut, Loss};
+use crate::cluster::storage::busy_disk::Loss;
 use crate::cluster::storage::content::Content;
+use crate::kit::faults::Cut;
 use crate::kit::runtime::choice::below;
 
 /// A file on a disk, with its cached pages.
