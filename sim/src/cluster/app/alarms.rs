@@ -8,15 +8,16 @@ use serde::{Deserialize, Serialize};
 
 /// Number of alarms that ring in one call. The others need further calls.
 const ALARMS_PER_CALL: usize = 2;
-/// One delay in this many sets a crowd of alarms in the same millisecond, for which a leader appends bursts of timers.
+/// One delay in this many sets several alarms in the same millisecond, for which a leader appends bursts of timers.
 const BURST_EVERY: u128 = 8;
+/// Number of alarms in such a burst.
 const BURST_ALARMS: u64 = 20;
 
 /// Alarms that clients have set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Alarms {
     pending: BTreeSet<Duration>,
-    /// Sum of the log indexes at which alarms have rung. It differs between nodes that were called at other ones.
+    /// Sum of the log indexes at which alarms have rung. It differs between nodes whose timers fire at different indexes.
     rung: u64,
     /// Cluster time of the last alarm that was set or has rung.
     pub(crate) latest: Duration,
@@ -26,7 +27,8 @@ pub(crate) struct Alarms {
 impl Alarms {
     pub(crate) fn set(&mut self, context: &Context, delay: Duration) {
         self.latest = context.time;
-        let count = if delay.as_millis() % BURST_EVERY == 1 { BURST_ALARMS } else { 1 };
+        let is_burst = delay.as_millis() % BURST_EVERY == 1;
+        let count = if is_burst { BURST_ALARMS } else { 1 };
         self.pending.extend((0..count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
     }
 
@@ -36,7 +38,9 @@ impl Alarms {
 
     pub(crate) fn ring(&mut self, context: &Context) {
         let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
-        self.has_rung_early |= !is_due(self);
+        if !is_due(self) {
+            self.has_rung_early = true;
+        }
         self.latest = context.time;
         for _ in 0..ALARMS_PER_CALL {
             if is_due(self) {

@@ -16,6 +16,7 @@ use super::ticket::Ticket;
 use crate::cluster::storage::block_device::Device;
 use crate::kit::linearizability::RegisterCall;
 
+/// Any application, behind a trait object.
 #[derive(Clone)]
 pub(crate) struct Erased<'a>(Rc<dyn AnyApplication<'a> + 'a>);
 
@@ -40,6 +41,7 @@ macro_rules! untyped_methods {
     };
 }
 
+/// Declares one method, or with `=> target` defines it as a call of the same method of the target.
 macro_rules! method {
     ($self:ident, $method:ident($($name:ident: $type:ty),*) -> $result:ty) => {
         fn $method(&$self $(, $name: $type)*) -> $result;
@@ -89,6 +91,7 @@ impl<'a> Application for Erased<'a> {
     }
 }
 
+/// The dyn-compatible form of [`Application`].
 trait AnyApplication<'a> {
     untyped_methods!(self);
     fn machine(&self) -> Machine<'a>;
@@ -122,6 +125,7 @@ impl<'a, A: Application + 'a> AnyApplication<'a> for Rc<A> {
     }
 }
 
+/// A state machine or a client's memory, with the application that knows its type.
 #[derive(Clone)]
 struct WithApp<A, T> {
     app: Rc<A>,
@@ -151,6 +155,7 @@ impl DerefMut for CheckedMachine<'_> {
     }
 }
 
+/// A state machine of any application.
 trait AnyMachine<'a> {
     fn get(&self) -> &(dyn StateMachine + 'a);
     fn get_mut(&mut self) -> &mut (dyn StateMachine + 'a);
@@ -171,6 +176,7 @@ impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
     }
 }
 
+/// The memory of a client of any application.
 pub(crate) trait AnyMemory<'a> {
     fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call;
     fn told(&mut self, call: &Call, answer: &[u8]);

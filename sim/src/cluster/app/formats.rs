@@ -24,14 +24,15 @@ pub(crate) const UNMODELLED: &str = "atomic key";
 /// Format of the opaque batches. Their bytes are encoded records.
 pub(crate) const FORMAT: u8 = 7;
 
-/// Name of the group.
+/// Name of the consumer group.
 pub(crate) const GROUP: &str = "workers";
 
 /// Checks whether a command is a transaction of this workload that the model executes.
 pub fn is_transaction(command: &[u8]) -> bool {
-    command.first() == Some(&TRANSACTION)
-        && Ticket::unwrap(command).is_none()
-        && !command.windows(UNMODELLED.len()).any(|part| part == UNMODELLED.as_bytes())
+    let mentions_unmodelled_key =
+        || command.windows(UNMODELLED.len()).any(|part| part == UNMODELLED.as_bytes());
+    // The command of an application's client has a ticket, whose first byte may look like the tag.
+    command.first() == Some(&TRANSACTION) && Ticket::unwrap(command).is_none() && !mentions_unmodelled_key()
 }
 
 /// Checks whether a key of the store is that of an account.
@@ -59,7 +60,7 @@ pub(crate) fn origin_of(value: &[u8]) -> Option<(u64, u64)> {
     Some((producer.parse().ok()?, number.parse().ok()?))
 }
 
-/// Decodes the bytes of a batch of either kind.
+/// Decodes the bytes of a batch, whether it is opaque or not.
 pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
     let encoded = match OpaqueBatch::decode(bytes).ok()? {
         Some(batch) => batch.bytes,

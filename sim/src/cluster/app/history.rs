@@ -72,6 +72,7 @@ pub struct Counts {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
+    /// Index of each call in `operations`.
     positions: SortedMap<Ticket, usize>,
 }
 
@@ -137,9 +138,11 @@ struct Line {
     key: String,
     value: serde_json::Value,
     result: serde_json::Value,
+    /// Times of the call and of its return, in nanoseconds.
     call: u64,
     r#return: Option<u64>,
     outcome: &'static str,
+    /// Log index of an acknowledged call.
     position: Option<u64>,
 }
 
@@ -151,7 +154,10 @@ impl Line {
             Outcome::Unknown => (None, None, "unknown"),
         };
         let call = app.register(&operation.call, answer.map(|answer| &answer[..]));
-        let (op, key, value, result) = call.map_or_else(|| hex_fields(operation, answer), register_fields);
+        let OperationFields { op, key, value, result } = match call {
+            Some(register_call) => register_fields(register_call),
+            None => hex_fields(operation, answer),
+        };
         Line {
             client: operation.ticket.client,
             op,
@@ -166,16 +172,30 @@ impl Line {
     }
 }
 
-type OperationFields = (&'static str, String, serde_json::Value, serde_json::Value);
+/// The fields of a [`Line`] that say what a call did.
+struct OperationFields {
+    op: &'static str,
+    key: String,
+    value: serde_json::Value,
+    result: serde_json::Value,
+}
 
 fn register_fields(call: RegisterCall) -> OperationFields {
     use serde_json::Value::Null;
+    let key = call.key;
     match call.action {
-        RegisterAction::Read { found } => ("read", call.key, Null, found.flatten().into()),
-        RegisterAction::Write { value } => ("write", call.key, value.into(), Null),
-        RegisterAction::CompareAndSet { expected, value, stored } => {
-            ("cas", call.key, serde_json::json!([expected, value]), stored.into())
+        RegisterAction::Read { found } => {
+            OperationFields { op: "read", key, value: Null, result: found.flatten().into() }
         }
+        RegisterAction::Write { value } => {
+            OperationFields { op: "write", key, value: value.into(), result: Null }
+        }
+        RegisterAction::CompareAndSet { expected, value, stored } => OperationFields {
+            op: "cas",
+            key,
+            value: serde_json::json!([expected, value]),
+            result: stored.into(),
+        },
     }
 }
 
@@ -186,7 +206,7 @@ fn hex_fields(operation: &Operation, answer: Option<&Bytes>) -> OperationFields 
         Call::Command(_) => "command",
         Call::Query(_) => "query",
     };
-    (name, String::new(), hex(operation.call.bytes()).into(), result)
+    OperationFields { op: name, key: String::new(), value: hex(operation.call.bytes()).into(), result }
 }
 
 #[cfg(test)]

@@ -61,12 +61,12 @@ impl<const RELEASE: u16> Default for Ledger<RELEASE> {
 /// Whether the state can be decoded from its snapshot. It only ever moves to a later variant.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Encoding {
-    /// It can.
+    /// The state can be decoded.
     #[default]
     Sound,
-    /// It cannot.
+    /// Decoding fails, or yields another state.
     Garbled,
-    /// It can again.
+    /// The state can be decoded again.
     Repaired,
 }
 
@@ -261,7 +261,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
-        let first = |(deposited, encoding, balances)| Ledger {
+        let from_version_1 = |(deposited, encoding, balances)| Ledger {
             balances,
             deposited,
             encoding,
@@ -269,17 +269,18 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             ..Ledger::default()
         };
         let decoded = match version {
-            1 => codec::decode_state(state).map(first),
+            1 => codec::decode_state(state).map(from_version_1),
             _ if version <= RELEASE => codec::decode_state(state),
             _ => return Err(RestoreError(format!("release {RELEASE} cannot read version {version}"))),
         };
         let ledger = decoded.map_err(|error| RestoreError(error.to_string()))?;
         match ledger.encoding {
             Encoding::Sound | Encoding::Repaired => Ok(ledger),
+            // Half of the garbled states fail to decode.
             Encoding::Garbled if ledger.deposited.is_multiple_of(2) => {
                 Err(RestoreError("it is garbled".to_owned()))
             }
-            // It decodes, but to another value.
+            // The others decode, but to another value.
             Encoding::Garbled => Ok(Ledger { encoding: Encoding::Sound, ..ledger }),
         }
     }

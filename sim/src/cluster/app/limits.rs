@@ -11,19 +11,28 @@ use rivven_cluster::knobs::Knobs;
 pub(crate) struct LimitsByIndex {
     /// The highest index that any replica has applied.
     applied: LogIndex,
-    /// The limits, each with the index after which it applies, in ascending order.
-    changes: Vec<(LogIndex, Knobs)>,
+    /// In ascending order of their indexes.
+    changes: Vec<LimitChange>,
+}
+
+/// Limits that apply to the entries after an index.
+struct LimitChange {
+    after: LogIndex,
+    limits: Knobs,
 }
 
 impl LimitsByIndex {
     /// Sets the limits of all entries that no replica has applied yet.
     pub(crate) fn change(&mut self, limits: Knobs) {
-        self.changes.push((self.applied, limits));
+        self.changes.push(LimitChange { after: self.applied, limits });
     }
 
-    /// Returns the limits under which a replica applies an entry.
+    /// Records that a replica applies an entry, and returns the limits for that entry.
     pub(super) fn at(&mut self, index: LogIndex) -> Knobs {
         self.applied = self.applied.max(index);
-        self.changes.iter().rfind(|(after, _)| *after < index).map(|(_, limits)| *limits).unwrap_or_default()
+        match self.changes.iter().rfind(|change| change.after < index) {
+            Some(change) => change.limits,
+            None => Knobs::default(),
+        }
     }
 }

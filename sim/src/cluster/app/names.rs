@@ -5,7 +5,7 @@ use rivven_cluster::kv::SYSTEM_PREFIX;
 
 use super::ledger::LEDGER;
 
-/// Name of the client of the other programs, which is restricted to all that they need.
+/// Client name of all programs except the tenants, in a run that restricts them to [`grants_of_programs`].
 pub(crate) const PROGRAMS: &str = "programs";
 
 /// A name that stands for every topic.
@@ -36,7 +36,7 @@ pub(crate) struct TenantKey {
     pub(crate) name: &'static str,
 }
 
-/// Returns the grants that the other programs need.
+/// Returns the grants that all programs except the tenants need.
 pub(crate) fn grants_of_programs() -> Vec<Grant> {
     let mut grants = Grant::all(Access::Write, "");
     grants.retain(|grant| grant.resource != Resource::Custom);

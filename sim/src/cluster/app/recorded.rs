@@ -230,6 +230,7 @@ impl<M> Recorded<M> {
         self.condition.get().blocked_in
     }
 
+    /// Records the place of the first call that the node's task makes although the state machine is offloaded.
     #[track_caller]
     fn track_call(&self) {
         let location = Location::caller();
@@ -294,6 +295,34 @@ impl<M: StateMachine> Recorded<M> {
     fn optional<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> T {
         if self.has_default_methods { call(&Required(&self.machine)) } else { call(&self.machine) }
     }
+
+    /// Returns a wrong result for the [`probe`], or changes the state silently and returns the correct `answer`.
+    fn diverge_at_probe(
+        &mut self,
+        context: &Context,
+        answer: Bytes,
+        wrong_count: u64,
+    ) -> Result<Bytes, ApplyError> {
+        if let Some(stored) = self.machine.stored()
+            && let Some(silent) = self.silent.get_mut()
+        {
+            // The database gets its commands without the prefix that separates them from those of the key-value store.
+            let bare_command = silent.strip_prefix(&own_command(&[])[..]).unwrap_or(silent);
+            let has_tampered = stored.tamper(context, bare_command);
+            if has_tampered {
+                self.wrong_results.set(Some(wrong_count + 1));
+            }
+            return Ok(answer);
+        }
+        self.wrong_results.set(Some(wrong_count + 1));
+        match self.silent.get_mut() {
+            Some(silent) => {
+                self.machine.try_apply(context, silent)?;
+                Ok(answer)
+            }
+            None => Ok(Bytes::from_static(b"wrong")),
+        }
+    }
 }
 
 impl<M: StateMachine> StateMachine for Recorded<M> {
@@ -323,6 +352,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         self.track_call();
         if self.condition.get().is_poisoned && command == poison() {
+            // Half of the failures are errors, and half are panics.
             if context.index.value().is_multiple_of(2) {
                 return Err(ApplyError::new(INJECTED));
             }
@@ -340,24 +370,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             let command = Bytes::copy_from_slice(command);
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
-        let Some(count) = self.wrong_results.get() else { return Ok(answer) };
-        if command != probe() {
-            return Ok(answer);
-        }
-        if let Some(stored) = self.machine.stored()
-            && let Some(silent) = self.silent.get_mut()
-        {
-            let silent = silent.strip_prefix(&own_command(&[])[..]).unwrap_or(silent);
-            let has_tampered = stored.tamper(context, silent);
-            if has_tampered {
-                self.wrong_results.set(Some(count + 1));
-            }
-            return Ok(answer);
-        }
-        self.wrong_results.set(Some(count + 1));
-        match self.silent.get_mut() {
-            Some(silent) => self.machine.try_apply(context, silent).map(|_| answer),
-            None => Ok(Bytes::from_static(b"wrong")),
+        match self.wrong_results.get() {
+            Some(wrong_count) if command == probe() => self.diverge_at_probe(context, answer, wrong_count),
+            Some(_) | None => Ok(answer),
         }
     }
 

@@ -32,8 +32,8 @@ impl Ticket {
     pub fn unwrap(bytes: &[u8]) -> Option<(Ticket, &[u8])> {
         let (client, rest) = bytes.split_first_chunk::<8>()?;
         let (operation, command) = rest.split_first_chunk::<8>()?;
-        let client = u64::from_le_bytes(*client);
-        let operation = u64::from_le_bytes(*operation);
-        (client < CLIENTS_END).then_some((Ticket { client, operation }, command))
+        let ticket =
+            Ticket { client: u64::from_le_bytes(*client), operation: u64::from_le_bytes(*operation) };
+        (ticket.client < CLIENTS_END).then_some((ticket, command))
     }
 }

@@ -13,8 +13,11 @@ use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 3000;
-/// Capacity of the disk of a database, and of one that clients fill, in bytes.
+/// The faults of the random bursts have IDs below this one.
+const BURST_IDS_END: u64 = 1000;
+/// Capacity of the disk of a database, in bytes.
 const CAPACITY: u64 = 32 * 1024 * 1024;
+/// Capacity of a disk that clients fill, in bytes.
 const SMALL_CAPACITY: u64 = 4 * 1024 * 1024;
 
 /// Decides whether the built-in ledger is on disk, and with which limits.
@@ -26,8 +29,8 @@ pub fn add_database(
     faults: &mut Vec<Window>,
 ) {
     // Only a snapshot in memory can be unreadable.
-    let is_in_memory = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
-    let is_in_memory = is_in_memory || shape.has_default_methods || shape.program == Program::Map;
+    let has_unreadable_state = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
+    let is_in_memory = has_unreadable_state || shape.has_default_methods || shape.program == Program::Map;
     // Few runs lose their quorum, and a database makes that much harder.
     let thirds = if faults.iter().any(is_loss) { 2 } else { 1 };
     if !stream.chance(thirds, 3) || is_in_memory || shape.is_large() {
@@ -50,10 +53,11 @@ pub fn add_database(
     }
     shape.set_knob(Knob::BatchBytes, *pick(stream, &[1, 200, 60_000]));
     shape.set_knob(Knob::UnsyncedBytes, *pick(stream, &[1, 1, 500, 60_000]));
-    let is_plain = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb)
-        && faults.iter().all(|window| {
-            !window.fault.kind().is_operation() || window.fault.kind() == FaultKind::SlowMachine
-        });
+    let has_operation = faults
+        .iter()
+        .map(|window| window.fault.kind())
+        .any(|kind| kind.is_operation() && kind != FaultKind::SlowMachine);
+    let is_plain = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb) && !has_operation;
     let can_replace_databases = world == WorldKind::Pure && is_plain && shape.initial_members() >= 3;
     if !can_replace_databases || stream.chance(1, 3) {
         return;
@@ -61,7 +65,7 @@ pub fn add_database(
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
     plan.remove_node_losses();
     for _ in 0..2 {
-        let node = plan.stream.between(1, plan.shape.nodes + 1);
+        let node = plan.random_node();
         let (begins, ends) = plan.random_period(4000);
         let substitute = *pick(plan.stream, &[Substitute::Empty, Substitute::Stale, Substitute::Foreign]);
         plan.add(begins, ends, Fault::WrongDatabase { node, by: substitute });
@@ -93,8 +97,9 @@ pub fn add_scarcity(
         shape.snapshot_part_bytes = 16 * 1024;
     }
     shape.on_disk = Some(limits);
-    // Faults with higher IDs need a calm cluster.
-    if kind == Kind::Short && limits.journal_bytes == 0 && faults.iter().all(|window| window.id < 1000) {
+    // The faults that were added after the random bursts need a calm cluster.
+    let has_only_bursts = faults.iter().all(|window| window.id < BURST_IDS_END);
+    if kind == Kind::Short && limits.journal_bytes == 0 && has_only_bursts {
         Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).stall_fetch();
     }
     if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
@@ -111,7 +116,7 @@ fn is_loss(window: &Window) -> bool {
 impl Plan<'_> {
     /// Cuts a node off in the middle of a fetch, for as long as the faults last.
     fn stall_fetch(&mut self) {
-        let node = self.stream.between(1, self.shape.nodes + 1);
+        let node = self.random_node();
         let at = 4500;
         if self.shape.nodes >= 3 && at < self.shape.faults_until {
             self.fetch_at(node, at);

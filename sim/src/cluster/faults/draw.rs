@@ -52,7 +52,13 @@ impl FaultKind {
     pub fn fits(self, world: WorldKind, shape: &Shape) -> bool {
         let has_files = world == WorldKind::Turmoil || shape.store != Store::Batches;
         let has_segments = shape.store == Store::Segments;
-        (has_files || !self.needs_blocks()) && (has_segments || !self.needs_segments()) && self.is_of(world)
+        if self.needs_blocks() && !has_files {
+            return false;
+        }
+        if self.needs_segments() && !has_segments {
+            return false;
+        }
+        self.is_of(world)
     }
 }
 

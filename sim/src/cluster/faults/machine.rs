@@ -28,7 +28,8 @@ pub fn add_machine(
 ) {
     // Only a state machine that verifies its snapshots notices that they are unreadable.
     let verifies = faults.iter().any(|window| window.fault == Fault::UnreadableState);
-    shape.has_default_methods = shape.has_defaults || (stream.chance(1, 6) && !verifies && !shape.is_large());
+    let may_omit_methods = !verifies && !shape.is_large();
+    shape.has_default_methods = shape.has_defaults || (stream.chance(1, 6) && may_omit_methods);
     shape.offloads = stream.chance(1, 2) || shape.has_default_methods;
     shape.sets_alarms = stream.chance(1, 2) && shape.program == Program::Ledger;
     if world != WorldKind::Pure || shape.is_large() {
@@ -57,7 +58,8 @@ impl Plan<'_> {
     /// Draws a period of up to `longest` milliseconds, after the cluster has formed and before the faults end.
     pub(super) fn random_period(&mut self, longest: u64) -> (u64, u64) {
         let begins = self.stream.between(FORMED_BY, self.shape.faults_until - 1500);
-        (begins, (begins + self.stream.between(1000, longest)).min(self.shape.faults_until - 1))
+        let ends = begins + self.stream.between(1000, longest);
+        (begins, ends.min(self.shape.faults_until - 1))
     }
 
     /// Slows the state machines of all nodes down, or those of some.
@@ -80,7 +82,7 @@ impl Plan<'_> {
 
     /// Lets a node miss so much that it needs a snapshot.
     fn failing_restore(&mut self) {
-        let node = self.stream.between(1, self.shape.nodes + 1);
+        let node = self.random_node();
         self.shape.snapshot_entries = self.shape.snapshot_entries.min(30);
         self.shape.retained_entries = self.shape.retained_entries.min(2);
         // The node waits for two seconds after the first failure, and for four after the second.
@@ -89,6 +91,7 @@ impl Plan<'_> {
         self.add(begins, begins + 5000, Fault::FailingRestore { node });
     }
 
+    /// Starts one initial member with another program or another state while the cluster forms.
     fn wrong_founder(&mut self) {
         if self.shape.initial_members() > 1 {
             self.remove_faults_in(0, FORMED_BY + 1000);

@@ -38,8 +38,9 @@ pub(super) const ALL_JOINED_BY: u64 = 14_000;
 const ALL_VOTE_WITHIN: u64 = 7000;
 /// Time after its start in which the initial member finds its cluster, or bootstraps another one, in milliseconds.
 const BOOTSTRAP_MILLIS: u64 = 6000;
-/// Longest time that a wall clock is wrong, in milliseconds, and its largest error, in seconds.
+/// Longest time that a wall clock is wrong, in milliseconds.
 const WRONG_CLOCK_MILLIS_MAX: u64 = 3500;
+/// Largest error of a wall clock, in seconds.
 const WALL_CLOCK_MAX: u64 = 250_000_000;
 
 /// Adds the operation of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)). Changes the shape if the operation
@@ -97,6 +98,11 @@ impl<'a> Plan<'a> {
         self.next_id += 1;
     }
 
+    /// Draws the ID of a node.
+    pub(super) fn random_node(&mut self) -> u64 {
+        self.stream.between(1, self.shape.nodes + 1)
+    }
+
     /// Ensures a minimum number of initial members.
     pub(super) fn ensure_initial_members(&mut self, min: u64) {
         let missing = min.saturating_sub(self.shape.initial_members());
@@ -116,7 +122,9 @@ impl<'a> Plan<'a> {
         let healed = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
-            !kind.damages() && !kind.takes_a_voter() && (window.begins < healed || kind.is_procedure())
+            let loses_node = kind.damages() || kind.takes_a_voter();
+            let begins_after_healing = window.begins >= healed && !kind.is_procedure();
+            !loses_node && !begins_after_healing
         });
     }
 
@@ -153,7 +161,7 @@ impl<'a> Plan<'a> {
         let begins = self.random_start(ALL_JOINED_BY, 22_000);
         let ends = begins + self.stream.between(500, 3000);
         self.remove_faults_in(begins - 500, ends + 2000);
-        let node = self.stream.between(1, self.shape.nodes + 1);
+        let node = self.random_node();
         self.add(begins, ends, Fault::Recovery { node });
         self.add_successors(node, ends);
     }
@@ -163,7 +171,8 @@ impl<'a> Plan<'a> {
         self.remove_node_losses();
         let begins = self.random_start(ALL_JOINED_BY, 20_000);
         let ends = begins + self.stream.between(2000, self.shape.faults_until / 4);
-        let node = self.stream.between(1, self.shape.nodes + 1);
+        let node = self.random_node();
+        // The node restarts a few times before it is backed up.
         let starts = self.stream.below(6);
         self.remove_faults_in(begins - 500 * (starts + 1), begins + 1000);
         self.remove_faults_in(ends - 500, ends + 2000);
@@ -179,6 +188,7 @@ impl<'a> Plan<'a> {
         self.ensure_one_initial_member();
         self.remove_node_losses();
         let begins = self.random_start(ALL_JOINED_BY + 2000, 25_000);
+        // Two thirds of the runs in the pure world have a founding record.
         if world == WorldKind::Pure && !begins.is_multiple_of(3) {
             return self.wipe_with_founding_record(fault);
         }
@@ -186,8 +196,7 @@ impl<'a> Plan<'a> {
         self.remove_faults_in(begins - 1000, ends + BOOTSTRAP_MILLIS);
         self.extend_faults_beyond(ends + BOOTSTRAP_MILLIS);
         // A node that restarts with another version is absent for a moment, too.
-        self.shape.upgrade_at = 0;
-        self.shape.downgrade_at = 0;
+        self.shape.cancel_upgrade();
         if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
             self.stall_initial_member(begins);
         }
@@ -227,8 +236,7 @@ impl<'a> Plan<'a> {
         let begins = self.random_start(ALL_JOINED_BY, 18_000);
         self.remove_faults_in(begins - ALL_VOTE_WITHIN, u64::MAX);
         self.extend_faults_beyond(begins + 15_000);
-        self.shape.upgrade_at = 0;
-        self.shape.downgrade_at = 0;
+        self.shape.cancel_upgrade();
         self.shape.rest = None;
         self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
         self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: 1 });
@@ -283,7 +291,7 @@ impl<'a> Plan<'a> {
 
     /// Ensures that the nodes have partitions.
     pub(super) fn ensure_partitions(&mut self) {
-        if self.shape.beat_interval == 0 {
+        if !self.shape.has_partitions() {
             self.shape.beat_interval = if self.shape.has_defaults { 1000 } else { 100 };
         }
     }
@@ -298,7 +306,7 @@ impl<'a> Plan<'a> {
         let mut begins = self.stream.between(6000, 14_000);
         while begins + WRONG_CLOCK_MILLIS_MAX < self.shape.faults_until {
             let ends = begins + self.stream.between(200, WRONG_CLOCK_MILLIS_MAX);
-            let node = self.stream.between(1, self.shape.nodes + 1);
+            let node = self.random_node();
             let seconds = i64::try_from(self.stream.between(100, WALL_CLOCK_MAX)).unwrap_or_default();
             let ahead = if self.stream.chance(1, 2) { seconds } else { -seconds };
             self.add(begins, ends, Fault::WallClock { node, ahead });

@@ -36,9 +36,9 @@ use crate::kit::runtime::choice::below;
 const PROCEDURE_MAX: u64 = 90_000;
 /// Time within which the wrong results of a member must be reported, in milliseconds.
 const DIVERGENCE_MILLIS: u64 = 4500;
-/// Times for which a member must be silent before a joining node replaces it, in milliseconds. The second one is much longer
-/// than a join.
+/// Time for which a member must be silent before a joining node replaces it, in milliseconds.
 const SHORT_SILENCE: u64 = 2000;
+/// An alternative to [`SHORT_SILENCE`] that is much longer than a join.
 const LONG_SILENCE: u64 = 6000;
 
 /// The kinds of maintenance, in the order in which a run with several of them has them.
@@ -54,6 +54,10 @@ const KINDS: [FaultKind; 10] = [
     FaultKind::Divergence,
     FaultKind::Ailment,
 ];
+
+/// Number of the first [`KINDS`] that can be combined. The others need a period without other faults, which would leave
+/// too few faults in a run.
+const COMBINABLE_KIND_COUNT: usize = 7;
 
 /// Adds the maintenance of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)), and adapts the shape to it.
 pub fn add_maintenance(
@@ -78,8 +82,8 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
     if plan.stream.chance(1, 3) {
         plan.two_names();
     }
-    // Full disks and a divergence need a period without other faults, which would leave too few of them.
-    let mut kinds: Vec<FaultKind> = KINDS[..7].iter().copied().filter(|kind| kind.is_of(world)).collect();
+    let mut kinds: Vec<FaultKind> =
+        KINDS[..COMBINABLE_KIND_COUNT].iter().copied().filter(|kind| kind.is_of(world)).collect();
     while kinds.len() > 3 {
         kinds.remove(below(plan.stream, kinds.len()));
     }
@@ -96,9 +100,10 @@ impl Plan<'_> {
         self.shape.replace_after = 0;
         self.shape.downgrade_at = 0;
         self.shape.renews_certificates = false;
-        let node = self.stream.between(1, self.shape.nodes + 1);
+        let node = self.random_node();
         match kind {
             FaultKind::RollingUpgrade => {
+                // The operator upgrades the nodes, and no schedule does.
                 self.shape.upgrade_at = NEVER;
                 self.shape.knobs.remove(&Knob::Sessions);
                 self.procedure(Fault::RollingUpgrade);
@@ -163,7 +168,8 @@ impl Plan<'_> {
         self.shape.rest = None;
         self.shape.upgrade_at = 0;
         self.shape.extend_faults(4000);
-        for node in 1..=self.stream.between(1, self.shape.nodes + 1) {
+        let full_node_count = self.stream.between(1, self.shape.nodes + 1);
+        for node in 1..=full_node_count {
             self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
         }
         self.shape.extend_quorum(PROCEDURE_MAX);

@@ -17,21 +17,26 @@ pub(super) fn add_targeted_faults(stream: &mut Stream, shape: &mut Shape, faults
     let has = |kind: FaultKind| faults.iter().any(|window| window.fault.kind() == kind);
     let joins = shape.newcomers > 0 || has(FaultKind::ScaleUp) || has(FaultKind::VolumeReplacement);
     let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
+    let takes_snapshots = shape.snapshot_entries <= 300;
     let possible = [
-        (Transition::Snapshot, shape.snapshot_entries <= 300),
-        (Transition::Transfer, joins || shape.snapshot_entries <= 300),
+        (Transition::Snapshot, takes_snapshots),
+        (Transition::Transfer, joins || takes_snapshots),
         (Transition::Join, joins),
         (Transition::Backup, shape.backs_up),
         (Transition::Repair, has(FaultKind::Decay)),
-        (Transition::Upgrade, shape.upgrade_at > 0),
+        (Transition::Upgrade, shape.has_upgrade()),
         (Transition::HandOver, has_procedure || has(FaultKind::HandOver)),
         (Transition::Fetch, shape.on_disk.is_some()),
     ];
     let ends = if has_procedure { shape.quorum_until } else { shape.faults_until - 1 };
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
-    for (transition, _) in possible.into_iter().filter(|(_, is_possible)| *is_possible) {
+    for (transition, is_possible) in possible {
+        if !is_possible {
+            continue;
+        }
         // A fetch is rare, and has to continue after each interruption.
-        for _ in 0..plan.stream.below(if transition == Transition::Fetch { 12 } else { 3 }) {
+        let fault_count = plan.stream.below(if transition == Transition::Fetch { 12 } else { 3 });
+        for _ in 0..fault_count {
             let steps = *pick(plan.stream, &[1, 4, 16]);
             let step = plan.stream.below(steps);
             let victim = *pick(plan.stream, &[Victim::Node, Victim::Peer, Victim::Leader, Victim::Message]);

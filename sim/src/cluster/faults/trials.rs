@@ -16,11 +16,14 @@ use crate::kit::runtime::choice::{below, pick};
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 4000;
-/// Times after the bursts at which the lasting faults begin, and by which they have taken effect, in milliseconds.
+/// Time after the bursts at which the lasting faults begin, in milliseconds.
 const ONSET_MILLIS: u64 = 2000;
+/// Time after the bursts by which the lasting faults have taken effect, in milliseconds.
 const IN_EFFECT_MILLIS: u64 = 6000;
-/// Times for which the healthy quorum is checked, in milliseconds. The last one exceeds the 30 s of a node's longest timers.
-const CHECKED_MILLIS: [u64; 5] = [6000, 6000, 6000, 6000, 32_000];
+/// Times for which the healthy quorum is checked, in milliseconds. A run draws one.
+const CHECKED_MILLIS: [u64; 5] = [6000, 6000, 6000, 6000, LONG_CHECK_MILLIS];
+/// A time that exceeds the 30 s of a node's longest timers.
+const LONG_CHECK_MILLIS: u64 = 32_000;
 /// Time by which a cluster without faults has formed, in milliseconds.
 const FORMED_BY: u64 = 4000;
 /// Time without commands, in milliseconds. The sessions of the clients expire in its first five seconds.
@@ -102,7 +105,7 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     plan.add_maintenance(kind);
     plan.shape.renews_certificates = replaces_authority;
     for _ in 0..plan.stream.below(3) {
-        let node = plan.stream.between(1, plan.shape.nodes + 1);
+        let node = plan.random_node();
         let begins = formed + plan.stream.below(3000);
         plan.add(begins, begins + 500, Fault::HandOver { node });
     }
@@ -139,11 +142,15 @@ impl Plan<'_> {
     /// Gives a node a lasting fault. It is often the leader when that begins, or is made the leader afterwards.
     fn add_lasting_fault(&mut self, world: WorldKind, node: u64, begins: u64) {
         let other = (node + self.stream.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
-        let fault = match self.stream.below(if world == WorldKind::Pure { 14 } else { 8 }) {
+        // Only the pure world has disks that fill and slow state machines.
+        let choice_count = if world == WorldKind::Pure { 14 } else { 8 };
+        let fault = match self.stream.below(choice_count) {
             0 => Fault::Isolation { node },
             1 => Fault::Partition { island: vec![node] },
             2 => {
-                self.shape.has_priorities |= self.stream.chance(1, 2);
+                if self.stream.chance(1, 2) {
+                    self.shape.has_priorities = true;
+                }
                 Fault::OneWay { from: node, to: other }
             }
             3 => Fault::Pause { node },
@@ -160,6 +167,7 @@ impl Plan<'_> {
         self.transfer_leadership_to(node, begins);
     }
 
+    /// Often makes a node the leader just before its fault begins, and again just before the quorum is checked.
     fn transfer_leadership_to(&mut self, node: u64, begins: u64) {
         for at in [begins - 1000, self.shape.faults_until - 1000] {
             if self.stream.chance(2, 3) {
@@ -186,9 +194,8 @@ impl Plan<'_> {
         let failure = *pick(self.stream, &lasting.collect::<Vec<_>>());
         // Nodes take long to be sure of a diagnosis.
         let checked_from = self.shape.faults_until + self.shape.service_bound();
-        self.shape.extend_quorum(checked_from + CHECKED_MILLIS[4] - self.shape.quorum_until);
-        self.shape.upgrade_at = 0;
-        self.shape.downgrade_at = 0;
+        self.shape.extend_quorum(checked_from + LONG_CHECK_MILLIS - self.shape.quorum_until);
+        self.shape.cancel_upgrade();
         if failure == Ailment::ClosedGossipPort {
             self.shape.gossip_period = 200;
         }

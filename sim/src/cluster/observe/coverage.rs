@@ -233,6 +233,8 @@ impl Mark {
 
 /// Kind of the message with which a node whose state is on disk asks for another snapshot.
 const ASKS_FOR_SNAPSHOT: u64 = 3;
+/// The bit in the number of a `ReadIndex` message that makes it a readiness probe instead of a read.
+const READINESS_PROBE_BIT: u64 = 1 << 63;
 
 /// Number of times that each mark was reached.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -315,17 +317,19 @@ impl Coverage {
             Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
             // The messages about a state on disk are at index 0, and have their kind as the length.
             Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {
-                match (parcel.at.index.value(), parcel.length) {
-                    (0, ASKS_FOR_SNAPSHOT) => reachable!(self, SnapshotAsked),
-                    (0, _) => {}
-                    (_, _) => reachable!(self, SnapshotSent),
+                let is_about_database = parcel.at.index.value() == 0;
+                if !is_about_database {
+                    reachable!(self, SnapshotSent);
+                } else if parcel.length == ASKS_FOR_SNAPSHOT {
+                    reachable!(self, SnapshotAsked);
                 }
             }
             Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, ToldToGo),
             Output::Send { message: Message::Forward { .. }, .. } => reachable!(self, Forwarded),
             Output::Send { message: Message::Forwards { .. }, .. } => reachable!(self, ForwardedTogether),
-            // With the highest bit, it is a readiness probe and no read.
-            Output::Send { message: Message::ReadIndex(call), .. } if call.number >> 63 == 0 => {
+            Output::Send { message: Message::ReadIndex(call), .. }
+                if call.number & READINESS_PROBE_BIT == 0 =>
+            {
                 reachable!(self, ReadElsewhere)
             }
             Output::Send {
@@ -357,11 +361,11 @@ impl Coverage {
         if batch.entries.len() > 1 {
             reachable!(self, EntriesGrouped);
         }
-        if batch
+        let trims_records = batch
             .logs
             .iter()
-            .any(|change| matches!(change.what, What::Trim(_)) && change.partition.tombstones_of().is_none())
-        {
+            .any(|change| matches!(change.what, What::Trim(_)) && change.partition.tombstones_of().is_none());
+        if trims_records {
             reachable!(self, LogTrimmed);
         }
         let Some(first) = batch.entries.first() else { return };
@@ -478,7 +482,12 @@ impl Coverage {
                 self.leaders.insert(node);
                 reachable!(self, ElectionWon);
             }
-            Event::Standing(_) if self.leaders.remove(&node) => reachable!(self, LeaderDeposed),
+            Event::Standing(_) => {
+                let was_leader = self.leaders.remove(&node);
+                if was_leader {
+                    reachable!(self, LeaderDeposed);
+                }
+            }
             _ => {}
         }
     }

@@ -82,7 +82,8 @@ impl FeaturePairs {
     pub fn add(&mut self, report: &Report) {
         let has_removal = report.effects.of(FaultKind::Removal) + report.effects.of(FaultKind::ScaleDown) > 0;
         let is_present = |(feature, mark): &(Feature, Mark)| {
-            report.marks.of(*mark) > 0 || (*feature == Feature::MembershipChange && has_removal)
+            let is_shown_by_removal = *feature == Feature::MembershipChange && has_removal;
+            report.marks.of(*mark) > 0 || is_shown_by_removal
         };
         let present: Vec<Feature> =
             Feature::MARKS.into_iter().filter(is_present).map(|(feature, _)| feature).collect();

@@ -15,7 +15,7 @@ use super::kind::Kind;
 use super::shape::Shape;
 use crate::kit::runtime::choice::pick;
 
-/// The lowest and the highest value that a run gives to each knob.
+/// Each knob, with the lowest and the highest value that a run gives it.
 const KNOBS: [(Knob, u64, u64); 22] = [
     (Knob::HistoryChanges, 2, 40),
     (Knob::ChangeGroups, 2, 8),
@@ -41,9 +41,12 @@ const KNOBS: [(Knob, u64, u64); 22] = [
     (Knob::GroupPositions, 1, 3),
 ];
 
-/// The same for the knobs that only runs with partitions draw.
+/// The knobs that only runs with partitions lower, with their lowest and highest values.
 const RECORD_KNOBS: [(Knob, u64, u64); 3] =
     [(Knob::WindowBytes, 2000, 20_000), (Knob::ExchangeQuestions, 2, 6), (Knob::ReadAheadBytes, 500, 50_000)];
+
+/// Time for which the restricted programs get no new certificate.
+const LAPSE_SECONDS: u64 = 4;
 
 impl Shape {
     /// Draws the application, the speed of hosts and links, and a period of rest.
@@ -53,7 +56,7 @@ impl Shape {
             *pick(stream, &[Ledger, Ledger, Ledger, Ledger, LedgerUpgrade, LedgerUpgrade, MapUpgrade, Map]);
         self.stall_micros = *pick(stream, &[0, 1000, 5000, 30_000]);
         self.tidies = stream.chance(1, 2);
-        if self.upgrade_at > 0 && stream.chance(1, 2) {
+        if self.has_upgrade() && stream.chance(1, 2) {
             let level = stream.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
             // Most upgrades start from the last release.
             self.old_level = if stream.chance(1, 2) {
@@ -70,16 +73,17 @@ impl Shape {
         if self.link_kbits == 2000 && stream.chance(1, 4) {
             self.record_bytes_max = 12_000;
         }
-        if stream.chance(1, 10) && self.slow_write_in >= 20 && self.patience >= 2000 {
+        let tolerates_slow_syncs = self.slow_write_in >= 20 && self.patience >= 2000;
+        if stream.chance(1, 10) && tolerates_slow_syncs {
             self.slow_write = 900;
         }
-        if self.beat_interval > 0 && stream.chance(1, 5) {
+        if self.has_partitions() && stream.chance(1, 5) {
             let traffic = *pick(stream, &[Traffic::Log, Traffic::Log, Traffic::Records]);
             let from = stream.between(self.faults_until / 3, self.faults_until / 2);
             self.rest = Some(Rest { traffic, from, until: self.faults_until });
         }
         self.records_flights = stream.chance(1, 16);
-        self.has_hasty_producer = self.beat_interval > 0 && stream.chance(1, 2);
+        self.has_hasty_producer = self.has_partitions() && stream.chance(1, 2);
     }
 
     /// Draws the faults of DNS, and the renewal of certificates.
@@ -131,7 +135,8 @@ impl Shape {
             let is_lowered = stream.chance(share, 10);
             let value = stream.between(min, max + 1);
             // Below feature level 4, a full session table ends sessions that are in use.
-            if is_lowered && (knob != Knob::Sessions || self.upgrade_at == 0) {
+            let must_keep_default = knob == Knob::Sessions && self.has_upgrade();
+            if is_lowered && !must_keep_default {
                 self.set_knob(knob, value);
             }
         }
@@ -139,10 +144,11 @@ impl Shape {
             self.snapshot_bytes = *pick(stream, &[20_000, 100_000]);
         }
         if stream.chance(share, 10) {
+            let batch_bytes_max = self.record_bytes_max * 4;
             self.record_limits = Some(RecordLimits {
                 tail_bytes: *pick(stream, &[0, 2000, 50_000]),
-                answer_bytes: *pick(stream, &[200, 2000, 1_000_000]).max(&(self.record_bytes_max * 4)),
-                unwritten_bytes: *pick(stream, &[1000, 1_000_000]).max(&(self.record_bytes_max * 4)),
+                answer_bytes: batch_bytes_max.max(*pick(stream, &[200, 2000, 1_000_000])),
+                unwritten_bytes: batch_bytes_max.max(*pick(stream, &[1000, 1_000_000])),
                 waiting: *pick(stream, &[24, 8192]),
             });
         }
@@ -150,7 +156,7 @@ impl Shape {
             self.retained_bytes = 2000;
         }
         for (knob, min, max) in RECORD_KNOBS {
-            if self.beat_interval > 0 && stream.chance(share, 10) {
+            if self.has_partitions() && stream.chance(share, 10) {
                 self.set_knob(knob, stream.between(min, max + 1));
             }
         }
@@ -170,8 +176,9 @@ impl Shape {
 
     /// Returns when this traffic resumes, if it pauses at the time `at`. Both are in milliseconds.
     pub fn idle_until(&self, traffic: Traffic, at: u64) -> Option<u64> {
-        let rest = self.rest.filter(|rest| rest.traffic == traffic && (rest.from..rest.until).contains(&at));
-        rest.map(|rest| rest.until)
+        let rest = self.rest?;
+        let is_resting = rest.traffic == traffic && (rest.from..rest.until).contains(&at);
+        is_resting.then_some(rest.until)
     }
 
     /// Returns the seconds of the run in which the restricted programs get no new certificate, so that theirs expire.
@@ -181,7 +188,9 @@ impl Shape {
             Some(Trial::Graceful) => self.faults_until + 1000,
             None => self.faults_until.saturating_sub(5000) / 2,
         };
-        (self.suspends_access && self.certificate_seconds > 0).then(|| begins / 1000..begins / 1000 + 4)
+        let first_second = begins / 1000;
+        let do_certificates_expire = self.certificate_seconds > 0;
+        (self.suspends_access && do_certificates_expire).then_some(first_second..first_second + LAPSE_SECONDS)
     }
 
     /// Applies the lowered limits to the settings of the replicas.

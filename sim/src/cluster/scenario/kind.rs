@@ -59,7 +59,8 @@ pub enum Scale {
 
 impl Scale {
     pub(super) fn draw(kind: Kind, stream: &mut Stream) -> Scale {
-        match (kind, stream.below(100)) {
+        let percentile = stream.below(100);
+        match (kind, percentile) {
             (Kind::Large, _) | (_, 0..4) => Scale::Full,
             (Kind::Short, 4..12) | (Kind::Lasting, 4..14) | (Kind::Graceful, 4..34) => Scale::Ordinary,
             (_, _) => Scale::Small,
@@ -67,7 +68,7 @@ impl Scale {
     }
 }
 
-/// Number of runs of each kind in a thousand.
+/// Number of runs of each kind in a thousand seeds of the pure world.
 const PURE: [(Kind, u64); 9] = [
     (Kind::Short, 620),
     (Kind::Lasting, 110),
@@ -107,7 +108,9 @@ impl Kind {
         // The multiples of the golden ratio, without their whole parts, are spread evenly. So each kind is spread evenly
         // over any range of seeds, and over the shards of a sweep.
         const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
-        let mut position = ((seed.wrapping_mul(GOLDEN_RATIO) >> 32) * 1000 * VARIANTS) >> 32;
+        // The fraction has 32 bits, and is scaled to a position below `1000 * VARIANTS`.
+        let fraction = seed.wrapping_mul(GOLDEN_RATIO) >> 32;
+        let mut position = (fraction * 1000 * VARIANTS) >> 32;
         let kinds: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE } else { &TURMOIL };
         for (kind, count) in kinds {
             if position < count * VARIANTS {

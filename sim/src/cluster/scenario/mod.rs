@@ -72,7 +72,7 @@ impl Scenario {
         Scenario::draw_sized(seed, world, None, without)
     }
 
-    /// The same with a given number of nodes. A seed whose kind needs another number becomes a short run.
+    /// Like [`Scenario::draw_without`], with a given number of nodes. A seed whose kind needs another number becomes a short run.
     ///
     /// # Panics
     ///
@@ -98,6 +98,7 @@ impl Scenario {
 
     /// Returns the largest number of nodes that a world can run.
     pub fn nodes_max(world: WorldKind) -> u64 {
+        // The turmoil world has no large runs. A scale-up adds one node to the largest other shape.
         if world == WorldKind::Pure { NODES_MAX_LARGE } else { NODES_MAX + 1 }
     }
 
@@ -161,13 +162,13 @@ impl Scenario {
     /// takes a few simulated seconds and ends with its faults, so [`Rule::Liveness`](crate::cluster::checkers::Rule::Liveness) must
     /// be ignored.
     pub fn of_tape(tape: &[u8]) -> Scenario {
-        let (seed, tape) = tape.split_at(tape.len().min(2));
-        let (shape, faults) = tape.split_at(tape.len().min(16));
-        let seed = seed.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
+        let (seed_bytes, rest) = tape.split_at(tape.len().min(2));
+        let (shape_bytes, fault_bytes) = rest.split_at(rest.len().min(16));
+        let seed = seed_bytes.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
         let root = Seed::new(seed).child("scenario", 0);
-        let mut shape = Shape::brief(&mut root.stream("shape", 0).behind(shape));
+        let mut shape = Shape::brief(&mut root.stream("shape", 0).behind(shape_bytes));
         shape.lower_limits(&mut root.stream("limits", 0));
-        let faults = faults::of_tape(root.stream("fault plan", 0).behind(faults), &shape);
+        let faults = faults::of_tape(root.stream("fault plan", 0).behind(fault_bytes), &shape);
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
     }
 
@@ -222,7 +223,8 @@ impl Scenario {
                 shape.newcomers, shape.nodes
             ));
         }
-        if shape.successors > shape.newcomers || (shape.successors > 0 && shape.survivor == 0) {
+        let lacks_survivor = shape.successors > 0 && shape.survivor == 0;
+        if shape.successors > shape.newcomers || lacks_survivor {
             return invalid("successors are newcomers, and join a node that is there".to_owned());
         }
         if let Err(error) = shape.timing().validate() {
@@ -379,7 +381,7 @@ mod tests {
     fn some_seeds_run_the_defaults_of_production_with_a_distant_node() {
         let shapes = (0..200).map(|seed| Scenario::draw(seed, WorldKind::Pure).shape);
         let shape =
-            shapes.into_iter().find(|it| it.distance > 0 && it.beat_interval > 0).expect("one of so many");
+            shapes.into_iter().find(|it| it.distance > 0 && it.has_partitions()).expect("one of so many");
         assert_eq!((shape.timing(), shape.limits(), shape.flow()), Default::default());
         assert_eq!(shape.partitioning(1, 1).map(|it| (it.settings, it.replicas)), Some(Default::default()));
         assert!(shape.has_default_methods && shape.knobs.is_empty());

@@ -40,7 +40,7 @@ impl Shape {
             if !self.has_tiny_limits() {
                 self.coordinators = *pick(stream, &[0, coordinators, coordinators, coordinators]);
                 self.group_members =
-                    if self.beat_interval > 0 { *pick(stream, &[0, members, members]) } else { 0 };
+                    if self.has_partitions() { *pick(stream, &[0, members, members]) } else { 0 };
             }
         } else {
             let focus =
@@ -103,10 +103,10 @@ impl Shape {
         self.slow_write = self.slow_write.min(100);
         self.link_kbits = *pick(stream, &[0, 100_000]);
         self.distance = if self.nodes >= 3 { *pick(stream, &[0, 10, 35, 70]) } else { 0 };
-        if self.gossip_period > 0 {
+        if self.has_gossip() {
             self.gossip_period = saturating_u64(swim::Timing::LAN.period.as_millis());
         }
-        if self.beat_interval > 0 {
+        if self.has_partitions() {
             self.beat_interval = saturating_u64(controller::Settings::default().beat_interval.as_millis());
         }
     }

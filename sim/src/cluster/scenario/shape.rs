@@ -92,7 +92,7 @@ pub struct Shape {
     /// The node that remains after a recovery or restore; 0 if there is none.
     #[serde(default)]
     pub survivor: u64,
-    /// Time at which the survivor restarts.
+    /// Time at which the survivor restarts, so that the cluster continues.
     #[serde(default)]
     pub goes_on_at: u64,
     /// Number of partitions of one large topic; 0 if there is none.
@@ -149,7 +149,7 @@ pub struct Shape {
     /// Whether the pure world takes the liberties of a custom driver, or else passes its inputs as the QUIC transport does.
     #[serde(default, rename = "uses_node_machine", skip_serializing_if = "is_default")]
     pub has_custom_driver: bool,
-    /// Whether a program sends requests that are invalid or not permitted.
+    /// Whether a program makes mistakes: it sends requests that are invalid or not permitted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub blunders: bool,
     /// Number of programs that draw their calls from the whole API.
@@ -366,7 +366,7 @@ impl Shape {
         if scale != Scale::Full {
             shape.reduce_load(stream);
         }
-        if (shape.append_bytes_max, shape.appends_in_flight_max) == (1, 1) {
+        if shape.append_bytes_max == 1 && shape.appends_in_flight_max == 1 {
             // There is one entry per round trip. Clients without pauses would outrun a follower forever, and so would any
             // load if most writes took long.
             shape.think = (400, 800);
@@ -378,7 +378,7 @@ impl Shape {
         shape.relieve_after = *pick(stream, &[0, 3000]);
         shape.upgrade_at = *pick(stream, &[0, 0, UPGRADE_AT]);
         shape.choose_workloads(stream, scale);
-        if shape.beat_interval > 0 && shape.upgrade_at > 0 {
+        if shape.has_partitions() && shape.has_upgrade() {
             shape.downgrade_at = *pick(stream, &[0, 25_000]);
         }
         shape
@@ -438,7 +438,7 @@ impl Shape {
             self.end_faults_at(self.faults_until / 5);
             // The nodes are upgraded while there are faults. One goes back when the cluster is about to use what is new.
             self.upgrade_at /= 2;
-            if self.downgrade_at > 0 {
+            if self.has_rollback() {
                 self.downgrade_at = self.upgraded_at(self.nodes) + variant;
             }
         }
@@ -455,9 +455,11 @@ impl Shape {
     /// entries. `variant` decides which, as [`Kind::of`] returns it.
     pub fn enlarge(&mut self, variant: u64, stream: &mut Stream) {
         match variant * 3 / VARIANTS {
+            // Many members.
             0 => {
                 self.configure_large_cluster(stream.between(20, 31));
             }
+            // Many partitions.
             1 => {
                 self.configure_large_cluster(*pick(stream, &[3, 5]));
                 self.beat_interval = 300;
@@ -465,6 +467,7 @@ impl Shape {
                 // A plan moves one or two hundred partitions per second.
                 self.ends += self.partitions * 10;
             }
+            // Many entries, which are never compacted.
             _ => {
                 self.configure_large_cluster(*pick(stream, &[3, 5]));
                 self.snapshot_entries = u64::from(u32::MAX);
@@ -477,8 +480,7 @@ impl Shape {
     pub(super) fn configure_large_cluster(&mut self, founders: u64) {
         self.nodes = founders;
         self.newcomers = 0;
-        self.upgrade_at = 0;
-        self.downgrade_at = 0;
+        self.cancel_upgrade();
         self.replace_after = 0;
         self.store = Store::Batches;
         self.proposals_max = 1000;
@@ -504,6 +506,37 @@ impl Shape {
         self.beat_interval = self.beat_interval.max(100);
         self.coordinators = 6;
         self.group_members = 2;
+    }
+
+    /// Returns `true` if the nodes have partitions.
+    pub(crate) fn has_partitions(&self) -> bool {
+        self.beat_interval > 0
+    }
+
+    /// Returns `true` if the nodes gossip.
+    pub(crate) fn has_gossip(&self) -> bool {
+        self.gossip_period > 0
+    }
+
+    /// Returns `true` if the nodes start with an earlier version.
+    pub(crate) fn has_upgrade(&self) -> bool {
+        self.upgrade_at > 0
+    }
+
+    /// Returns `true` if the nodes are upgraded at fixed times, and not by an operator's procedure.
+    pub(crate) fn has_scheduled_upgrade(&self) -> bool {
+        self.has_upgrade() && self.upgrade_at < NEVER
+    }
+
+    /// Returns `true` if one node returns to the earlier version for a while.
+    pub(crate) fn has_rollback(&self) -> bool {
+        self.downgrade_at > 0
+    }
+
+    /// Lets all nodes run the current version throughout.
+    pub(crate) fn cancel_upgrade(&mut self) {
+        self.upgrade_at = 0;
+        self.downgrade_at = 0;
     }
 
     /// Returns `true` if any clients use transactions, leases or watches.
@@ -572,14 +605,21 @@ impl Shape {
 
     /// Returns the limits of the nodes.
     pub fn limits(&self) -> Limits {
-        let snapshot_bytes = Some(self.snapshot_bytes).filter(|bytes| *bytes > 0);
-        let retained_bytes = Some(self.retained_bytes).filter(|bytes| *bytes > 0);
+        let defaults = Limits::default();
         if self.has_defaults {
-            return Limits { snapshot_entries: self.snapshot_entries, ..Limits::default() };
+            return Limits { snapshot_entries: self.snapshot_entries, ..defaults };
         }
         Limits {
-            snapshot_bytes: snapshot_bytes.unwrap_or(Limits::default().snapshot_bytes),
-            retained_bytes: retained_bytes.unwrap_or(Limits::default().retained_bytes),
+            snapshot_bytes: if self.snapshot_bytes > 0 {
+                self.snapshot_bytes
+            } else {
+                defaults.snapshot_bytes
+            },
+            retained_bytes: if self.retained_bytes > 0 {
+                self.retained_bytes
+            } else {
+                defaults.retained_bytes
+            },
             proposals_max: to_usize(self.proposals_max),
             snapshot_entries: self.snapshot_entries,
             retained_entries: self.retained_entries,
@@ -590,7 +630,7 @@ impl Shape {
             founding_delay: Duration::from_millis(600),
             // The limit is small, so that some answers have to wait for the next turn.
             answer_bytes_per_turn: 200,
-            ..Limits::default()
+            ..defaults
         }
     }
 
@@ -607,7 +647,9 @@ impl Shape {
     /// Returns the time of a node's first start, in milliseconds.
     pub fn arrives(&self, node: u64) -> u64 {
         if self.is_successor(node) {
-            return self.goes_on_at + SUCCESSORS_DELAY * (node + self.successors - self.nodes);
+            // The first successor has the rank 1.
+            let rank = node + self.successors - self.nodes;
+            return self.goes_on_at + SUCCESSORS_DELAY * rank;
         }
         let latest = if self.is_short() { 4000 } else { 9000 };
         // The factor spreads the starts of the joining nodes.
@@ -628,12 +670,14 @@ impl Shape {
 
     /// Returns `true` if `node` joins as a voter rather than as a standby learner.
     pub fn votes(&self, node: u64) -> bool {
-        node <= self.initial_members() || self.replace_after == 0 || node.is_multiple_of(2)
+        // If voters can be replaced, each joining node with an odd ID is a standby.
+        let has_standbys = self.replace_after > 0;
+        node <= self.initial_members() || !has_standbys || node.is_multiple_of(2)
     }
 
     /// Returns the gossip configuration of a node, if it gossips. Other nodes reach it at `address`.
     pub fn gossip(&self, node: u64, address: SocketAddr) -> Option<Gossip> {
-        if self.gossip_period == 0 {
+        if !self.has_gossip() {
             return None;
         }
         let seed = |peer: u64| format!("node{peer}:{GOSSIP_PORT}").parse().expect("a sound name");
@@ -655,10 +699,10 @@ impl Shape {
     /// Returns the times when nodes restart with the other version, each with its node.
     pub fn version_changes(&self) -> Vec<(u64, u64)> {
         let mut restarts = Vec::new();
-        if (1..NEVER).contains(&self.upgrade_at) {
+        if self.has_scheduled_upgrade() {
             restarts.extend((1..=self.nodes).map(|node| (self.upgraded_at(node), node)));
         }
-        if self.downgrade_at > 0 {
+        if self.has_rollback() {
             restarts.push((self.downgrade_at, ROLLED_BACK_NODE));
             restarts.push((self.downgrade_at + ROLLBACK_MILLIS, ROLLED_BACK_NODE));
         }
@@ -666,15 +710,16 @@ impl Shape {
     }
 
     fn upgraded_at(&self, node: u64) -> u64 {
-        let interval = if self.upgrade_at < UPGRADE_AT { UPGRADE_INTERVAL / 2 } else { UPGRADE_INTERVAL };
+        let is_short_run = self.upgrade_at < UPGRADE_AT;
+        let interval = if is_short_run { UPGRADE_INTERVAL / 2 } else { UPGRADE_INTERVAL };
         self.upgrade_at + interval * node
     }
 
     /// Returns the feature level of a node that starts at time `at`, in milliseconds.
     pub fn features(&self, node: u64, at: u64) -> u16 {
         let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_MILLIS).contains(&at);
-        let is_old = self.upgrade_at > 0 && at < self.upgraded_at(node);
-        let is_rolled_back = self.downgrade_at > 0 && node == ROLLED_BACK_NODE && is_in_rollback;
+        let is_old = self.has_upgrade() && at < self.upgraded_at(node);
+        let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_in_rollback;
         if is_old || is_rolled_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
     }
 
@@ -702,14 +747,14 @@ impl Shape {
             // As with the defaults, a producer waits three times as long as a leader does for a follower.
             replicas.replica.lag_max = Duration::from_millis(self.timeout() / 3);
         }
-        let rack = node.checked_rem(self.racks).map(|rack| format!("rack{rack}"));
+        let rack = (self.racks > 0).then(|| format!("rack{}", node % self.racks));
         let mut partitioning = Partitioning { rack, features, ..Partitioning::default() };
         if !self.has_defaults {
             partitioning.settings = settings;
             partitioning.replicas = replicas;
         }
         partitioning.replicas = self.limit_records(partitioning.replicas);
-        (self.beat_interval > 0).then_some(partitioning)
+        (self.has_partitions()).then_some(partitioning)
     }
 
     /// Returns the network between the hosts, without faults.

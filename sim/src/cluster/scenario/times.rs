@@ -25,7 +25,8 @@ const SHORT_TIMEOUT: u64 = 1500;
 impl Shape {
     /// Moves the end of the faults, and with it the later phases.
     pub(crate) fn end_faults_at(&mut self, until: u64) {
-        let before = core::mem::replace(&mut self.faults_until, until);
+        let before = self.faults_until;
+        self.faults_until = until;
         for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
             *time = *time - before + until;
         }
@@ -78,7 +79,8 @@ impl Shape {
     /// A call needs more than their usual timeout if it has to get past a faulty node, or to queue for a leader
     /// with a tiny limit.
     pub(crate) fn timeout_after_faults(&self) -> u64 {
-        let queues = self.proposals_max < self.clients + 3 * self.coordinators + 2 * self.group_members;
+        let concurrent_commands = self.clients + 3 * self.coordinators + 2 * self.group_members;
+        let queues = self.proposals_max < concurrent_commands;
         if self.trial.is_some() || queues { PRODUCTION_TIMEOUT } else { self.patience }
     }
 

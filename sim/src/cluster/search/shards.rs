@@ -111,7 +111,7 @@ impl Shard {
     }
 }
 
-/// Adds up all shards of one sweep. Returns the order of the whole sweep, the sum, and the total time.
+/// Adds up all shards of one sweep. Returns the configuration of the whole sweep, the sum, and the total time.
 ///
 /// # Errors
 ///
@@ -120,11 +120,13 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
     let mut by_number = SortedMap::new();
     for shard in shards {
         let (number, _) = shard.order.shard;
-        if by_number.insert(number, shard).is_some() {
+        let duplicate = by_number.insert(number, shard);
+        if duplicate.is_some() {
             return Err(ShardError::Twice(number));
         }
     }
     let (first, first_shard) = by_number.first_key_value().ok_or(ShardError::Nothing)?;
+    // The commit and the configuration, without the settings in which the shards of one sweep may differ.
     let sweep_of = |shard: &Shard| {
         let (_, shard_count) = shard.order.shard;
         let order = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };

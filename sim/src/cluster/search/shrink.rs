@@ -48,6 +48,7 @@ pub fn shrink_in_parallel(
     Some(Shrinker { runs_max, jobs, fail: &fail, keep }.shrink(scenario, violation))
 }
 
+/// Returns the violation of a run and its simulated time, if it has violated `rule`.
 fn failure(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
     let violation = report.violation?;
     (violation.rule == rule).then_some((violation, report.simulated))
@@ -68,7 +69,7 @@ impl Shrink for Scenario {
         |scenario| changed(scenario, |shape| shape.coordinators = 0),
         |scenario| changed(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1)),
         |scenario| changed(scenario, |shape| shape.group_members = 0),
-        |scenario| changed(scenario, |shape| shape.clients = shape.clients.max(2) - 1),
+        |scenario| changed(scenario, |shape| shape.clients = shape.clients.saturating_sub(1).max(1)),
         without_a_node,
         |scenario| {
             changed(scenario, |shape| {
@@ -86,9 +87,9 @@ impl Shrink for Scenario {
         },
         |scenario| {
             changed(scenario, |shape| {
-                shape.blunders = Default::default();
-                shape.adds_by_hand = Default::default();
-                shape.gossips_at_wildcard = Default::default();
+                shape.blunders = false;
+                shape.adds_by_hand = false;
+                shape.gossips_at_wildcard = false;
             })
         },
         |scenario| changed(scenario, |shape| shape.distance = 0),
@@ -104,8 +105,8 @@ impl Shrink for Scenario {
         |scenario| changed(scenario, |shape| shape.restricts = false),
         |scenario| {
             changed(scenario, |shape| {
-                shape.knobs = Default::default();
-                shape.record_limits = Default::default();
+                shape.knobs.clear();
+                shape.record_limits = None;
             })
         },
     ];
@@ -145,8 +146,11 @@ fn changed(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Option<Scena
 }
 
 fn without_a_node(scenario: &Scenario) -> Option<Scenario> {
+    if scenario.shape.nodes <= 1 {
+        return None;
+    }
     let mut smaller = scenario.clone();
-    smaller.shape.nodes = scenario.shape.nodes.checked_sub(1).filter(|nodes| *nodes > 0)?;
+    smaller.shape.nodes -= 1;
     smaller.shape.newcomers = smaller.shape.newcomers.saturating_sub(1);
     smaller.shape.successors = smaller.shape.successors.saturating_sub(1);
     smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.shape.nodes));

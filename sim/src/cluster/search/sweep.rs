@@ -13,7 +13,7 @@ use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::observe::features::{Feature, FeaturePairs};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::{Options, Report, run};
-use crate::kit::faults::{Effects, FaultKind, Window};
+use crate::kit::faults::{Effects, FaultKind};
 pub use crate::kit::search::each_seed;
 use crate::kit::search::processors;
 
@@ -54,7 +54,7 @@ pub struct Order {
 }
 
 impl Order {
-    /// Returns the order to run the first seeds of a world on all CPUs, without any selection.
+    /// Returns the configuration that runs the first seeds of a world on all CPUs, without any selection.
     pub fn new(world: WorldKind, seeds: u64) -> Order {
         Order {
             world,
@@ -70,6 +70,14 @@ impl Order {
             stops_at_violation: false,
             has_hashes: false,
         }
+    }
+
+    /// Checks whether the sweep runs a scenario, or skips it.
+    fn selects(&self, scenario: &Scenario) -> bool {
+        let has_required_fault = self.only.is_empty()
+            || scenario.faults.iter().any(|window| self.only.contains(&window.fault.kind()));
+        let has_required_state = !self.only_on_disk || scenario.shape.on_disk.is_some();
+        has_required_fault && has_required_state
     }
 }
 
@@ -106,7 +114,7 @@ pub struct Summary {
     pub tally: Tally,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
-    /// Whether the order has selected seeds or their size. If so, the sweep does not check its coverage.
+    /// Whether the configuration has selected seeds or their size. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
     /// Invariants that were not checked.
@@ -210,11 +218,8 @@ pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) ->
     let seeds = order.from..order.from.saturating_add(order.seeds);
     each_seed(seeds, order.shard, order.jobs, |seed| {
         let scenario = Scenario::draw_sized(seed, order.world, order.nodes, &order.without);
-        let is_wanted = |window: &Window| order.only.contains(&window.fault.kind());
-        if !order.only.is_empty() && !scenario.faults.iter().any(is_wanted) {
-            return true;
-        }
-        if order.only_on_disk && scenario.shape.on_disk.is_none() {
+        if !order.selects(&scenario) {
+            // The sweep continues with the next seed.
             return true;
         }
         let is_untraced = !order.has_hashes;
@@ -222,7 +227,8 @@ pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) ->
         let report = run(&scenario, options);
         lock(&summary).add(&scenario, &report);
         let is_last = order.stops_at_violation && report.violation.is_some();
-        each(&scenario, &report) && !is_last
+        let should_continue = each(&scenario, &report);
+        should_continue && !is_last
     });
     summary.into_inner().unwrap_or_default()
 }

@@ -14,7 +14,7 @@ use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::driver::backup::Report;
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::Caller;
-use rivven_cluster::primitives::{lock, to_u64};
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::quic::{BoxFuture, Client, ClusterHealth, JoinConfig, JoinError, Welcome};
 use rivven_cluster::rng::{Seed, Stream};
 use tokio::sync::Notify;
@@ -66,12 +66,15 @@ pub(crate) enum Phase {
 impl Phase {
     /// Returns the phase at a time in milliseconds, up to [`Phase::Over`].
     pub(crate) fn at(shape: &Shape, now: u64) -> Phase {
-        let ends = [
-            (shape.faults_until, Phase::Faults),
-            (shape.quorum_until, Phase::Quorum),
-            (shape.work_until, Phase::Healed),
-        ];
-        ends.into_iter().find(|(until, _)| now < *until).map_or(Phase::Over, |(_, phase)| phase)
+        if now < shape.faults_until {
+            Phase::Faults
+        } else if now < shape.quorum_until {
+            Phase::Quorum
+        } else if now < shape.work_until {
+            Phase::Healed
+        } else {
+            Phase::Over
+        }
     }
 }
 
@@ -83,8 +86,10 @@ pub(crate) enum WorkloadEvent {
     Violated(Rule, String),
     Called(CallReport),
     Claimed(Claim),
-    /// The programs are about to lose their access or their sessions (`true`), or that is over.
-    Suspends(bool),
+    /// The programs are about to lose their access or their sessions.
+    SuspensionBegins,
+    /// The programs have their access back.
+    SuspensionEnds,
     /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
     Health {
         began: u64,
@@ -103,7 +108,7 @@ pub(crate) enum WorkloadEvent {
     BackupGrows(usize),
     /// The file of a backup. Only the pure world takes backups, and restores them itself.
     BackedUp(Vec<u8>, Report),
-    /// An operator does something to a host.
+    /// An operator runs a command on the host with this number.
     Order(u64, HostCommand),
 }
 
@@ -122,7 +127,7 @@ pub(crate) enum HostCommand {
 }
 
 impl WorkloadEvent {
-    /// Passes a report on. Returns it if it is an order, which only the world can carry out.
+    /// Passes a report on. Returns a host with its command instead, because only the world can run that.
     pub(crate) fn record(
         self,
         checkers: &mut Checkers,
@@ -136,7 +141,8 @@ impl WorkloadEvent {
             WorkloadEvent::Violated(rule, description) => checkers.broken(rule, description),
             WorkloadEvent::Called(report) => checkers.on_call(report),
             WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
-            WorkloadEvent::Suspends(begins) => checkers.on_suspension(begins),
+            WorkloadEvent::SuspensionBegins => checkers.on_suspension(true),
+            WorkloadEvent::SuspensionEnds => checkers.on_suspension(false),
             WorkloadEvent::Health { began, health } => checkers.on_health_report(began, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::Effect(id, kind) => {
@@ -186,7 +192,7 @@ struct State {
     moment: Moment,
     phase: Phase,
     events: Vec<WorkloadEvent>,
-    /// Hosts whose nodes have stopped on the operator's order.
+    /// Hosts whose nodes have stopped after a [`HostCommand::Stop`].
     stopped: BTreeSet<u64>,
     /// What the operator is waiting for, until all procedures are done.
     operator: Option<String>,
@@ -197,7 +203,9 @@ struct State {
 impl WorldHandle {
     pub(crate) fn new(shape: &Shape, faults: &[Window]) -> WorldHandle {
         let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
-        let state = State { operator: has_procedure.then(String::new), ..State::default() };
+        // The operator has not named a goal yet, but the run must already wait for the procedures.
+        let operator_goal = has_procedure.then(String::new);
+        let state = State { operator: operator_goal, ..State::default() };
         WorldHandle(Arc::new(Shared {
             shape: shape.clone(),
             has_procedure,
@@ -255,7 +263,7 @@ impl WorldHandle {
         core::mem::take(&mut lock(&self.0.state).events)
     }
 
-    /// Records that a node has stopped on the operator's order.
+    /// Records that the node of a host has stopped after a [`HostCommand::Stop`].
     pub(crate) fn has_stopped(&self, host: u64) {
         lock(&self.0.state).stopped.insert(host);
         self.0.changed.notify_waiters();
@@ -294,6 +302,7 @@ pub(crate) struct Actor {
     /// Number of the program, unique in the run.
     pub(crate) number: u64,
     rng: Arc<Mutex<Stream>>,
+    /// The identity of a restricted program; `None` for a client without a name.
     pub(super) client: Option<Holder>,
     /// The node whose own client the program uses.
     pub(crate) node: Option<u64>,
@@ -311,11 +320,12 @@ impl Actor {
         draw(&mut lock(&self.rng))
     }
 
+    /// Draws a number below `bound`.
     pub(crate) fn below(&self, bound: u64) -> u64 {
         self.draw(|rng| rng.below(bound))
     }
 
-    /// Returns `true` in one of so many cases.
+    /// Returns `true` in one of `cases` cases, at random.
     pub(crate) fn one_in(&self, cases: u64) -> bool {
         self.below(cases) == 0
     }
@@ -328,8 +338,11 @@ impl Actor {
     /// Draws one of the items.
     pub(crate) fn pick<T>(&self, items: impl IntoIterator<Item = T>) -> Option<T> {
         let mut items: Vec<T> = items.into_iter().collect();
-        let count = u64::try_from(items.len()).ok().filter(|count| *count > 0)?;
-        Some(items.swap_remove(usize::try_from(self.below(count)).ok()?))
+        if items.is_empty() {
+            return None;
+        }
+        let index = to_usize(self.below(to_u64(items.len())));
+        Some(items.swap_remove(index))
     }
 
     /// Draws a duration from a range of milliseconds.
@@ -342,6 +355,7 @@ impl Actor {
         Duration::from_millis(self.shape().timeout())
     }
 
+    /// Opens a client in this role. A restricted program uses its own certificate as a client.
     pub(crate) fn open(&self, caller: Caller) -> Client {
         match self.client {
             Some(holder) if caller == Caller::Client => self.open_as(holder),
@@ -396,6 +410,7 @@ impl Actor {
         self.world.phase()
     }
 
+    /// Checks whether programs must start no further work.
     pub(crate) fn is_over(&self) -> bool {
         self.phase() >= Phase::Over
     }
@@ -449,10 +464,12 @@ impl Actor {
         self.report(WorkloadEvent::Violated(rule, description));
     }
 
+    /// Counts a coverage mark as reached.
     pub(crate) fn hit(&self, mark: Mark) {
         self.report(WorkloadEvent::Reached(mark));
     }
 
+    /// Reports that a planned fault had an effect.
     pub(crate) fn count(&self, window: &Window) {
         self.report(WorkloadEvent::Effect(window.id, window.fault.kind()));
     }

@@ -28,63 +28,71 @@ const LARGE_TOPIC: &str = "large";
 
 /// Draws the next command for a cluster with this metadata.
 pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
-    let sampled = metadata.all_partitions().nth(below(rng, metadata.partitions().max(1)));
-    let sampled_topic = sampled.map(|(id, _)| id.topic);
+    let sampled_partition = metadata.all_partitions().nth(below(rng, metadata.partitions().max(1)));
+    let sampled_topic = sampled_partition.map(|(id, _)| id.topic);
     match rng.below(16) {
         0..=2 => create(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
         3 if rng.below(3) == 0 => Some(Command::DeleteTopic { topic: sampled_topic? }),
         3 | 4 => {
-            let topic = match metadata.topic_named(FIRST_TOPIC) {
-                Some((first, _)) if rng.chance(1, 2) => Some(first),
+            let first_topic = match metadata.topic_named(FIRST_TOPIC) {
+                Some((id, _)) if rng.chance(1, 2) => Some(id),
                 Some(_) | None => None,
             };
-            extend(metadata, topic.unwrap_or(sampled_topic?))
+            extend(metadata, first_topic.unwrap_or(sampled_topic?))
         }
         5 | 6 => drain(metadata, rng),
         7 => plan(metadata),
         8 if rng.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
         9 => {
-            let (partition, record) = sampled?;
-            let node = random_node(&record.replicas, rng)?;
-            Some(Command::ElectLeader {
-                partition,
-                epoch: record.epoch,
-                election: if rng.chance(1, 4) { Election::Preferred } else { Election::Designated(node) },
-            })
+            let (partition, record) = sampled_partition?;
+            clean_election(partition, record, rng)
         }
         10 | 11 => {
-            let (partition, record) = sampled?;
+            let (partition, record) = sampled_partition?;
             reassign(metadata, partition, record, rng)
         }
-        12 => {
-            let (node, record) = metadata.nodes().nth(below(rng, 8))?;
-            let weight = u32::try_from(rng.between(1, 4)).ok()?;
-            Some(Command::SetShare { node, seen: record.changed, weight, rack: record.rack.clone() })
-        }
-        13 => {
-            // Only an operator elects such a leader, because it may lack acknowledged records.
-            let partition = metadata.leaderless().next()?;
-            let record = metadata.partition(partition)?;
-            let election = Election::Unclean(random_node(&record.replicas, rng)?);
-            Some(Command::ElectLeader { partition, epoch: record.epoch, election })
-        }
-        14 => {
-            let topic = sampled_topic?;
-            let version = metadata.topic(topic)?.version;
-            let min = rng.between(1, 3);
-            let min_in_sync = if rng.chance(3, 4) { u16::try_from(min).ok() } else { None };
-            let retention = rng.chance(1, 2).then(|| random_retention(rng));
-            let recovery = rng
-                .chance(1, 6)
-                .then(|| *pick(rng, &[Recovery::Manual, Recovery::Balanced, Recovery::Unclean]));
-            Some(Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention })
-        }
+        12 => change_weight(metadata, rng),
+        13 => unclean_election(metadata, rng),
+        14 => change_settings(metadata, sampled_topic?, rng),
         15 => {
             let from = metadata.feature_level();
             (from < FEATURE_LEVEL).then_some(Command::SetFeatureLevel { from, to: FEATURE_LEVEL })
         }
         _ => None,
     }
+}
+
+/// Elects the preferred replica of a partition, or a random one.
+fn clean_election(partition: PartitionId, record: &Partition, rng: &mut Stream) -> Option<Command> {
+    let node = random_node(&record.replicas, rng)?;
+    let election = if rng.chance(1, 4) { Election::Preferred } else { Election::Designated(node) };
+    Some(Command::ElectLeader { partition, epoch: record.epoch, election })
+}
+
+/// Elects any replica of a leaderless partition. Only an operator does that, because it may lack acknowledged records.
+fn unclean_election(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
+    let partition = metadata.leaderless().next()?;
+    let record = metadata.partition(partition)?;
+    let election = Election::Unclean(random_node(&record.replicas, rng)?);
+    Some(Command::ElectLeader { partition, epoch: record.epoch, election })
+}
+
+/// Changes the weight of a random node in the placement of replicas.
+fn change_weight(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
+    let (node, record) = metadata.nodes().nth(below(rng, 8))?;
+    let weight = u32::try_from(rng.between(1, 4)).ok()?;
+    Some(Command::SetShare { node, seen: record.changed, weight, rack: record.rack.clone() })
+}
+
+/// Changes a random subset of the settings of a topic.
+fn change_settings(metadata: &Metadata, topic: TopicId, rng: &mut Stream) -> Option<Command> {
+    let version = metadata.topic(topic)?.version;
+    let in_sync_count = rng.between(1, 3);
+    let min_in_sync = if rng.chance(3, 4) { u16::try_from(in_sync_count).ok() } else { None };
+    let retention = rng.chance(1, 2).then(|| random_retention(rng));
+    let recovery =
+        rng.chance(1, 6).then(|| *pick(rng, &[Recovery::Manual, Recovery::Balanced, Recovery::Unclean]));
+    Some(Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention })
 }
 
 /// Draws the number of replicas of a partition.
@@ -133,15 +141,18 @@ pub(super) fn create_unreplicated(name: &str, assignments: Vec<Vec<NodeId>>) -> 
 /// Draws a retention: a few records, a few seconds, longer than a run, or unlimited.
 fn random_retention(rng: &mut Stream) -> Retention {
     let bytes = rng.chance(1, 4).then(|| rng.between(0, 1000));
-    let seconds = if rng.chance(1, 3) { Some(600) } else { None };
-    let seconds = if rng.chance(1, 4) { Some(1 + rng.below(20)) } else { seconds };
-    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
+    let long_seconds = if rng.chance(1, 3) { Some(600) } else { None };
+    let short_seconds = if rng.chance(1, 4) { u32::try_from(1 + rng.below(20)).ok() } else { None };
+    let seconds = short_seconds.or(long_seconds);
     Retention { bytes, seconds }
 }
 
 fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
     let topic = metadata.topic(id)?;
-    let from = u32::try_from(topic.partitions.len()).ok().filter(|from| *from < PARTITIONS_MAX)?;
+    let from = u32::try_from(topic.partitions.len()).ok()?;
+    if from >= PARTITIONS_MAX {
+        return None;
+    }
     let name = &topic.spec.name;
     let replicas = topic.spec.replicas;
     let assignments = planning::assign(metadata, name, (from, 1), replicas).ok()?;
@@ -150,10 +161,13 @@ fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
 
 /// Starts or ends the draining of a node. Only one node drains at a time.
 fn drain(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
-    let draining = metadata.nodes().find(|(_, record)| record.is_draining);
-    let nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
-    let is_draining = draining.is_none();
-    let node = if let Some((node, _)) = draining { node } else { random_node(&nodes, rng)? };
+    let (node, is_draining) = match metadata.nodes().find(|(_, record)| record.is_draining) {
+        Some((draining_node, _)) => (draining_node, false),
+        None => {
+            let nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
+            (random_node(&nodes, rng)?, true)
+        }
+    };
     Some(Command::SetDraining { node, seen: metadata.node(node)?.changed, is_draining })
 }
 
@@ -167,8 +181,11 @@ pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
 
 /// Draws the next command of an operator who only starts, replaces and cancels reassignments.
 pub fn move_replicas(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
-    let moving = metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some());
-    let moving: Vec<PartitionId> = moving.map(|(id, _)| id).collect();
+    let moving: Vec<PartitionId> = metadata
+        .all_partitions()
+        .filter(|(_, record)| record.reassignment.is_some())
+        .map(|(id, _)| id)
+        .collect();
     let all: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
     let candidates = if moving.is_empty() || rng.chance(1, 3) { all } else { moving };
     let id = *candidates.get(below(rng, candidates.len().max(1)))?;

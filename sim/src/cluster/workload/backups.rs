@@ -5,7 +5,8 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
 
-use rivven_cluster::driver::backup::OnGap;
+use rivven_cluster::driver::backup::{OnGap, Report};
+use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::OnlineBackupError;
 use tokio::io::AsyncWrite;
@@ -21,6 +22,16 @@ use crate::kit::faults::FaultKind;
 
 /// Shortest time between two backups.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The end of a backup that the quorum has served.
+enum Outcome {
+    Complete(Report),
+    /// A backup to a stream depends on the node that it has begun with, and that node has failed.
+    Interrupted {
+        node: NodeId,
+        failure: String,
+    },
+}
 
 /// The destination of a backup. It reports its growth, so that a slow backup differs from one that hangs.
 struct File<'a> {
@@ -47,13 +58,13 @@ impl AsyncWrite for File<'_> {
 /// Returns whether a run takes backups. No operation may replace the cluster or its state machine.
 pub(super) fn is_planned(scenario: &Scenario) -> bool {
     use FaultKind::{Ailment, SlowMachine, Strike, WrongProgram};
-    let loses_data = |kind: FaultKind| {
+    let replaces_state = |kind: FaultKind| {
         let is_harmless = kind.is_procedure() || matches!(kind, Ailment | SlowMachine | Strike);
         kind == WrongProgram || (kind.is_operation() && !is_harmless)
     };
     scenario.world == WorldKind::Pure
         && scenario.shape.backs_up
-        && !scenario.faults.iter().any(|window| loses_data(window.fault.kind()))
+        && !scenario.faults.iter().any(|window| replaces_state(window.fault.kind()))
 }
 
 /// Takes backups until one has succeeded after the work is over.
@@ -66,19 +77,20 @@ pub(super) async fn take(actor: Actor) {
         let mut file = File { actor: &actor, bytes: Vec::new() };
         let backup = async {
             match client.back_up(&mut file, OnGap::Continue).await {
-                // A backup to a stream depends on the node that it has begun with.
-                Err(OnlineBackupError::Interrupted { address, reason }) => Ok(Err((address, reason))),
-                ended => ended.map(Ok),
+                Ok(report) => Ok(Outcome::Complete(report)),
+                Err(OnlineBackupError::Interrupted { address, reason }) => Ok(Outcome::Interrupted {
+                    node: node_id(Address::of(&address).node),
+                    failure: format!("{address} has interrupted a backup: {reason}"),
+                }),
+                Err(error) => Err(error),
             }
         };
         let is_served = match actor.call(backup).await {
-            Ok(Err((address, reason))) => {
-                let needs = Needs::Node(node_id(Address::of(&address).node));
-                let failure = Some(format!("{address} has interrupted a backup: {reason}"));
-                actor.report_call(began, needs, failure);
+            Ok(Outcome::Interrupted { node, failure }) => {
+                actor.report_call(began, Needs::Node(node), Some(failure));
                 false
             }
-            Ok(Ok(report)) => {
+            Ok(Outcome::Complete(report)) => {
                 for gap in &report.gaps {
                     actor.report(WorkloadEvent::Exempt(Exemption::UncheckedCopy));
                     let needs = Needs::Topic(gap.topic.clone());

@@ -77,16 +77,20 @@ impl Actor {
         async move {
             let began = self.moment().now;
             let result = call.await;
-            // The programs have all the grants that they need.
+            // A restricted program has all the grants that it needs, so only a suspension explains a denial.
             let signal = match &result {
                 Err(error) if self.client.is_some() => error.access(),
                 Ok(_) | Err(_) => AccessSignal::None,
             };
-            let outage =
-                result.as_ref().err().filter(|error| error.is_outage() || signal == AccessSignal::Denied);
-            let failure = outage.map(|error| format!("the call at {location} has failed: {error}"));
+            let failure = match &result {
+                Err(error) if error.is_outage() || signal == AccessSignal::Denied => {
+                    Some(format!("the call at {location} has failed: {error}"))
+                }
+                Ok(_) | Err(_) => None,
+            };
+            let may_follow_suspension = signal != AccessSignal::None;
             if !self.has_crashed.load(Ordering::Relaxed) {
-                self.report_outcome(began, needs, failure, signal != AccessSignal::None);
+                self.report_outcome(began, needs, failure, may_follow_suspension);
             }
             result
         }
@@ -94,7 +98,9 @@ impl Actor {
 
     /// Reports whether something that began at this time, in nanoseconds, was lost or has an unknown outcome.
     pub(super) fn report_call(&self, began: u64, needs: Needs, failure: Option<String>) {
-        self.report_outcome(began, needs, failure, self.client.is_some());
+        // Only a restricted program can lose its access.
+        let may_follow_suspension = self.client.is_some();
+        self.report_outcome(began, needs, failure, may_follow_suspension);
     }
 
     fn report_outcome(&self, began: u64, needs: Needs, failure: Option<String>, may_follow_suspension: bool) {

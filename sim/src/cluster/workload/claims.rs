@@ -13,7 +13,9 @@ impl Actor {
         When::Since(self.moment().committed)
     }
 
-    /// Asks the model whether its states explain a result.
+    /// Asks the model whether one of its states in `when` explains a result.
+    ///
+    /// `holds` checks the result against one state, and returns `None` if the model does not know enough about that state.
     #[track_caller]
     pub(super) fn claim<T: Debug + Send + Sync + 'static>(
         &self,

@@ -36,12 +36,12 @@ use crate::cluster::world::identities::node_id;
 /// Time in which a call counts as failing at once.
 const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// What a process knows of the earlier ones on its host.
+/// What a process knows of the earlier processes on its host.
 #[derive(Default)]
 pub(crate) struct Past {
-    /// Time in nanoseconds at which the last one began a shutdown that has to release its lock.
+    /// Time in nanoseconds at which the previous process began a shutdown that has to release its lock.
     released: Option<u64>,
-    /// Number of records that they have sent.
+    /// Number of records that all processes on the host have sent.
     sent: u64,
 }
 
@@ -64,7 +64,9 @@ pub(super) async fn redeploy(actor: Actor) {
     actor.wait_until(3000).await;
     while !actor.is_over() {
         let client = actor.open(Caller::Client);
-        let mut embedder = Embedder::new(actor.clone(), client.clone(), 0, Arc::clone(&past));
+        // Here the application has no node, and hosts are numbered from 1.
+        let host = 0;
+        let mut embedder = Embedder::new(actor.clone(), client.clone(), host, Arc::clone(&past));
         tokio::select! {
             biased;
             () = actor.pause(500, 3000) => {}
@@ -119,7 +121,7 @@ impl Embedder {
         if self.watch.is_none() {
             self.watch = actor.call(Client::watch(client, Range::key("never written"), None)).await.ok();
         }
-        if self.manager.is_none() && actor.shape().beat_interval > 0 {
+        if self.manager.is_none() && actor.shape().has_partitions() {
             self.manager = records::open_manager(actor, client, Phase::Over).await;
         }
     }
@@ -133,6 +135,7 @@ impl Embedder {
         }
         let needs = Needs::Node(node_id(actor.node?));
         let committed = actor.moment().committed;
+        // Only a watch uses the argument.
         let query = Query::Deposited(0);
         if actor.one_in(2) {
             actor.call_with(needs.clone(), client.wait_applied(committed)).await.ok()?;

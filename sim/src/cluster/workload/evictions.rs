@@ -15,7 +15,7 @@ use super::tenants::holder;
 use crate::cluster::checkers::Needs;
 use crate::cluster::observe::coverage::Mark;
 
-/// Time for which a node holds the query of a guard, and before that query is sent.
+/// Longest time that a guard waits before it sends its watch query, plus the time for which a node holds that query.
 const WATCH_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug)]
@@ -57,17 +57,20 @@ pub(super) async fn evict(actor: Actor) {
             let client = actor.open_as(holder);
             let signal_timeout = WATCH_TIME + actor.timeout();
             let round = Round { operator: &operator, client, name: holder.principal, signal_timeout };
-            let ended = round.run(method).await.inspect(|()| actor.hit(Mark::HolderEvicted));
-            actor.report_call(
-                began,
-                Needs::Quorum,
-                ended.err().map(|failure| format!("in an eviction by {method:?}, {failure}")),
-            );
+            let failure = match round.run(method).await {
+                Ok(()) => {
+                    actor.hit(Mark::HolderEvicted);
+                    None
+                }
+                Err(failure) => Some(format!("in an eviction by {method:?}, {failure}")),
+            };
+            actor.report_call(began, Needs::Quorum, failure);
         }
     };
     actor.before(Phase::Over, rounds).await;
 }
 
+/// One eviction: a client takes a lock, loses it, and takes it again.
 struct Round<'a> {
     operator: &'a Client,
     client: Client,
@@ -88,27 +91,28 @@ impl Round<'_> {
         let lease = client.lease(signal_timeout * 2).await?;
         let guard = lease.lock(&lock).await?;
         ensure(self.holds().await?, "the operator sees the lock")?;
-        let denial = match method {
+        let expected_denial = match method {
             EvictionMethod::Revoke => {
-                operator.revoke(Revocation::Name(name)).await.map(|()| Some(DenialKind::Revoked))
+                operator.revoke(Revocation::Name(name)).await?;
+                Some(DenialKind::Revoked)
             }
             EvictionMethod::Withdraw => {
-                operator.withdraw(name, grants.clone()).await.map(|()| Some(DenialKind::Permission))
+                operator.withdraw(name, grants.clone()).await?;
+                Some(DenialKind::Permission)
             }
             EvictionMethod::EndSession => {
-                operator.end_sessions(selector, Release::AtExpiry).await.map(|_| None)
+                operator.end_sessions(selector, Release::AtExpiry).await?;
+                None
             }
-        }?;
-        let mut next = guard.set_value("late").await;
+        };
+        let mut late_write = guard.set_value("late").await;
         // A node that has missed the change can forward the command and lose track of it. The retry is then refused.
-        if matches!(
-            (method, &next),
-            (EvictionMethod::Revoke | EvictionMethod::Withdraw, Err(ClientError::Unknown(_)))
-        ) {
-            next = guard.set_value("later").await;
+        let has_lost_access = matches!(method, EvictionMethod::Revoke | EvictionMethod::Withdraw);
+        if has_lost_access && matches!(late_write, Err(ClientError::Unknown(_))) {
+            late_write = guard.set_value("later").await;
         }
-        match next {
-            Err(error) if error.denial() == denial => {}
+        match late_write {
+            Err(error) if error.denial() == expected_denial => {}
             other => return Err(Failure::NextCommand(other)),
         }
         ensure(timeout(signal_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
@@ -120,7 +124,7 @@ impl Round<'_> {
             EvictionMethod::Revoke => operator.reinstate(Revocation::Name(name)).await?,
             EvictionMethod::Withdraw => operator.grant(name, grants).await?,
             EvictionMethod::EndSession => {
-                drop(operator.end_sessions(selector, Release::UnsafeImmediate).await?)
+                operator.end_sessions(selector, Release::UnsafeImmediate).await?;
             }
         }
         let next = client.lease(signal_timeout).await?.with_timeout(signal_timeout / 2).lock(&lock).await;

@@ -80,6 +80,13 @@ impl Database {
     }
 }
 
+/// A batch that a member has processed.
+struct ProcessedBatch {
+    received_at: Instant,
+    /// The position after its last processed record.
+    position: RecordPosition,
+}
+
 /// What all members of a run have in common.
 #[derive(Clone)]
 pub(super) struct Plan {
@@ -157,11 +164,11 @@ impl Plan {
         let joined =
             GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
         let Ok(mut member) = actor.call_with(topic(), joined).await else { return };
-        let mut last: Option<(Instant, RecordPosition)> = None;
+        let mut last: Option<ProcessedBatch> = None;
         while actor.is_active(Traffic::Log) || actor.is_over() {
             // The next call marks the last records as processed.
-            if let Some((_, position)) =
-                last.take().filter(|(received_at, _)| received_at.elapsed() < REVOCATION_TIMEOUT / 8)
+            if let Some(ProcessedBatch { received_at, position }) = last.take()
+                && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
                 let member = name.clone();
@@ -175,7 +182,7 @@ impl Plan {
                     last = self
                         .process(actor, &mut member, records)
                         .await
-                        .map(|position| (received_at, position));
+                        .map(|position| ProcessedBatch { received_at, position });
                 }
                 Some(Ok(None) | Err(_)) if actor.phase() >= Phase::Drained => break,
                 Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
@@ -190,8 +197,8 @@ impl Plan {
                 self.administer(actor, client, &manager).await;
             }
         }
-        if let Some((_, position)) = &last {
-            member.finish_before(position.offset());
+        if let Some(batch) = &last {
+            member.finish_before(batch.position.offset());
         }
         if actor.call(member.close()).await.is_ok() {
             actor.hit(Mark::GroupLeft);
@@ -221,23 +228,22 @@ impl Plan {
         let position = batch.position.before(end);
         let result =
             Transaction::new().then(Operation::put(format!("{PREFIX}result"), format!("{partition} {end}")));
-        let committed = match (self.guarantee, is_partial) {
-            (Guarantee::AtLeastOnce, false) => Ok(Processed::AtLeastOnce),
-            (Guarantee::AtLeastOnce, true) => {
-                member.finish_before(end);
+        let committed = match self.guarantee {
+            Guarantee::AtLeastOnce => {
+                if is_partial {
+                    member.finish_before(end);
+                }
                 Ok(Processed::AtLeastOnce)
             }
-            (Guarantee::AtMostOnce, false) => actor.call(member.commit()).await.map(|()| Processed::Once),
-            (Guarantee::AtMostOnce, true) => {
+            Guarantee::AtMostOnce if is_partial => {
                 actor.call(member.commit_before(end, Transaction::new())).await.map(|_| Processed::Once)
             }
-            (Guarantee::ExactlyOnce, false) => {
-                actor.call(member.commit_with(result)).await.map(|_| Processed::Once)
-            }
-            (Guarantee::ExactlyOnce, true) => {
+            Guarantee::AtMostOnce => actor.call(member.commit()).await.map(|()| Processed::Once),
+            Guarantee::ExactlyOnce if is_partial => {
                 actor.call(member.commit_before(end, result)).await.map(|_| Processed::Once)
             }
-            (Guarantee::ExternalStore, _) => {
+            Guarantee::ExactlyOnce => actor.call(member.commit_with(result)).await.map(|_| Processed::Once),
+            Guarantee::ExternalStore => {
                 let stored = self.database.update(partition.number, batch.token, Some(position.clone()));
                 stored.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
             }

@@ -13,12 +13,13 @@ use super::default_app::{DISCARD, HIDDEN_HOARD, HOARD};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 
-/// Number of such clients in a run.
+/// Number of hoarders in a run.
 pub(super) const COUNT: u64 = 6;
-/// Number of writes of each one with which they would overfill an empty disk.
+/// Number of writes per hoarder that would overfill an empty disk.
 const WRITES_MAX: u32 = 60;
 /// Number of deletions, about a second apart, after which a healed cluster must have free space.
 const DELETIONS_MAX: u32 = 8;
+/// Duration of a burst of commands.
 const BURST: Duration = Duration::from_millis(2500);
 
 /// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion frees space.
@@ -42,7 +43,9 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     }
     let mut is_decided = false;
     for _ in 0..DELETIONS_MAX {
-        is_decided |= delete_data(&actor, &client).await;
+        if delete_data(&actor, &client).await {
+            is_decided = true;
+        }
         let resumes = Instant::now() + Duration::from_secs(1);
         actor.pause(1000, 1200).await;
         // The end of the work cuts a pause short.
@@ -73,6 +76,7 @@ pub(super) async fn send_burst(actor: Actor, at: u64) {
     }
 }
 
+/// Sends a command that adds a row. Returns whether it was refused for lack of space.
 async fn is_full(actor: &Actor, client: &Client, command: &[u8]) -> bool {
     let write = async {
         match client.propose(own_command(command)).await {
@@ -89,7 +93,9 @@ async fn delete_data(actor: &Actor, client: &Client) -> bool {
     loop {
         let deletion = async {
             let result = client.propose(own_command(DISCARD)).await;
-            is_refused |= matches!(result, Err(ClientError::Rejected(Rejection::DiskFull)));
+            if matches!(result, Err(ClientError::Rejected(Rejection::DiskFull))) {
+                is_refused = true;
+            }
             result
         };
         if actor.call(deletion).await.is_ok() {

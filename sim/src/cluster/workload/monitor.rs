@@ -40,9 +40,9 @@ pub(super) async fn keep_lease(actor: Actor) {
         while is_kept && !actor.is_over() {
             actor.before(Phase::Over, sleep(Duration::from_secs(1))).await;
             is_kept = lease.remaining().is_some();
-            // The renewals that were missed lie within its lifetime before the last look.
-            let began =
-                opened.max(actor.moment().now.saturating_sub(actor.shape().timeout() * MILLISECOND * 5 / 4));
+            // The renewals that were missed lie within one lifetime of the lease before the previous check.
+            let lookback_ns = actor.shape().timeout() * MILLISECOND * 5 / 4;
+            let began = opened.max(actor.moment().now.saturating_sub(lookback_ns));
             let failure = (!is_kept).then(|| format!("a lease of {lifetime:?} is lost"));
             actor.report_call(began, Needs::Quorum, failure);
         }
@@ -52,7 +52,10 @@ pub(super) async fn keep_lease(actor: Actor) {
 /// Opens a session that outlasts the run, so that a deadline is pending while the cluster is idle.
 pub(super) async fn open_long_session(actor: Actor) {
     let client = actor.open(Caller::Client);
-    while !actor.is_over() && actor.call(client.open_session(LONG_SESSION)).await.is_err() {
+    while !actor.is_over() {
+        if actor.call(client.open_session(LONG_SESSION)).await.is_ok() {
+            return;
+        }
         actor.pause(100, 500).await;
     }
 }

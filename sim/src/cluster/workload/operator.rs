@@ -26,7 +26,8 @@ pub(super) async fn request(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
     if let Fault::JointRemoval { nodes } = &window.fault {
         actor.report(WorkloadEvent::Removes(nodes.clone()));
-        actor.before(Phase::Settled, repeat(&actor, &window, u64::MAX)).await;
+        let no_deadline = u64::MAX;
+        actor.before(Phase::Settled, repeat(&actor, &window, no_deadline)).await;
     } else {
         repeat(&actor, &window, window.ends).await;
     }
@@ -123,11 +124,13 @@ fn nodes_in_role(members: &Members, part: Part) -> impl Iterator<Item = NodeId> 
     members.members.iter().filter(move |member| member.part == part).map(|member| member.node)
 }
 
+/// Returns the steps that remove a node, and promote a learner in its place if there is one.
 fn removal(members: &Members, node: NodeId) -> Vec<Step> {
     let learner = nodes_in_role(members, Part::Learner).find(|learner| *learner != node);
     [Step::Remove(node)].into_iter().chain(learner.map(Step::Promote)).collect()
 }
 
+/// Returns the steps that demote a voter, and a second one if there are five. There are none below three voters.
 fn demotion(members: &Members, node: NodeId) -> Vec<Step> {
     let voters = nodes_in_role(members, Part::Voter).count();
     if voters < 3 {

@@ -98,7 +98,7 @@ fn text(error: impl Display) -> String {
 }
 
 impl Operator {
-    /// Repeats a step until it succeeds.
+    /// Repeats a step until it succeeds. `goal` and the last error tell the world what the operator is waiting for.
     async fn repeat<T, F: Future<Output = Result<T, String>>>(&self, goal: &str, step: impl Fn() -> F) -> T {
         self.actor.set_operator_goal(Some(goal.to_owned()));
         loop {
@@ -142,16 +142,18 @@ impl Operator {
         self.repeat("all nodes are ready", step).await
     }
 
+    /// Stops the node of a host, and leaves it down for a while.
     async fn restart_host(&self, host: u64) {
         self.actor.stop(host).await;
-        sleep(self.actor.millis(10, if self.actor.one_in(3) { 3000 } else { 300 })).await;
+        let downtime_ms_max = if self.actor.one_in(3) { 3000 } else { 300 };
+        sleep(self.actor.millis(10, downtime_ms_max)).await;
     }
 
     /// Operating, Restart a node.
     async fn restart(&self) {
         for (host, node) in self.wait_all_ready().await {
             let client = self.actor.open_at(address_of(host));
-            // Only a query lets it learn the members by itself.
+            // The client learns the other members only after it has sent a query.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
             let was_ready = self.wait_until_stoppable(node).await;
             self.restart_host(host).await;
@@ -214,6 +216,7 @@ impl Operator {
     /// Runs `join` on a host while `token sign` runs next to the CA key.
     async fn enroll(&self, token: &JoinToken, host: u64, timeout: Duration) -> Result<Welcome, JoinError> {
         let members = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
+        // The token has quotes and a line break, as if it were pasted from a terminal.
         let pasted = format!("'{token}'\n").parse().expect("a token survives its text");
         let mut config = JoinConfig::new(pasted, members.collect(), address_of(host));
         config.timeout = timeout;
@@ -281,6 +284,7 @@ impl Operator {
 
     /// Joining, Replace a lost disk. No disk is given up while faults may make the signals stale.
     async fn replace_volumes(&self, hosts: &[u64]) {
+        // Waits until the faults have ended.
         self.actor.before(Phase::Quorum, core::future::pending::<()>()).await;
         for host in hosts.iter().copied() {
             let members = self.wait_all_ready().await;
@@ -320,7 +324,7 @@ impl Operator {
 
     /// Creates a topic whose only replica is on a node. Returns whether it may exist.
     async fn create_scratch_topic(&self, node: NodeId) -> bool {
-        if self.actor.shape().beat_interval == 0 {
+        if !self.actor.shape().has_partitions() {
             return false;
         }
         let command = create_unreplicated(SCRATCH, vec![vec![node]]);
@@ -384,13 +388,19 @@ impl Operator {
         };
         self.repeat("the join is listed", is_listed).await;
         let cancel = || async { self.client.cancel_join(node).await.map_err(text) };
-        if !self.repeat("the join is cancelled", cancel).await.removed.contains(&node) {
+        let members = self.repeat("the join is cancelled", cancel).await;
+        if !members.removed.contains(&node) {
             self.report_violation(format!(
                 "node {node} can still become a member after its join was cancelled"
             ));
         }
-        self.repeat("the join is not listed", || async { is_listed().await.err().ok_or("it is".to_owned()) })
-            .await;
+        let is_unlisted = || async {
+            match is_listed().await {
+                Ok(()) => Err("it is".to_owned()),
+                Err(_) => Ok(()),
+            }
+        };
+        self.repeat("the join is not listed", is_unlisted).await;
     }
 
     /// Operating, Add a node.
@@ -403,21 +413,27 @@ impl Operator {
         self.join(host).await;
         self.hosts += 1;
         self.wait_ready(host).await;
-        if self.actor.shape().beat_interval == 0 {
+        if !self.actor.shape().has_partitions() {
             return;
         }
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
         self.repeat("a plan has started", || async { manager.start_plan().await.map_err(text) }).await;
-        let has_ended =
-            || async { manager.progress().map_or(Ok(()), |progress| Err(format!("{progress:?}"))) };
+        let has_ended = || async {
+            match manager.progress() {
+                Some(progress) => Err(format!("{progress:?}")),
+                None => Ok(()),
+            }
+        };
         self.repeat("the plan has ended", has_ended).await;
     }
 
     /// Operating, Remove a node.
     async fn scale_down(&mut self, host: u64) {
         let members = self.wait_all_ready().await;
-        let Some((_, node)) = members.into_iter().find(|(of, _)| *of == host) else { return };
-        if self.actor.shape().beat_interval > 0 {
+        let Some((_, node)) = members.into_iter().find(|(member_host, _)| *member_host == host) else {
+            return;
+        };
+        if self.actor.shape().has_partitions() {
             self.drain(node).await;
         }
         // The node can leave by itself, with its own certificate.
@@ -427,11 +443,12 @@ impl Operator {
         let members = self.repeat("the node is removed", remove).await;
         self.hosts -= 1;
         self.wait_all_ready().await;
-        let Some((other, _)) = hosts_of(&members).into_iter().find(|(_, of)| Some(*of) == members.leader)
+        let Some((leader_host, _)) =
+            hosts_of(&members).into_iter().find(|(_, member)| Some(*member) == members.leader)
         else {
             return;
         };
-        match own_client.entries(&address_of(other), LogIndex::new(1), 1).await {
+        match own_client.entries(&address_of(leader_host), LogIndex::new(1), 1).await {
             Ok(_) => self.report_violation(format!("node {node} can read the log after its removal")),
             Err(ClientError::Rejected(_)) => self.actor.hit(Mark::RemovedNodeRefused),
             Err(_) => {}
@@ -445,15 +462,20 @@ impl Operator {
             let mismarked = manager.with_metadata(|metadata| {
                 metadata
                     .nodes()
-                    .find(|(other, record)| record.is_draining != (*other == node))
+                    .find(|(other, record)| {
+                        let should_drain = *other == node;
+                        record.is_draining != should_drain
+                    })
                     .map(|(other, _)| other)
             });
             if let Some(other) = mismarked {
                 manager.set_draining(other, other == node).await.map_err(text)?;
                 return Err(format!("node {other} was not marked"));
             }
-            let partition = manager.with_metadata(|metadata| metadata.partitions_of(node).next());
-            partition.map_or(Ok(()), |id| Err(format!("it has partition {id}")))
+            match manager.with_metadata(|metadata| metadata.partitions_of(node).next()) {
+                Some(id) => Err(format!("it has partition {id}")),
+                None => Ok(()),
+            }
         };
         self.repeat("the node is drained", step).await;
     }

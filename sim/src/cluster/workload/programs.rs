@@ -14,7 +14,7 @@ use super::{
 };
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
-use crate::cluster::scenario::shape::{NEVER, Shape};
+use crate::cluster::scenario::shape::Shape;
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{Fault, Window};
 
@@ -36,7 +36,7 @@ impl Programs {
         let mut programs: Vec<BoxFuture<()>> =
             if restricts { access_programs(scenario, actor) } else { Vec::new() };
         let restricted = || actor().with_client(restricts.then(tenants::programs));
-        if shape.beat_interval > 0 {
+        if shape.has_partitions() {
             programs.extend(topic_programs(shape, restricted));
         }
         if app.coordinates() {
@@ -53,7 +53,7 @@ impl Programs {
             programs.push(Box::pin(procedures::follow(actor(), planned)));
         }
         // Successors have IDs that an operator has chosen, which does not go together with tokens.
-        let uses_tokens = shape.successors == 0 && shape.upgrade_at == 0 && scenario.world == WorldKind::Pure;
+        let uses_tokens = shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
         for window in scenario.faults.iter().cloned() {
             if window.fault.kind().is_request() {
                 programs.push(Box::pin(operator::request(actor(), window)));
@@ -126,7 +126,7 @@ fn topic_programs(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>
     let main = actor();
     let producers = records::Workload::new(&actor);
     let consumers = [actor(), actor()];
-    if (1..NEVER).contains(&shape.upgrade_at) && main.one_in(2) {
+    if shape.has_scheduled_upgrade() && main.one_in(2) {
         programs.push(Box::pin(operator::raise_level(actor())));
     }
     programs.push(Box::pin(async move {

@@ -24,6 +24,15 @@ use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 
+/// Index of the producer that may wait for fewer acknowledgments than `Acks::All`.
+const ANY_ACKS_PRODUCER: usize = 0;
+/// Index of the producer that writes steadily if one node is at a distant site.
+const STEADY_PRODUCER: usize = 1;
+/// Index of the producer that may have a timeout of a few milliseconds.
+const HASTY_PRODUCER: usize = 2;
+/// Number of unacknowledged records above which a producer waits.
+const PENDING_RECORDS_MAX: usize = 6;
+
 /// Three producers in one process.
 pub struct Workload([Actor; 3]);
 
@@ -36,11 +45,11 @@ impl Workload {
         let mut tasks = JoinSet::new();
         for (index, actor) in self.0.into_iter().enumerate() {
             let acks = match actor.pick([Acks::All, Acks::Leader, Acks::None]) {
-                Some(acks) if index == 0 => acks,
+                Some(acks) if index == ANY_ACKS_PRODUCER => acks,
                 Some(_) | None => Acks::All,
             };
             let has_short_timeout =
-                index == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
+                index == HASTY_PRODUCER && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
             let timeout = if actor.shape().has_defaults {
                 ProducerSettings::default().timeout
             } else if has_short_timeout {
@@ -48,7 +57,7 @@ impl Workload {
             } else {
                 actor.timeout()
             };
-            if index == 1 && actor.shape().distance > 0 {
+            if index == STEADY_PRODUCER && actor.shape().distance > 0 {
                 tasks.spawn(produce_steadily(actor, Arc::clone(manager)));
                 continue;
             }
@@ -113,15 +122,17 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
                 value.resize(value.len() + to_usize(padding), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let record = Record { key, value: value.into() };
-                let partition = (!is_spread).then_some(partition);
+                let partition = if is_spread { None } else { Some(partition) };
                 let sending =
                     send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition, record);
                 pending.spawn(order.clone().check(actor.clone(), sent, sending));
             }
         }
         // A partition without a leader does not stop the records of the others at once.
-        while pending.len() > 6 {
-            pending.join_next().await.transpose().expect("sending does not panic");
+        while pending.len() > PENDING_RECORDS_MAX {
+            if let Some(result) = pending.join_next().await {
+                result.expect("sending does not panic");
+            }
         }
         actor.pause(1, 240).await;
         actor.rest(Traffic::Records).await;
@@ -152,23 +163,31 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
     pending.join_all().await;
 }
 
-/// The number and the offset of a producer's last committed record in each partition.
+/// A producer's last committed record in each partition.
 #[derive(Clone, Default)]
-struct LastCommitted(Arc<Mutex<SortedMap<PartitionId, (u64, Offset)>>>);
+struct LastCommitted(Arc<Mutex<SortedMap<PartitionId, CommittedRecord>>>);
+
+struct CommittedRecord {
+    /// Position of the record in the order in which the producer has sent its records.
+    sequence: u64,
+    offset: Offset,
+}
 
 impl LastCommitted {
-    /// Sends the record with this number, and compares its offset with that of the last one.
+    /// Sends a record, and checks that its offset and that of the last committed record are in the order of their sequence numbers.
     async fn check(
         self,
         actor: Actor,
-        number: u64,
+        sequence: u64,
         sending: impl Future<Output = Option<(PartitionId, Offset)>>,
     ) {
         let Some((partition, offset)) = sending.await else { return };
-        let last = lock(&self.0).insert(partition, (number, offset));
-        if let Some((last_number, last_offset)) = last
-            && (last_number < number) != (last_offset < offset)
-        {
+        let Some(previous) = lock(&self.0).insert(partition, CommittedRecord { sequence, offset }) else {
+            return;
+        };
+        let is_sent_later = previous.sequence < sequence;
+        let is_stored_later = previous.offset < offset;
+        if is_sent_later != is_stored_later {
             actor.report_response(ClientResponse::Reordered(partition));
         }
     }
@@ -190,7 +209,10 @@ pub(super) async fn send(
                 let written = producer
                     .send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record])))
                     .await;
-                written.inspect(|_| actor.hit(Mark::OpaqueWritten))
+                if written.is_ok() {
+                    actor.hit(Mark::OpaqueWritten);
+                }
+                written
             }
             Some(partition) => producer.send_to(partition, record).await,
             None => producer.send(record).await,
@@ -198,7 +220,8 @@ pub(super) async fn send(
     };
     let began = actor.moment().now;
     let started = Instant::now();
-    let sending = async {
+    // The outer error goes to the checkers as usual. The inner one is reported below, with another requirement.
+    let call = async {
         match sending.await {
             // The single attempt has failed, which only a change of the leader excuses.
             Err(error @ ProduceFailure::Unknown(_))
@@ -209,7 +232,7 @@ pub(super) async fn send(
             sent => sent.map(Ok),
         }
     };
-    match actor.call_with(Needs::Commit(topic.clone()), sending).await {
+    match actor.call_with(Needs::Commit(topic.clone()), call).await {
         Ok(Err(error)) => {
             let needs = Needs::SteadyLeaders(topic);
             let failure = Some(format!("a record has failed: {error}"));
@@ -228,7 +251,7 @@ pub(super) async fn send(
     None
 }
 
-/// Checks that records are consecutive, and reports them.
+/// Checks that records are consecutive. Reports the first, a random one and the last.
 pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[Consumed]) {
     if let Some([before, after]) =
         records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
@@ -237,9 +260,8 @@ pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[C
             format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
         actor.violate(Rule::Records, description);
     }
-    for Consumed { offset, record, .. } in
-        records.first().into_iter().chain(actor.pick(records)).chain(records.last())
-    {
+    let samples = [records.first(), actor.pick(records), records.last()];
+    for Consumed { offset, record, .. } in samples.into_iter().flatten() {
         actor.report_response(ClientResponse::Record {
             partition,
             offset: *offset,

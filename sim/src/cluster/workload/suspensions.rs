@@ -27,7 +27,7 @@ pub(super) async fn change_policies(actor: Actor) {
             actor.rest(Traffic::Log).await;
             suspends = actor.phase() <= last_phase && actor.one_in(6);
             if suspends {
-                actor.report(WorkloadEvent::Suspends(true));
+                actor.report(WorkloadEvent::SuspensionBegins);
                 if actor.call(suspend(&actor, &operator)).await.is_ok() {
                     actor.hit(Mark::AccessSuspended);
                 }
@@ -37,7 +37,7 @@ pub(super) async fn change_policies(actor: Actor) {
             restore(&actor, &operator).await;
             if suspends {
                 suspends = false;
-                actor.report(WorkloadEvent::Suspends(false));
+                actor.report(WorkloadEvent::SuspensionEnds);
             }
         }
     };
@@ -48,6 +48,7 @@ pub(super) async fn change_policies(actor: Actor) {
     }
 }
 
+/// Takes access away from the programs: revokes their name, ends their sessions, or narrows their grants.
 async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
     let name = programs().principal;
     let mut grants = grants_of_programs();
@@ -96,8 +97,8 @@ async fn restore(actor: &Actor, operator: &Client) {
 /// Tells the checkers of the time in which the certificates of the programs are not renewed.
 pub(super) async fn report_lapse(actor: Actor) {
     let Some(lapse) = actor.shape().certificate_lapse() else { return };
-    for (second, begins) in [(lapse.start, true), (lapse.end, false)] {
-        actor.before(Phase::Settled, actor.wait_until(second * 1000)).await;
-        actor.report(WorkloadEvent::Suspends(begins));
-    }
+    actor.before(Phase::Settled, actor.wait_until(lapse.start * 1000)).await;
+    actor.report(WorkloadEvent::SuspensionBegins);
+    actor.before(Phase::Settled, actor.wait_until(lapse.end * 1000)).await;
+    actor.report(WorkloadEvent::SuspensionEnds);
 }

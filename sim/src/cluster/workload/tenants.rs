@@ -26,6 +26,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
 
+/// Returns the holder of a certificate for a name. `certificate` tells apart several with the same name.
 pub(super) fn holder(name: &str, certificate: u64) -> Holder {
     Holder { principal: name.parse().expect("a valid name"), certificate }
 }
@@ -129,7 +130,9 @@ struct Tenant {
     rival: Client,
     /// A client without restrictions, which finds the nodes and the partitions.
     admin_client: Client,
+    /// ID of the last session that it has opened.
     session: Option<LogIndex>,
+    /// Sequence number of its last command in a session.
     number: u64,
 }
 
@@ -177,12 +180,14 @@ impl Tenant {
     /// Sends one request to one node.
     async fn attempt(&mut self, address: &PeerName) -> Option<Reply> {
         let request = match (self.actor.below(12), self.session) {
+            // The requests that need a session open one first.
             (0, _) | (1..5, None) => return self.open_session(address).await,
             (1..4, Some(session)) => {
                 self.number += 1;
                 let ticket = Ticket { session, number: self.number, oldest: self.number };
                 Request::Propose(Proposal::Once { ticket, command: self.command() })
             }
+            // A client with another name must not use the session.
             (4, Some(session)) => return self.rival.request(address, renewal(session)).await.ok(),
             (5, _) => Request::Propose(Proposal::Command(self.command())),
             (6 | 7, _) => Request::Query { query: self.query() },
@@ -255,6 +260,7 @@ impl Tenant {
         let ask = |ask| Request::Ask { partition, epoch: None, ask };
         let partition_request = match self.actor.below(5) {
             0 => {
+                // No topic has this version, so the command changes nothing.
                 let topic = partition.topic;
                 let version = u32::MAX;
                 let stale = Metadata::ConfigureTopic {
@@ -294,15 +300,10 @@ impl Tenant {
                 }))
             }
         };
-        let request = if self.actor.has_access_control()
-            && (self.actor.one_in(2) || matches!(partition_request, Question::Delete(_)))
-        {
-            Request::exchange_of(
-                self.actor.below(u64::MAX),
-                partition,
-                record.leader_epoch,
-                partition_request,
-            )
+        let needs_exchange = matches!(partition_request, Question::Delete(_));
+        let request = if self.actor.has_access_control() && (self.actor.one_in(2) || needs_exchange) {
+            let exchange_session = self.actor.below(u64::MAX);
+            Request::exchange_of(exchange_session, partition, record.leader_epoch, partition_request)
         } else {
             ask(partition_request.plain())
         };
@@ -310,6 +311,7 @@ impl Tenant {
     }
 }
 
+/// Returns the request that renews a session: an empty command with the number 0.
 fn renewal(session: LogIndex) -> Request {
     Request::Propose(Proposal::Once {
         ticket: Ticket { session, number: 0, oldest: 0 },

@@ -32,17 +32,19 @@ impl Upgrades {
             return Upgrades::default();
         }
         let mut steps = Vec::new();
-        // The last part is for the time in which the last release was rolled back.
         // A graceful trial begins when the nodes have recovered from these restarts.
         let is_graceful = shape.trial == Some(Trial::Graceful);
         let until = if is_graceful { shape.faults_until / 4 } else { shape.faults_until };
+        // Each release gets one period, and one more is left for a rollback of the last release.
         let part = (until / (u64::from(releases) + 1)).max(1);
         for release in 2..=releases {
             let begins = part * u64::from(release - 1);
-            let times = (1..=shape.nodes).map(|node| (begins + rng.below(part), node)).collect::<Vec<_>>();
-            steps.extend(times.iter().map(|(at, node)| Deployment { at: *at, node: *node, release }));
+            let deployments: Vec<Deployment> = (1..=shape.nodes)
+                .map(|node| Deployment { at: begins + rng.below(part), node, release })
+                .collect();
+            steps.extend_from_slice(&deployments);
             let rolls_back = rng.chance(1, 3) && !is_graceful;
-            if rolls_back && let Some(&(at, node)) = times.first() {
+            if rolls_back && let Some(&Deployment { at, node, .. }) = deployments.first() {
                 let rollback_at = at + rng.below(part);
                 steps.push(Deployment { at: rollback_at, node, release: release - 1 });
                 steps.push(Deployment { at: rollback_at + ROLLBACK_MILLIS, node, release });

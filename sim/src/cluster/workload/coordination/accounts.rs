@@ -21,7 +21,7 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::world::names::Names;
 
-/// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
+/// Keys before and after those of the recipes. A deletion of the range between them must spare the recipes.
 const BEFORE_RECIPES: &str = "p";
 const AFTER_RECIPES: &str = "s";
 
@@ -62,12 +62,12 @@ pub(super) async fn run_accountant(actor: &Actor, client: &Client, name: u64, tr
     };
     while actor.is_active(Traffic::Log) {
         match actor.below(13) {
-            12 => accountant.write_and_read_the_past(value()).await,
             0 | 1 => accountant.scan().await,
             2 | 3 => _ = accountant.read().await,
             4 => accountant.write_without_transaction(value()).await,
             5 if actor.one_in(8) => return actor.call_ignoring_result(session.end()).await,
             5 => actor.call_ignoring_result(session.renew()).await,
+            12 => accountant.write_and_read_the_past(value()).await,
             _ => {
                 // Several commands of the session are in flight at once.
                 let transact = |value| accountant.transact(&session, value);
@@ -95,21 +95,34 @@ impl Accountant<'_> {
         self.known_at = page.at;
     }
 
-    /// Draws a transaction, whose condition mostly holds if no other one was faster.
+    /// Draws a condition on an account. It mostly holds, unless another program has changed the account.
+    fn random_test(&self, key: &Bytes) -> Test {
+        match (self.known.get(key), self.actor.below(9)) {
+            (_, 8) => Test::Version(self.actor.below(3)),
+            // These two are expected to fail.
+            (None, 0) => Test::Present,
+            (Some(_), 0) => Test::Absent,
+            (None, _) => Test::Absent,
+            (Some(_), 1) => Test::Present,
+            (Some(entry), 2) => Test::Value(entry.value.clone()),
+            (Some(entry), 3) => Test::CreatedAt(entry.created),
+            (Some(entry), 4) => Test::UnchangedAfter(entry.modified),
+            (Some(entry), _) => Test::ModifiedAt(entry.modified),
+        }
+    }
+
+    /// Checks whether the program has read the accounts at an index. There is none before the first transaction.
+    fn has_seen_history(&self) -> bool {
+        self.known_at > LogIndex::default()
+    }
+
+    /// Draws a transaction that changes two accounts and scans all. With `is_held`, its keys belong to the session.
     fn draw(&self, value: Bytes, is_held: bool) -> Transaction {
         let actor = self.actor;
         let keys = &self.keys;
         let from = keys.account(actor);
         let to = keys.account(actor);
-        let test = match (self.known.get(&from), actor.below(9)) {
-            (_, 8) => Test::Version(actor.below(3)),
-            (None, 0) | (Some(_), 1) => Test::Present,
-            (None, _) | (Some(_), 0) => Test::Absent,
-            (Some(entry), 2) => Test::Value(entry.value.clone()),
-            (Some(entry), 3) => Test::CreatedAt(entry.created),
-            (Some(entry), 4) => Test::UnchangedAfter(entry.modified),
-            (Some(entry), _) => Test::ModifiedAt(entry.modified),
-        };
+        let test = self.random_test(&from);
         let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held };
         let change = match actor.below(12) {
             0 if self.spares_recipes => Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES)),
@@ -123,6 +136,7 @@ impl Accountant<'_> {
         match actor.below(8) {
             0 => transaction = transaction.when(keys.account(actor), Test::UnchangedAfter(self.known_at)),
             1 => transaction = transaction.otherwise(put(from)),
+            // Writes one key of the system's range several times.
             2 | 3 if !keys.has_prefix() => {
                 let note = format!("{SYSTEM_PREFIX}note");
                 transaction = transaction
@@ -142,7 +156,8 @@ impl Accountant<'_> {
             return Ok(None);
         }
         let is_in_session = !actor.one_in(3);
-        let transaction = self.draw(value, actor.one_in(if is_in_session { 3 } else { 30 }));
+        let is_held = actor.one_in(if is_in_session { 3 } else { 30 });
+        let transaction = self.draw(value, is_held);
         let committed = actor.moment().committed;
         let sent = async {
             if is_in_session {
@@ -152,8 +167,9 @@ impl Accountant<'_> {
             }
         };
         let done = if actor.fails_one_in(20) {
-            let Ok(done) = timeout(actor.millis(1, 50), sent).await else { return Ok(None) };
-            done?
+            // The call is abandoned, and may still take effect.
+            let Ok(result) = timeout(actor.millis(1, 50), sent).await else { return Ok(None) };
+            result?
         } else {
             sent.await?
         };
@@ -188,7 +204,7 @@ impl Accountant<'_> {
     async fn scan(&mut self) {
         let actor = self.actor;
         let window = actor.linearization_window();
-        let reads_past = self.known_at > LogIndex::default() && actor.one_in(3);
+        let reads_past = self.has_seen_history() && actor.one_in(3);
         let at = reads_past.then_some(self.known_at);
         let limit = if actor.one_in(3) { 2 } else { 100 };
         let Ok(page) =
@@ -239,8 +255,9 @@ impl Accountant<'_> {
                 let found = actor.call(keys.client.range(keys.accounts())).await.ok()?;
                 let found: Vec<_> =
                     found.into_iter().map(|(key, entry)| (keys.key_in_store(&key), entry)).collect();
-                let has_pages = found.len() > Knob::ScanKeys.or(usize::MAX)
-                    || Knob::ScanBytes.or(usize::MAX) < usize::MAX;
+                let exceeds_key_limit = found.len() > Knob::ScanKeys.or(usize::MAX);
+                let has_byte_limit = Knob::ScanBytes.or(usize::MAX) < usize::MAX;
+                let has_pages = exceeds_key_limit || has_byte_limit;
                 // Before the first transaction, the pages of one read may show different states.
                 actor.claim(window, found, move |found, state| {
                     Some(state.entries(&range)? == *found || (has_pages && !state.has_history))
@@ -272,9 +289,7 @@ impl Accountant<'_> {
         match self.actor.below(4) {
             0 => self.actor.call_ignoring_result(client.compare_and_set(key, expected, value)).await,
             // A deletion is a transaction.
-            1 if self.known_at > LogIndex::default() => {
-                self.actor.call_ignoring_result(client.delete(key)).await
-            }
+            1 if self.has_seen_history() => self.actor.call_ignoring_result(client.delete(key)).await,
             _ => self.actor.call_ignoring_result(client.put(key, value)).await,
         }
     }

@@ -40,8 +40,8 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
         actor.call_ignoring_result(client.propose(probe())).await;
         sleep(INTERVAL).await;
     }
-    // Only a command after the last wrong result has been compared can show that the node agrees again. This one also repairs
-    // a state that the node may have passed on in a snapshot.
+    // The node is seen to agree again only at a command that follows the comparison of its last wrong result.
+    // `Scribble(0)` also repairs a diverged state that the node may have passed on in a snapshot.
     sleep(COMPARED_WITHIN).await;
     while client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await.is_err() && !actor.is_over() {
         sleep(INTERVAL).await;

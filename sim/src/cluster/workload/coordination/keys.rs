@@ -21,10 +21,11 @@ pub(super) struct Keys {
 impl Keys {
     /// Gives the client a prefix in half of the cases.
     pub(super) fn draw(actor: &Actor, client: &Client) -> Keys {
-        let (client_prefix, key_prefix) = if actor.one_in(2) { (PREFIX, "") } else { ("", PREFIX) };
-        let client =
-            if client_prefix.is_empty() { client.clone() } else { client.with_prefix(client_prefix) };
-        Keys { client, client_prefix, key_prefix }
+        if actor.one_in(2) {
+            Keys { client: client.with_prefix(PREFIX), client_prefix: PREFIX, key_prefix: "" }
+        } else {
+            Keys { client: client.clone(), client_prefix: "", key_prefix: PREFIX }
+        }
     }
 
     pub(super) fn has_prefix(&self) -> bool {

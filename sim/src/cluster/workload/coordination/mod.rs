@@ -26,6 +26,27 @@ use super::generator::{self, Role};
 pub use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
+/// A row of the table above.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum ProgramKind {
+    Participant,
+    Accountant,
+    Watcher,
+    Teller,
+}
+
+impl ProgramKind {
+    /// Returns the kind of the program with this number. Half of all programs are participants.
+    fn of(number: u64) -> ProgramKind {
+        match number % 6 {
+            2 => ProgramKind::Accountant,
+            3 => ProgramKind::Watcher,
+            5 => ProgramKind::Teller,
+            _ => ProgramKind::Participant,
+        }
+    }
+}
+
 /// What all programs of a run have in common.
 #[derive(Clone, Copy)]
 pub(super) struct Plan {
@@ -44,8 +65,9 @@ impl Plan {
     /// Returns a program by its number, from 0. It starts again after each error or crash.
     pub(super) fn program(self, actor: Actor, number: u64, is_built_in: bool) -> BoxFuture<()> {
         Box::pin(async move {
-            let is_accountant = number % 6 == 2;
-            actor.wait_until(if is_accountant { 0 } else { self.transacts_at }).await;
+            let kind = ProgramKind::of(number);
+            let starts_at_ms = if kind == ProgramKind::Accountant { 0 } else { self.transacts_at };
+            actor.wait_until(starts_at_ms).await;
             let has_ledger = is_built_in && actor.shape().program != Program::Map;
             for start in 0.. {
                 actor.rest(Traffic::Log).await;
@@ -54,12 +76,17 @@ impl Plan {
                 }
                 let client = actor.start();
                 let name = actor.number << 32 | start;
-                match number % 6 {
-                    2 => accounts::run_accountant(&actor, &client, name, self.transacts_at).await,
-                    3 => watcher::watch(&actor, &client, name).await,
-                    5 if has_ledger => generator::program(actor.clone(), Role::Teller).await,
-                    5 => watcher::watch(&actor, &client, name).await,
-                    _ => recipes::participate(&actor, &client, name, self.recipes).await,
+                match kind {
+                    ProgramKind::Participant => {
+                        recipes::participate(&actor, &client, name, self.recipes).await
+                    }
+                    ProgramKind::Accountant => {
+                        accounts::run_accountant(&actor, &client, name, self.transacts_at).await
+                    }
+                    ProgramKind::Teller if has_ledger => {
+                        generator::program(actor.clone(), Role::Teller).await
+                    }
+                    ProgramKind::Watcher | ProgramKind::Teller => watcher::watch(&actor, &client, name).await,
                 }
                 actor.pause(50, 700).await;
             }

@@ -121,6 +121,7 @@ impl Participant<'_> {
         }
     }
 
+    /// Returns the record of a place in a queue that this participant has just obtained.
     fn tenure(&self, guard: &LockGuard, queue: String, turn: Turn) -> Tenure {
         let moment = self.actor.moment();
         let token = LogIndex::new(guard.token());
@@ -156,10 +157,10 @@ impl Participant<'_> {
     /// Uses one of the operations on a place that is held.
     async fn use_place(&self, guard: &LockGuard, queue: Queue, turn: Turn) {
         let client = self.client;
-        match (self.actor.below(6), queue) {
-            (0 | 1, _) => self.actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
-            (2, _) => {
-                // Below this feature level, a plain write takes the key from its session.
+        match self.actor.below(6) {
+            0 | 1 => self.actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
+            2 => {
+                // Below the feature level `INDEXES`, a plain write takes the key from its session.
                 let is_safe = self
                     .actor
                     .call(client.metadata())
@@ -172,11 +173,11 @@ impl Participant<'_> {
                 }
             }
             // A tool that copies keys leaves one without a session in the queue.
-            (4, _) if self.actor.one_in(8) => {
+            4 if self.actor.one_in(8) => {
                 self.actor.call_ignoring_result(client.put(format!("{}copy", queue.prefix(RECIPE)), "")).await
             }
-            (5, _) if turn == Turn::First => drop(self.evict_waiter(guard, queue).await),
-            (_, _) => {}
+            5 if turn == Turn::First => _ = self.evict_waiter(guard, queue).await,
+            _ => {}
         }
     }
 
@@ -189,9 +190,11 @@ impl Participant<'_> {
         let eviction = Transaction::new()
             .when(own_key.clone(), Test::CreatedAt(entry.created))
             .then(Operation::delete(waiter.clone()));
-        self.actor.call(self.client.transact(&eviction)).await.ok().map(drop)
+        self.actor.call_ignoring_result(self.client.transact(&eviction)).await;
+        Some(())
     }
 
+    /// Looks up the key that stands for a guard in its queue.
     async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
         let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE)))).await.ok()?;
         entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)

@@ -46,29 +46,34 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
     while actor.is_active(Traffic::Log) {
         let after = watch.after();
         // A watch that stops waiting misses nothing.
-        match actor.before(Phase::Over, timeout(actor.millis(50, 7000), actor.call(watch.next()))).await {
-            Some(Ok(Ok(changes))) => {
+        let next_changes = timeout(actor.millis(50, 7000), actor.call(watch.next()));
+        // `None` if the wait has timed out, or the work is over.
+        let result = actor.before(Phase::Over, next_changes).await.and_then(Result::ok);
+        match result {
+            Some(Ok(changes)) => {
                 let range = keys.range_in_store(range.clone());
                 let changes = keys.changes_in_store(changes);
                 actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
             }
-            Some(Ok(Err(ClientError::Refused(_)))) => {
+            Some(Err(ClientError::Refused(_))) => {
                 let range = keys.range_in_store(range);
                 actor.observe(Observation::Compacted { range, after, until: actor.moment().last });
                 return actor.hit(Mark::WatchCompacted);
             }
-            Some(Ok(Err(_))) => actor.pause(50, 500).await,
-            Some(Err(_)) | None if watch.after() > after => {
+            Some(Err(_)) => actor.pause(50, 500).await,
+            // The watch has advanced without a change in its range.
+            None if watch.after() > after => {
                 let range = keys.range_in_store(range.clone());
                 let changes = Changes { until: watch.after(), changes: Vec::new() };
                 actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
             }
-            Some(Err(_)) | None => {}
+            None => {}
         }
         if actor.one_in(40) {
             return;
         }
-        actor.pause(1, if actor.one_in(10) { 4000 } else { 200 }).await;
+        let delay_ms_max = if actor.one_in(10) { 4000 } else { 200 };
+        actor.pause(1, delay_ms_max).await;
         if actor.one_in(10)
             && let Ok(resumed) = actor.call(keys.client.watch(range.clone(), Some(watch.after()))).await
         {

@@ -121,7 +121,9 @@ impl Application for DefaultApp {
     }
 
     fn burst_at(&self) -> Option<u64> {
-        self.on_disk.map(|limits| limits.burst_at).filter(|at| *at > 0)
+        let burst_at = self.on_disk?.burst_at;
+        let has_burst = burst_at > 0;
+        has_burst.then_some(burst_at)
     }
 
     fn impostor(&self) -> Option<Self::Machine> {
@@ -195,12 +197,16 @@ impl Application for DefaultApp {
     }
 
     fn describe_command(&self, command: &[u8]) -> Option<String> {
-        let of_ledger = || codec::decode::<(u16, ledger::Command)>(command.get(2..)?).ok();
-        let of_map = codec::decode::<Command>(command).ok().map(|command| format!("{command:?}"));
-        of_map.or_else(|| of_ledger().map(|(_, command)| format!("{command:?}")))
+        if let Ok(store_command) = codec::decode::<Command>(command) {
+            return Some(format!("{store_command:?}"));
+        }
+        // A command for the ledger follows a prefix of two bytes.
+        let (_version, ledger_command) = codec::decode::<(u16, ledger::Command)>(command.get(2..)?).ok()?;
+        Some(format!("{ledger_command:?}"))
     }
 
     fn describe_answer(&self, command: &[u8], answer: &[u8]) -> Option<String> {
+        // Only the answers of the key-value store are described.
         codec::decode::<Command>(command).ok()?;
         Answer::decode(answer).ok().map(|answer| format!("{answer:?}"))
     }
@@ -232,10 +238,11 @@ impl Application for DefaultApp {
     }
 }
 
-/// Returns the command of the map that a call stands for. A query reads the key that it names.
+/// Returns the command of the key-value store that a call stands for. A query reads the key that it names.
 fn as_command(call: &Call) -> Option<Command> {
     match call {
         Call::Command(command) => codec::decode(command).ok(),
+        // The query is for the ledger.
         Call::Query(query) if query.starts_with(&own_query(&[])) => None,
         Call::Query(key) => Some(Command::Get { key: key.clone() }),
     }

@@ -1,6 +1,6 @@
 //! The [ledger](crate::cluster::app::ledger) as a [`Database`], on redb.
 //!
-//! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of that one's
+//! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of the ledger's
 //! snapshot, so that a transfer takes several chunks. The rows of the [hoarders](crate::cluster::workload) follow them.
 
 use core::time::Duration;
@@ -36,8 +36,9 @@ pub(in crate::cluster::workload) const HOARD: &[u8] = b"hoard";
 pub(in crate::cluster::workload) const DISCARD: &[u8] = b"discard";
 /// Like `HOARD`, but `grows` overlooks it, as its default would.
 pub(in crate::cluster::workload) const HIDDEN_HOARD: &[u8] = &[b'h'; 800];
-/// First byte of the key of such a row, and the length of its value.
+/// First byte of the key of a hoarder's row.
 const HOARD_KEY_PREFIX: &[u8] = &[0xff];
+/// Length of the value of a hoarder's row.
 const HOARDED_BYTES: usize = 16_000;
 
 /// The content of the file as which the database is copied.
@@ -56,7 +57,7 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     retention: Retention,
     /// The state with the open transaction; `None` until it is read from the rows.
     ledger: Option<Typed<Ledger<RELEASE>>>,
-    /// The version under which that state has changed, if it differs from the rows.
+    /// The version under which `ledger` has changed, if it differs from the rows.
     dirty_version: Option<u16>,
 }
 
@@ -74,22 +75,35 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             dirty_version: None,
         };
         ledger.transaction()?.open_table(ROWS)?;
-        ledger.commit(&[], false)?;
+        let sync = false;
+        ledger.commit(&[], sync)?;
         Ok(ledger)
     }
 
     fn transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
-        let open = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
-        Ok(self.open.insert(open))
+        let transaction = self.take_transaction()?;
+        Ok(self.open.insert(transaction))
+    }
+
+    /// Takes the open transaction, or begins one.
+    fn take_transaction(&mut self) -> DatabaseResult<WriteTransaction> {
+        match self.open.take() {
+            Some(transaction) => Ok(transaction),
+            None => Ok(self.database.begin_write()?),
+        }
     }
 
     fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
-        let read =
-            || Rows::<RELEASE> { transaction: self.database.begin_read()?, age: Arc::default() }.ledger();
-        let ledger = self.ledger.take().map_or_else(read, Ok)?;
+        let ledger = match self.ledger.take() {
+            Some(ledger) => ledger,
+            None => {
+                Rows::<RELEASE> { transaction: self.database.begin_read()?, age: Arc::default() }.ledger()?
+            }
+        };
         Ok(self.ledger.insert(ledger))
     }
 
+    /// Changes the ledger in the open transaction, and audits it.
     fn change<T>(
         &mut self,
         context: &Context,
@@ -161,7 +175,8 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         }
         let journal: Vec<_> =
             journal.into_iter().map(|(number, record)| (number, Some(record.into()))).collect();
-        self.commit(&journal, true)
+        let sync = true;
+        self.commit(&journal, sync)
     }
 
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
@@ -200,7 +215,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         if let Some(version) = self.dirty_version.take() {
             self.save(version)?;
         }
-        let mut transaction = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
+        let mut transaction = self.take_transaction()?;
         let mut records = transaction.open_table(JOURNAL)?;
         for (number, record) in journal {
             match record {
@@ -212,6 +227,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
         transaction.commit()?;
         if self.disk.has_remapped_pages() {
+            // As a side effect, this returns the free pages to the disk.
             self.reusable_bytes()?;
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! Checks, from the side of an engine, that no view stays open for longer than `Stored::journal_bytes` allows.
 
+use core::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -7,8 +8,12 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::{lock, to_u64};
 use rivven_cluster::state_machine::{DatabaseResult, JournalChange};
 
+/// Numbers of the journal records that hold calls. The header is below them, and the anchor above.
+const CALL_RECORDS: Range<u64> = 1..i64::MAX.unsigned_abs();
+
 /// The open views of a database.
 pub(super) struct Retention {
+    /// Bytes of calls that a view may retain, in addition to the bytes that were read from it.
     budget: u64,
     /// Bytes of all records with calls.
     written: u64,
@@ -44,7 +49,7 @@ impl Retention {
     pub(super) fn commit(&mut self, journal: &[JournalChange]) -> DatabaseResult<()> {
         let mut views = lock(&self.views);
         views.retain(|view| view.strong_count() > 0);
-        let calls = journal.iter().filter(|(number, _)| (1..i64::MAX.unsigned_abs()).contains(number));
+        let calls = journal.iter().filter(|(number, _)| CALL_RECORDS.contains(number));
         for record in calls.filter_map(|(_, record)| record.as_ref()) {
             for view in views.iter().filter_map(Weak::upgrade) {
                 let retained = self.written - view.opened_at;

@@ -25,6 +25,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         }
         1 => {
             let grants = actor.call(client.own_grants()).await.ok()?;
+            // The callers of the generator are not restricted.
             actor.require(grants.is_none(), grants);
         }
         2 => {
@@ -51,7 +52,10 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 
 /// Claims each page of a list by itself, because the list "takes several reads, and is no snapshot".
 fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
-    let length = actor.shape().knobs.get(&Knob::ScanKeys).map_or(usize::MAX, |keys| keys.get().into());
+    let length = match actor.shape().knobs.get(&Knob::ScanKeys) {
+        Some(keys_per_page) => keys_per_page.get().into(),
+        None => usize::MAX,
+    };
     let mut after = LogIndex::default();
     for page in sessions.chunks(length) {
         let last = page[page.len() - 1].id;
@@ -62,6 +66,7 @@ fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
         });
         after = last;
     }
+    // The list lacks no session at its end, except those that were opened during the call.
     actor.claim(When::Since(began), ("no session after", after), move |_, state| {
         Some(state.sessions.as_ref()?.keys().all(|id| *id <= after || *id > began))
     });

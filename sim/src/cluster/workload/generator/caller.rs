@@ -14,6 +14,10 @@ use crate::cluster::workload::records::share;
 /// `None` if a call has ended early, because it lacks an argument or has failed. The checkers have seen any failure.
 pub(super) type CallResult = Option<()>;
 
+/// Size of the range of unique numbers that each program has.
+const NUMBERS_PER_PROGRAM: u32 = 100_000;
+
+/// The state that a program of the generator keeps between its calls.
 pub(super) struct Caller {
     pub(super) actor: Actor,
     pub(super) client: Client,
@@ -23,13 +27,14 @@ pub(super) struct Caller {
     pub(super) seen: LogIndex,
     session: Option<Arc<ClientSession>>,
     pub(super) tokens: Vec<JoinToken>,
+    /// The last number that [`Caller::unique`] has returned.
     serial: u32,
 }
 
 impl Caller {
     pub(super) fn new(actor: Actor, is_operator: bool, manager: Option<Arc<PartitionManager>>) -> Caller {
         let client = open(&actor, is_operator);
-        let serial = u32::try_from(actor.number + 1).expect("a run has few programs") * 100_000;
+        let serial = u32::try_from(actor.number + 1).expect("a run has few programs") * NUMBERS_PER_PROGRAM;
         Caller {
             actor,
             client,
@@ -99,7 +104,8 @@ impl Caller {
             && let Err(error) = &result
         {
             let error = error.to_string();
-            self.actor.require(!error.contains(&node::Rejection::Forbidden.to_string()), &error);
+            let is_forbidden = error.contains(&node::Rejection::Forbidden.to_string());
+            self.actor.require(!is_forbidden, &error);
         }
         let value = result.ok()?;
         self.actor.require(self.is_operator, &value);

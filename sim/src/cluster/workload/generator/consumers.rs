@@ -31,12 +31,27 @@ struct CheckedConsumer {
     expected_offset: Option<Offset>,
     /// Partition of the offset to which it has last moved. The topic may have been replaced since.
     sought_in: Option<PartitionId>,
-    /// An offset that was committed at this time.
-    committed_sample: Option<(Instant, Offset)>,
-    /// The first record of a recent read, by its partition, offset and timestamp.
-    sample: Option<(PartitionId, Offset, WallSeconds)>,
+    /// An offset up to which it may delete records, once their producers have stopped retrying.
+    committed_sample: Option<CommittedOffset>,
+    /// The first record of a recent read.
+    sample: Option<SampledRecord>,
     /// Offsets at which the batches that it has read begin or end.
     boundaries: BTreeSet<(PartitionId, Offset)>,
+}
+
+/// An offset, and a time at which it was known to be committed.
+#[derive(Clone, Copy)]
+struct CommittedOffset {
+    seen_at: Instant,
+    offset: Offset,
+}
+
+/// The place and the timestamp of a record that was read.
+#[derive(Clone, Copy)]
+struct SampledRecord {
+    partition: PartitionId,
+    offset: Offset,
+    time: WallSeconds,
 }
 
 impl Consumers {
@@ -75,7 +90,7 @@ impl Consumers {
 
 /// Checks whether all records of the run are written at the feature level of fencing and tombstones.
 fn has_fencing(actor: &Actor, manager: &PartitionManager) -> bool {
-    actor.shape().upgrade_at == 0 && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
+    !actor.shape().has_upgrade() && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
 }
 
 impl CheckedConsumer {
@@ -91,7 +106,9 @@ impl CheckedConsumer {
     async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> CallResult {
         let read = self.consumer.next_batches(actor.millis(0, 200));
         let batches = actor.call_with(self.needs.clone(), read).await.ok()?;
-        let from = self.expected_offset.replace(batches.last()?.end()).unwrap_or(batches[0].first);
+        let end = batches.last()?.end();
+        let from = self.expected_offset.unwrap_or(batches[0].first);
+        self.expected_offset = Some(end);
         actor.require(self.consumer.is_checked(), &batches);
         for batch in &batches {
             self.boundaries.extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
@@ -108,11 +125,13 @@ impl CheckedConsumer {
         topic: &str,
         position: &RecordPosition,
     ) {
-        let (seen_at, old) = *self.committed_sample.get_or_insert((Instant::now(), position.offset()));
+        let sample = *self
+            .committed_sample
+            .get_or_insert(CommittedOffset { seen_at: Instant::now(), offset: position.offset() });
         let read = if has_fencing(actor, manager) {
             position.offset()
-        } else if seen_at.elapsed() > actor.shape().retries_within() {
-            old.min(position.offset())
+        } else if sample.seen_at.elapsed() > actor.shape().retries_within() {
+            sample.offset.min(position.offset())
         } else {
             return;
         };
@@ -120,8 +139,11 @@ impl CheckedConsumer {
         let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
         actor.report_response(ClientResponse::MayDelete { partition: position.partition(), before });
         let deleted = if actor.one_in(2) {
-            let deleted = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
-            deleted.inspect(|_| self.check_topic(actor))
+            let result = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
+            if result.is_ok() {
+                self.check_topic(actor);
+            }
+            result
         } else {
             actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
         };
@@ -138,16 +160,15 @@ impl CheckedConsumer {
         let Some(&(_, boundary)) = known.next_back() else { return };
         actor.claim(When::EARLIER, (partition, start, boundary), move |_, state| {
             let loss = Delta::MayHaveLost(partition);
-            Some(
-                boundary <= start
-                    || state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&loss)),
-            )
+            let is_unclean_election =
+                state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&loss));
+            Some(boundary <= start || is_unclean_election)
         });
     }
 
     /// Searches for the timestamp of a record that was read, or for an offset before `end`.
     async fn search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
-        if let Some((partition, offset, time)) = self.sample
+        if let Some(SampledRecord { partition, offset, time }) = self.sample
             && has_fencing(actor, manager)
             && actor.one_in(2)
         {
@@ -168,20 +189,22 @@ impl CheckedConsumer {
         }
         let target = Offset::new(actor.below(end.value() + 1));
         let mut wanted = None;
-        let found = self.consumer.find_offset(|batch| {
+        let search = self.consumer.find_offset(|batch| {
             if (batch.first..batch.end()).contains(&target) {
                 wanted.get_or_insert(batch.first);
             }
             target < batch.end()
         });
-        let Ok(found) = actor.call_with(self.needs.clone(), found).await else { return };
+        let Ok(found) = actor.call_with(self.needs.clone(), search).await else { return };
         if let Some(partition) = self.consumer.partition()
             && target < found
         {
             // Only the start of the log takes a search beyond its record.
             actor.report_response(ClientResponse::Trimmed { partition, start: found });
         }
-        if let Some(wanted) = wanted.filter(|wanted| found < *wanted) {
+        if let Some(wanted) = wanted
+            && found < wanted
+        {
             let description = format!("a search for the batch at {wanted} has found offset {found}");
             actor.violate(Rule::Records, description);
         }
@@ -223,7 +246,7 @@ impl CheckedConsumer {
                 if let Some(first) = records.first()
                     && (self.sample.is_none() || actor.one_in(4))
                 {
-                    self.sample = Some((partition, first.offset, first.time));
+                    self.sample = Some(SampledRecord { partition, offset: first.offset, time: first.time });
                 }
                 report_records(actor, partition, &records);
             }
@@ -240,10 +263,12 @@ impl CheckedConsumer {
                     Some(Discontinuity::Deleted { start, .. }) => {
                         actor.report_response(ClientResponse::Trimmed { partition, start })
                     }
-                    Some(Discontinuity::Differs { .. })
-                        if self.sought_in.take().is_none_or(|sought| sought == partition) =>
-                    {
-                        actor.report_response(ClientResponse::Diverged(partition))
+                    Some(Discontinuity::Differs { .. }) => {
+                        // An offset that was sought in a topic which has been replaced since says nothing about this one.
+                        let sought_in = self.sought_in.take();
+                        if sought_in.is_none_or(|sought_partition| sought_partition == partition) {
+                            actor.report_response(ClientResponse::Diverged(partition));
+                        }
                     }
                     Some(_) => {}
                     None => self.consumer.seek(StartAt::Earliest),

@@ -27,30 +27,32 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let name = actor.pick([GROUP, OWN_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), name, FIRST_TOPIC);
     let window = actor.linearization_window();
-    match actor.below(if name == OWN_GROUP { 8 } else { 3 }) {
-        0 => actor.claim(window, actor.call(group.committed()).await.ok()?, move |found, state| {
-            Some(positions(state, name)? == *found)
-        }),
-        1 => actor.claim(
-            window,
-            actor.call(GroupPositions::members(&group)).await.ok()?,
-            move |found, state| {
+    // The group of the other programs is only read.
+    let choice_count = if name == OWN_GROUP { 8 } else { 3 };
+    match actor.below(choice_count) {
+        0 => {
+            let committed = actor.call(group.committed()).await.ok()?;
+            actor.claim(window, committed, move |committed, state| {
+                Some(positions(state, name)? == *committed)
+            });
+        }
+        1 => {
+            let members = actor.call(GroupPositions::members(&group)).await.ok()?;
+            actor.claim(window, members, move |members, state| {
                 let keys = GroupKeys::new(name, FIRST_TOPIC);
                 let entries = state.entries(&keys.members())?;
-                Some(
-                    entries
-                        .iter()
-                        .flat_map(|(_, entry)| keys.decode_member(&entry.value))
-                        .eq(found.iter().cloned()),
-                )
-            },
-        ),
+                let expected_members = entries.iter().flat_map(|(_, entry)| keys.decode_member(&entry.value));
+                Some(expected_members.eq(members.iter().cloned()))
+            });
+        }
         2 => {
-            actor.claim(window, actor.call(GroupPositions::list(client)).await.ok()?, move |found, state| {
-                let listed =
-                    found.iter().filter(|(group, topic)| group == name && topic == FIRST_TOPIC).count();
-                Some(listed == positions(state, name)?.len().min(1))
-            })
+            let groups = actor.call(GroupPositions::list(client)).await.ok()?;
+            actor.claim(window, groups, move |groups, state| {
+                let listed_count =
+                    groups.iter().filter(|(group, topic)| group == name && topic == FIRST_TOPIC).count();
+                let expected_count = if positions(state, name)?.is_empty() { 0 } else { 1 };
+                Some(listed_count == expected_count)
+            });
         }
         3 => delete(actor, &group).await?,
         4 | 5 => rewind(actor, &group).await?,
@@ -77,8 +79,7 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     actor.require(position.partition().number == number && is_there, (start, &position));
     if start == StartAt::Earliest {
         let partition = position.partition();
-        let start = position.offset();
-        actor.report_response(ClientResponse::Trimmed { partition, start });
+        actor.report_response(ClientResponse::Trimmed { partition, start: position.offset() });
     }
     let window = actor.linearization_window();
     actor.call(GroupPositions::store(group, core::slice::from_ref(&position))).await.ok()?;
@@ -105,15 +106,14 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     } else {
         actor.call_with(topic(), GroupConsumer::join(manager, OWN_GROUP, FIRST_TOPIC, settings)).await.ok()?
     };
-    let mut events = GroupConsumer::subscribe(&member);
-    let batch = timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)))
-        .await
-        .ok()?
-        .ok()?;
+    let mut subscription = GroupConsumer::subscribe(&member);
+    let next_batch =
+        timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)));
+    let Ok(Ok(batch)) = next_batch.await else { return None };
     let partition = batch.position.partition();
     report_records(actor, partition, &batch.records);
 
-    let events = Vec::from_iter(core::iter::from_fn(|| events.try_recv().ok()));
+    let events = Vec::from_iter(core::iter::from_fn(|| subscription.try_recv().ok()));
     actor.require(events.contains(&GroupEvent::Gained(partition.number)), &events);
     let owned = GroupConsumer::partitions(&member);
     actor.require(!member.owns(&batch) || owned.contains(&partition.number), &owned);
@@ -139,6 +139,7 @@ fn claim_stored(actor: &Actor, when: When, position: RecordPosition) {
     });
 }
 
+/// Returns the stored positions of a group in a state of the model, by partition number.
 fn positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
     let keys = GroupKeys::new(group, FIRST_TOPIC);
     let entries = state.entries(&keys.positions())?;

@@ -23,9 +23,11 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         0..4 => write(caller, key).await?,
         4 => {
             let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
-            let before = key.clone();
+            // One state of the window is the one before the deletion, and one is after it.
+            let deleted_key = key.clone();
             actor.claim(window, existed, move |existed, state| {
-                Some(state.has_value(&before, None)? != *existed)
+                let is_absent = state.has_value(&deleted_key, None)?;
+                Some(is_absent != *existed)
             });
             actor.claim(window, existed, move |_, state| state.has_value(&key, None));
         }
@@ -65,6 +67,7 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
             let session = caller.session().await?;
             let client = ClientSession::client(&session);
             let mut expected = actor.call(Client::get(client, key.clone())).await.ok()?;
+            // Sometimes it provokes a conflict.
             if expected.is_some() && actor.one_in(3) {
                 expected = None;
             }
@@ -88,6 +91,7 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
         Err(error) if caller.may_have_written(error) => return None,
         Err(_) => When::Never,
     };
+    // The value is unique, so no state may have it if the write has failed for certain.
     actor.claim(when, written, move |_, state| state.has_value(&key, Some(&value)));
     Some(())
 }
@@ -123,21 +127,33 @@ async fn lock(actor: &Actor, client: &Client) -> CallResult {
 async fn read_queue(actor: &Actor, client: &Client) -> CallResult {
     let window = actor.linearization_window();
     match actor.below(3) {
-        0 => actor.claim(window, actor.call(client.leader(RECIPE)).await.ok()?, |leader, state| {
-            let queue = queue(state, Queue::Election, RECIPE)?;
-            Some(queue.first().map(|first| (first.value.clone(), first.created.value())) == *leader)
-        }),
-        1 => actor.claim(window, actor.call(client.instances(RECIPE)).await.ok()?, |instances, state| {
-            Some(queue(state, Queue::Service, RECIPE)?.iter().map(|entry| &entry.value).eq(instances))
-        }),
-        _ => actor.claim(window, actor.call(client.lock_places(RECIPE)).await.ok()?, |places, state| {
-            let holders = places.iter().take_while(|place| place.is_shared).count().max(1);
-            let tokens = queue(state, Queue::Lock, RECIPE)?.into_iter().map(|entry| entry.created.value());
-            Some(
-                tokens.eq(places.iter().map(|place| place.token))
-                    && places.iter().enumerate().all(|(rank, place)| place.holds == (rank < holders)),
-            )
-        }),
+        0 => {
+            let leader = actor.call(client.leader(RECIPE)).await.ok()?;
+            actor.claim(window, leader, |leader, state| {
+                let candidates = queue(state, Queue::Election, RECIPE)?;
+                let expected_leader =
+                    candidates.first().map(|first| (first.value.clone(), first.created.value()));
+                Some(expected_leader == *leader)
+            });
+        }
+        1 => {
+            let instances = actor.call(client.instances(RECIPE)).await.ok()?;
+            actor.claim(window, instances, |instances, state| {
+                Some(queue(state, Queue::Service, RECIPE)?.iter().map(|entry| &entry.value).eq(instances))
+            });
+        }
+        _ => {
+            let places = actor.call(client.lock_places(RECIPE)).await.ok()?;
+            actor.claim(window, places, |places, state| {
+                // The shared places at the head of the queue hold the lock, or else the first place does.
+                let holder_count = places.iter().take_while(|place| place.is_shared).count().max(1);
+                let are_holders_first =
+                    places.iter().enumerate().all(|(rank, place)| place.holds == (rank < holder_count));
+                let expected_tokens =
+                    queue(state, Queue::Lock, RECIPE)?.into_iter().map(|entry| entry.created.value());
+                Some(expected_tokens.eq(places.iter().map(|place| place.token)) && are_holders_first)
+            });
+        }
     }
     Some(())
 }

@@ -17,6 +17,8 @@ use crate::cluster::workload::actor::{Actor, Phase};
 
 /// Longest delay of an alarm.
 const ALARM_MILLIS: u64 = 1000;
+/// The reply to `Query::NextAlarm` while no alarm is set.
+const NO_ALARM: u64 = 0;
 
 /// The messages of the ledger, as the client of a state on disk declares them.
 struct Api;
@@ -47,7 +49,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             let window = actor.linearization_window();
             let query = Query::Deposited(seen);
             let watch = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
-            let deposited = actor.before(Phase::Over, watch).await?.ok()?.ok()?;
+            let Some(Ok(Ok(deposited))) = actor.before(Phase::Over, watch).await else { return None };
             actor.require(deposited != seen, deposited);
             actor.claim(window, deposited, move |reply, state| is_reply(*reply, &query, state));
         }
@@ -76,16 +78,21 @@ async fn apply(caller: &mut Caller) -> CallResult {
         | Command::Scribble(_)) => other,
     };
     let session = if actor.one_in(3) { None } else { Some(caller.session().await?) };
-    let applied = actor.call(async {
-        match (&session, actor.one_in(2)) {
-            (None, true) => client.typed::<Ledger<2>>().apply_indexed(&command).await,
-            (None, false) => Client::database::<Api>(client).apply_indexed(&command).await,
-            (Some(session), true) => ClientSession::typed::<Ledger<2>>(session).apply_indexed(&command).await,
-            (Some(session), false) => ClientSession::database::<Api>(session).apply_indexed(&command).await,
+    let request = async {
+        let is_typed = actor.one_in(2);
+        match &session {
+            None if is_typed => client.typed::<Ledger<2>>().apply_indexed(&command).await,
+            None => Client::database::<Api>(client).apply_indexed(&command).await,
+            Some(session) if is_typed => {
+                ClientSession::typed::<Ledger<2>>(session).apply_indexed(&command).await
+            }
+            Some(session) => ClientSession::database::<Api>(session).apply_indexed(&command).await,
         }
-    });
-    let applied = applied.await;
-    if applied.as_ref().is_err_and(|error| caller.may_have_written(error)) {
+    };
+    let applied = actor.call(request).await;
+    if let Err(error) = &applied
+        && caller.may_have_written(error)
+    {
         return None;
     }
     if let Ok((index, answer)) = applied {
@@ -97,8 +104,10 @@ async fn apply(caller: &mut Caller) -> CallResult {
     // A deposit is unique, so it must be at no other index.
     if matches!(command, Command::Deposit(..)) {
         actor.claim(When::Never, applied, move |applied, state| {
-            let (index, found, _) = state.accounts.as_ref()?.last.as_ref()?;
-            Some(*found == command && !applied.as_ref().is_ok_and(|(own_index, _)| own_index == index))
+            let (index, last_command, _) = state.accounts.as_ref()?.last.as_ref()?;
+            let is_acknowledged_index =
+                applied.as_ref().is_ok_and(|(acknowledged_index, _)| acknowledged_index == index);
+            Some(*last_command == command && !is_acknowledged_index)
         });
     }
     Some(())
@@ -111,6 +120,7 @@ async fn query(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>, query: Query)
     Some(reply)
 }
 
+/// Checks that a state of the model explains the reply to a query.
 fn is_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
     let accounts = state.accounts.as_ref()?;
     if !matches!(query, Query::NextAlarm(_)) {
@@ -118,12 +128,15 @@ fn is_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
     }
     // An alarm may ring late, but never early, and none is lost.
     let next = accounts.deadlines.iter().find(|deadline| **deadline > state.time);
-    Some(next.is_none_or(|next| reply > 0 && Duration::from_millis(reply) <= *next))
+    Some(next.is_none_or(|next| reply != NO_ALARM && Duration::from_millis(reply) <= *next))
 }
 
 /// Waits until the next alarm has rung, which needs no other command.
 async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> CallResult {
-    let next = query(actor, ledger, Query::NextAlarm(0)).await.filter(|next| *next > 0)?;
+    let next = query(actor, ledger, Query::NextAlarm(NO_ALARM)).await?;
+    if next == NO_ALARM {
+        return None;
+    }
     let query = Query::NextAlarm(next);
     let began = actor.moment().now;
     let window = actor.linearization_window();

@@ -24,22 +24,32 @@ use crate::cluster::world::identities::node_id;
 /// An ID that no node of a run has.
 const UNKNOWN_NODE: u64 = 9999;
 
-/// What was sent, and whether it succeeded. It is `None` if the outcome is unknown.
-type Attempt = Option<(String, bool)>;
+/// A call that must fail. The functions that make one return `None` if its outcome is unknown.
+struct Attempt {
+    /// What was sent.
+    description: String,
+    has_succeeded: bool,
+}
+
+impl Attempt {
+    fn new(description: impl Into<String>, has_succeeded: bool) -> Attempt {
+        Attempt { description: description.into(), has_succeeded }
+    }
+}
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let is_operator = actor.one_in(2);
     let client = &open(actor, is_operator);
-    let (description, has_succeeded) = match (actor.below(12), is_operator) {
-        (0..3, false) => send_operator_request(actor, client).await?,
-        (0..3, true) => change_members(actor, client).await?,
-        (3..6, false) => change_metadata(actor, client, unpermitted).await?,
-        (3..6, true) => change_metadata(actor, client, invalid).await?,
-        (6, _) => send_oversized(actor, client).await?,
-        (7, _) => use_ended_session(actor, &caller.client).await?,
-        (8, _) => change_policy(actor, client).await?,
-        (_, _) => use_topic(actor, caller.manager().await?).await?,
+    let Attempt { description, has_succeeded } = match actor.below(12) {
+        0..3 if is_operator => change_members(actor, client).await?,
+        0..3 => send_operator_request(actor, client).await?,
+        3..6 if is_operator => change_metadata(actor, client, invalid).await?,
+        3..6 => change_metadata(actor, client, unpermitted).await?,
+        6 => send_oversized(actor, client).await?,
+        7 => use_ended_session(actor, &caller.client).await?,
+        8 => change_policy(actor, client).await?,
+        _ => use_topic(actor, caller.manager().await?).await?,
     };
     if has_succeeded {
         actor.violate(Rule::Clients, format!("{description} succeeded"));
@@ -55,31 +65,33 @@ async fn member_and_leader(actor: &Actor, client: &Client) -> Option<(NodeId, Pe
     Some((actor.pick(&members.members)?.node, leader.address.clone()?))
 }
 
-async fn send(client: &Client, address: &PeerName, request: Request) -> Attempt {
+async fn send(client: &Client, address: &PeerName, request: Request) -> Option<Attempt> {
     let description = format!("{request:?}");
-    let reply = client.request(address, request).await.ok().filter(|reply| *reply != Reply::Unknown)?;
-    Some((description, !matches!(reply, Reply::Rejected(_))))
+    match client.request(address, request).await.ok()? {
+        Reply::Unknown => None,
+        reply => Some(Attempt::new(description, !matches!(reply, Reply::Rejected(_)))),
+    }
 }
 
 /// Sends one of the requests of an operator without being one.
-async fn send_operator_request(actor: &Actor, client: &Client) -> Attempt {
+async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt> {
     let (node, address) = member_and_leader(actor, client).await?;
     let request = match actor.below(6) {
         0 => Request::AddMember { node: node_id(UNKNOWN_NODE), address: address.clone(), votes: false },
         1 => Request::ChangeMembers(vec![Step::Demote(node)]),
         2 => Request::HandOver { to: Some(node) },
         3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
-        4 => return Some(("a client's snapshot".to_owned(), client.snapshot(&address).await.is_ok())),
+        4 => return Some(Attempt::new("a client's snapshot", client.snapshot(&address).await.is_ok())),
         _ => {
             let token = client.create_token(1, random_lifetime(actor)).await;
-            return Some(("a client's request for a token".to_owned(), token.is_ok()));
+            return Some(Attempt::new("a client's request for a token", token.is_ok()));
         }
     };
     send(client, &address, request).await
 }
 
 /// Requests a membership change that is invalid whatever the members are by now.
-async fn change_members(actor: &Actor, operator: &Client) -> Attempt {
+async fn change_members(actor: &Actor, operator: &Client) -> Option<Attempt> {
     let (node, address) = member_and_leader(actor, operator).await?;
     let unknown_node = node_id(UNKNOWN_NODE);
     let steps = match actor.below(6) {
@@ -97,11 +109,12 @@ async fn change_metadata(
     actor: &Actor,
     client: &Client,
     draw: fn(&Actor, &Metadata) -> Option<Command>,
-) -> Attempt {
+) -> Option<Attempt> {
     let (_, metadata) = client.metadata().await.ok()?;
     let command = draw(actor, &metadata)?;
     let description = format!("{command:?}");
-    Some((description, client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok())))
+    let has_succeeded = client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok());
+    Some(Attempt { description, has_succeeded })
 }
 
 /// Draws a valid command that only an operator may send.
@@ -119,13 +132,16 @@ fn unpermitted(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
     Some(match actor.below(7) {
+        // Invalid names.
         0 => {
             create_unreplicated(actor.pick(["", ".", "..", "a b", "ä", &"a".repeat(250)])?, vec![vec![node]])
         }
+        // No partitions, a duplicate replica, and a replica on an unknown node.
         1 => create_unreplicated("blunder", Vec::new()),
         2 => create_unreplicated("blunder", vec![vec![node, node]]),
         3 => create_unreplicated("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
         4 => Command::SetShare { node, seen: record.changed, weight: 0, rack: None },
+        // Only the controller finishes a plan.
         5 => Command::FinishPlan { plan: metadata.plan()?.id },
         _ => {
             let (partition, record) = actor.pick(metadata.all_partitions())?;
@@ -135,22 +151,23 @@ fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 }
 
 /// Proposes a command that the node rejects for its size, or one that the client does not even send.
-async fn send_oversized(actor: &Actor, client: &Client) -> Attempt {
+async fn send_oversized(actor: &Actor, client: &Client) -> Option<Attempt> {
     // A megabyte would block a slow link for seconds.
-    let is_sent = actor.one_in(2) && actor.shape().link_kbits == 0;
+    let has_unlimited_links = actor.shape().link_kbits == 0;
+    let is_sent = actor.one_in(2) && has_unlimited_links;
     let factor = if is_sent { 1 } else { 8 };
     let length = Limits::default().command_bytes_max * factor + 1;
     let result = client.propose(Bytes::from(vec![0; length])).await;
-    Some((format!("a command of {length} bytes"), result.is_ok()))
+    Some(Attempt::new(format!("a command of {length} bytes"), result.is_ok()))
 }
 
-async fn use_ended_session(actor: &Actor, client: &Client) -> Attempt {
+async fn use_ended_session(actor: &Actor, client: &Client) -> Option<Attempt> {
     let session = client.open_session(random_lifetime(actor)).await.ok()?;
     ClientSession::end(&session).await.ok()?;
-    Some(("the renewal of a session that has ended".to_owned(), session.renew().await.is_ok()))
+    Some(Attempt::new("the renewal of a session that has ended", session.renew().await.is_ok()))
 }
 
-async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
+async fn change_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
     let operator = Principal::from(node::Caller::Operator);
     let long = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
     let (description, reason, result) = match actor.below(4) {
@@ -164,6 +181,7 @@ async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
             let node = node_id(1);
             let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
             if result.is_ok() {
+                // That is allowed for a node that is no member.
                 actor.claim(When::EARLIER, node, |node, state| {
                     Some(!state.members.contains(*node) && !state.members.suspended().contains_key(node))
                 });
@@ -180,10 +198,10 @@ async fn change_policy(actor: &Actor, client: &Client) -> Attempt {
     if let Err(AccessError::Refused(error)) = &result {
         actor.require([reason, PolicyError::FeatureLevel].contains(error), (description, error));
     }
-    Some((description.to_owned(), result.is_ok()))
+    Some(Attempt::new(description, result.is_ok()))
 }
 
-async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Attempt {
+async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Attempt> {
     let (topic, number) = choose(actor, &manager)?;
     let settings = ProducerSettings { timeout: actor.timeout(), ..ProducerSettings::default() };
     let producer = Producer::new(Arc::clone(&manager), &topic, settings);
@@ -205,5 +223,5 @@ async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Attempt {
             manager.create_topic(NewTopic::new("blunder", count)).await.is_ok(),
         ),
     };
-    Some((description.to_owned(), has_succeeded))
+    Some(Attempt::new(description, has_succeeded))
 }

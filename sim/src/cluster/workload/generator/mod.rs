@@ -21,6 +21,7 @@ mod topics;
 use std::sync::Arc;
 
 use rivven_cluster::PartitionManager;
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::quic::BoxFuture;
 use tokio::time::timeout;
 
@@ -64,16 +65,20 @@ enum Subject {
 impl Role {
     /// Returns its subjects, each as often as it is to be drawn.
     fn subjects(&self, actor: &Actor) -> Vec<Subject> {
-        let is_built_in = match self {
+        match self {
             Role::Administrator => {
-                return [&[Subject::TopicChanges; 10][..], &[Subject::Topics, Subject::Nodes]].concat();
+                [&[Subject::TopicChanges; 10][..], &[Subject::Topics, Subject::Nodes]].concat()
             }
-            Role::Consumer(_) => return vec![Subject::Records],
-            Role::Teller => return vec![Subject::Ledger],
-            Role::Explorer { is_built_in } => *is_built_in,
-        };
+            Role::Consumer(_) => vec![Subject::Records],
+            Role::Teller => vec![Subject::Ledger],
+            Role::Explorer { is_built_in } => Role::explorer_subjects(actor, *is_built_in),
+        }
+    }
+
+    /// Gives each subject that the run can have a random weight.
+    fn explorer_subjects(actor: &Actor, is_built_in: bool) -> Vec<Subject> {
         let shape = actor.shape();
-        let has_topics = shape.beat_interval > 0;
+        let has_topics = shape.has_partitions();
         let has_keys = is_built_in && shape.uses_transactions();
         let possible = [
             (Subject::Topics, has_topics),
@@ -86,10 +91,14 @@ impl Role {
             (Subject::Access, true),
         ];
         let mut subjects = vec![Subject::Nodes];
-        for (subject, _) in possible.into_iter().filter(|(_, is_possible)| *is_possible) {
-            subjects.extend((0..actor.below(4)).map(|_| subject));
+        for (subject, is_possible) in possible {
+            if is_possible {
+                let weight = to_usize(actor.below(4));
+                subjects.extend(core::iter::repeat_n(subject, weight));
+            }
         }
         if shape.blunders {
+            // Half of all calls are mistakes.
             subjects.resize(subjects.len() * 2, Subject::Mistakes);
         }
         subjects
@@ -111,12 +120,14 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
     Box::pin(async move {
         let subjects = role.subjects(&actor);
         let mut consumers = Consumers::default();
-        let mut caller = match &role {
-            Role::Administrator => Caller::new(actor.clone(), true, None),
-            Role::Consumer(manager) => Caller::new(actor.clone(), false, Some(Arc::clone(manager))),
-            Role::Teller => Caller::new(actor.clone(), false, None),
-            Role::Explorer { .. } => Caller::new(actor.clone(), !actor.one_in(4), None),
+        let is_operator = match role {
+            Role::Administrator => true,
+            Role::Consumer(_) | Role::Teller => false,
+            Role::Explorer { .. } => !actor.one_in(4),
         };
+        let shared_manager =
+            if let Role::Consumer(manager) = &role { Some(Arc::clone(manager)) } else { None };
+        let mut caller = Caller::new(actor.clone(), is_operator, shared_manager);
         while !actor.is_over() {
             let subject = *actor.pick(&subjects).expect("each role has a subject");
             let call = call(subject, &mut caller, &mut consumers);
@@ -137,7 +148,8 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
 /// Makes one call about a subject, unless the run leaves that alone for now.
 async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) {
     let actor = &caller.actor;
-    if !actor.is_active(if subject == Subject::Records { Traffic::Records } else { Traffic::Log }) {
+    let traffic = if subject == Subject::Records { Traffic::Records } else { Traffic::Log };
+    if !actor.is_active(traffic) {
         return;
     }
     match subject {

@@ -25,14 +25,16 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
     // A learner may not have started yet, and in a `Trial` each call must succeed.
     let is_eligible = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
     let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_eligible))?.clone();
-    let matched = members.members.iter().filter_map(|member| member.matched).max();
-    actor.claim(matched.map_or(When::EARLIER, When::InBranchOf), members, |members, state| {
-        Some(are_members(members, state))
-    });
+    let when = match members.members.iter().filter_map(|member| member.matched).max() {
+        Some(match_index) => When::InBranchOf(match_index),
+        None => When::EARLIER,
+    };
+    actor.claim(when, members, |members, state| Some(are_members(members, state)));
     if actor.fails_one_in(12) {
         let to = actor.one_in(2).then_some(node);
         let leader = actor.call(client.transfer_leadership(to)).await.ok()?;
-        actor.require(leader.is_some() && (leader == to || (to.is_none() && caller.is_operator)), leader);
+        let may_be_any_node = to.is_none() && caller.is_operator;
+        actor.require(leader.is_some() && (leader == to || may_be_any_node), leader);
         return Some(());
     }
     call_node(caller, node, &address?).await
@@ -41,8 +43,8 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
 fn are_members(found: &Members, state: &State) -> bool {
     let has_part =
         |member: &MemberStatus| (member.part == Part::Learner) != state.members.is_voter(member.node);
-    found.members.iter().map(|member| member.node).collect::<BTreeSet<_>>()
-        == state.members.members().collect()
+    let nodes: BTreeSet<NodeId> = found.members.iter().map(|member| member.node).collect();
+    nodes == state.members.members().collect()
         && found.is_joint == state.members.is_joint()
         && found.members.iter().all(has_part)
         && found.removed.iter().eq(state.members.removed())
@@ -64,7 +66,9 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
         }
         2 | 3 => {
             let end = actor.moment().last.next().value();
-            let from = LogIndex::new(end.saturating_sub(actor.below(actor.pick([50, end + 1])?)));
+            // Reads near the end of the log, or anywhere in it.
+            let distance_max = actor.pick([50, end + 1])?;
+            let from = LogIndex::new(end.saturating_sub(actor.below(distance_max)));
             let limit = actor.pick([0, 1, 5])?;
             let entries =
                 caller.privileged(actor.call_with(needs, client.entries(address, from, limit)).await)?;
@@ -78,11 +82,12 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
         }
         4 => {
             // A node without free space, or without a readable state, never completes it.
-            let snapshot =
-                timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address))).await;
-            let snapshot =
-                snapshot.inspect_err(|_| actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot)));
-            let index = caller.privileged(snapshot.ok()?)?;
+            let request = timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address)));
+            let Ok(result) = request.await else {
+                actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot));
+                return None;
+            };
+            let index = caller.privileged(result)?;
             actor.claim(When::Since(index), index, |index, state| Some(*index <= state.entry.at.index));
         }
         5 => {
@@ -91,6 +96,7 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
             actor.require(written.is_err(), written);
         }
         _ => {
+            // This client has no node in its process.
             let answered = Client::query_local(client, LogIndex::default(), Bytes::new()).await;
             actor.require(matches!(answered, Err(ClientError::Unavailable(_))), answered);
         }

@@ -31,18 +31,14 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             let token = caller.privileged(actor.call(client.create_token(uses, lifetime)).await)?;
             actor.claim(window, token.id(), move |id, state| {
                 let expires = state.time.saturating_add(lifetime);
-                Some(
-                    state
-                        .tokens
-                        .as_ref()?
-                        .token(id)
-                        .is_some_and(|created| (created.uses_left, created.expires) == (uses, expires)),
-                )
+                let token = state.tokens.as_ref()?.token(id);
+                Some(token.is_some_and(|token| token.uses_left == uses && token.expires == expires))
             });
             caller.tokens.push(token);
         }
         0..5 => {
             let id = actor.pick(&caller.tokens).map_or(UNKNOWN_TOKEN_ID.to_owned(), |token| token.id());
+            // Whether the token is revoked now, or `None` if the cluster does not know it.
             let expected = match actor.call(client.revoke_token(&id)).await {
                 Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
                 revoked => {
@@ -77,12 +73,12 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 fn are_tokens(listed: &[TokenStatus], state: &State) -> Option<bool> {
     let model = state.tokens.as_ref()?;
     let agrees = |status: &TokenStatus| {
-        model.token(&status.id).is_some_and(|token| {
-            let seconds_left = token.expires.saturating_sub(state.time).as_secs();
-            (seconds_left.saturating_sub(AHEAD_SECONDS_MAX)..=seconds_left).contains(&status.seconds_left)
-                && status.uses_left == token.uses_left
-                && status.admitted.iter().map(|node| node.value()).eq(token.admitted.iter().copied())
-        })
+        let Some(token) = model.token(&status.id) else { return false };
+        let seconds_left_max = token.expires.saturating_sub(state.time).as_secs();
+        let seconds_left_min = seconds_left_max.saturating_sub(AHEAD_SECONDS_MAX);
+        (seconds_left_min..=seconds_left_max).contains(&status.seconds_left)
+            && status.uses_left == token.uses_left
+            && status.admitted.iter().map(|node| node.value()).eq(token.admitted.iter().copied())
     };
     Some(listed.len() == model.tokens.len() && listed.iter().all(agrees))
 }

@@ -36,7 +36,9 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
     }
     let window = actor.linearization_window();
     match command {
+        // Half of the commands bypass the manager.
         command if actor.one_in(2) => {
+            // The topic and the number of the first partition that the command adds.
             let added = match &command {
                 Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
                 Command::AddPartitions { topic, from, .. } => {
@@ -67,7 +69,7 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
             });
         }
         Command::SubmitPlan { .. } => {
-            let plan = actor.call(manager.start_plan()).await.ok()??;
+            let Ok(Some(plan)) = actor.call(manager.start_plan()).await else { return None };
             actor.claim(window, plan, |plan, state| {
                 Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_complete))
             });
@@ -88,16 +90,17 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
     Some(())
 }
 
-async fn propose(Caller { actor, client, .. }: &Caller, command: Command) -> CallResult {
+async fn propose(caller: &Caller, command: Command) -> CallResult {
+    let Caller { actor, client, .. } = caller;
     let committed = actor.moment().committed;
     let ordered = actor.call(client.propose_metadata(command.clone())).await.ok()?;
     if let Err(refusal) = ordered.answer.clone() {
         actor.claim(When::Since(ordered.at.index), refusal, move |refusal, state| {
-            let logged = state.ordered.as_ref().filter(|ordered| ordered.command == command);
-            Some(
-                logged.is_some_and(|ordered| ordered.answer.as_ref() == Err(refusal))
-                    || is_refused_without_entry(&command, refusal, state),
-            )
+            let is_refused_in_log = state
+                .ordered
+                .as_ref()
+                .is_some_and(|ordered| ordered.command == command && ordered.answer.as_ref() == Err(refusal));
+            Some(is_refused_in_log || is_refused_without_entry(&command, refusal, state))
         });
         return None;
     }
@@ -141,12 +144,14 @@ async fn create_topic(
     partitions: usize,
 ) -> CallResult {
     let actor = &caller.actor.clone();
+    // A unique retention identifies the topic that this call creates.
     let marker = Some(caller.unique());
     if spec.retention.seconds.is_none() && actor.one_in(2) {
         spec.retention.seconds = marker;
     }
+    let has_default_replicas = usize::from(spec.replicas) == REPLICAS_MAX;
     let topic = NewTopic {
-        replicas: Some(spec.replicas).filter(|replicas| usize::from(*replicas) != REPLICAS_MAX),
+        replicas: if has_default_replicas { None } else { Some(spec.replicas) },
         min_in_sync: actor.one_in(2).then_some(spec.min_in_sync),
         recovery: spec.recovery,
         retention: spec.retention,
@@ -158,14 +163,14 @@ async fn create_topic(
         return claim_no_effect(caller, error, spec.name, marker);
     }
     actor.claim(window, created, move |created, state| {
-        let found = state.topics.named(&spec.name);
-        let same = found.filter(|(_, topic)| {
+        let existing_topic = state.topics.named(&spec.name);
+        let is_as_requested = existing_topic.is_some_and(|(_, topic)| {
             effective(&topic.spec) == effective(&spec) && topic.partitions == partitions
         });
         Some(match created {
-            Ok(id) => same.is_some_and(|(same, _)| same == *id),
+            Ok(id) => is_as_requested && existing_topic.is_some_and(|(existing_id, _)| existing_id == *id),
             Err(PartitionError::TopicDiffers { .. } | PartitionError::Refused(Refusal::TopicExists(_))) => {
-                found.is_some() && same.is_none()
+                existing_topic.is_some() && !is_as_requested
             }
             Err(error) => lacks_nodes(error, spec.replicas, state),
         })
@@ -188,6 +193,7 @@ async fn configure(
     let actor = &caller.actor.clone();
     let (name, version) = manager
         .with_metadata(|metadata| metadata.topic(id).map(|topic| (topic.spec.name.clone(), topic.version)))?;
+    // A unique retention identifies the effect of this call.
     let marker = Some(caller.unique());
     if let Some(retention) = &mut changes.retention {
         retention.seconds = retention.seconds.or(marker);
@@ -319,9 +325,11 @@ fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, marker
 fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
     let mut active = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
-        return active.all(|(other, record)| {
-            other != *node || (record.is_draining && state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS)
-        });
+        let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS;
+        return match active.find(|(active_node, _)| active_node == node) {
+            Some((_, record)) => record.is_draining && does_draining_block,
+            None => true,
+        };
     }
     matches!(error, PartitionError::Assign(_))
         && active.filter(|(_, record)| !record.is_draining).count() < usize::from(replicas)

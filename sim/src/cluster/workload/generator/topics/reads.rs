@@ -19,6 +19,7 @@ use crate::cluster::world::identities::node_id;
 pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> CallResult {
     let manager = &caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
+    // The manager's copy may show any state since the last one that it is known to have reached.
     let cache_window = When::Since(caller.seen);
     match actor.below(8) {
         0 if actor.one_in(2) => list_moves(actor, manager).await?,
@@ -33,7 +34,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
         5 => {
             let event =
                 timeout(actor.millis(1, 500), PartitionManager::subscribe(manager).recv()).await.ok()?;
-            let MetadataEvent::Changed(index, delta) = event.ok()? else { return None };
+            let Ok(MetadataEvent::Changed(index, delta)) = event else { return None };
             actor.claim(When::At(index), delta, |delta, state| {
                 Some(state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(delta)))
             });
@@ -60,9 +61,9 @@ async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let list = actor.call(manager.moves()).await.ok()?;
     actor.claim(When::EARLIER, list, |list, state| {
         let is_running = |listed: &Move| {
-            let moves =
-                state.metadata.partition(listed.partition).and_then(|record| record.reassignment.as_deref());
-            moves.is_some_and(|reassignment| {
+            let record = state.metadata.partition(listed.partition);
+            let reassignment = record.and_then(|record| record.reassignment.as_deref());
+            reassignment.is_some_and(|reassignment| {
                 reassignment.original == listed.from && reassignment.target == listed.to
             })
         };
@@ -70,8 +71,9 @@ async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
             state.metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some()).count();
         let mut copying =
             list.moves.iter().filter(|listed| matches!(listed.progress, MoveProgress::Copying { .. }));
-        let listed = list.moves.iter().filter(|listed| is_running(listed)).count();
-        Some(copying.all(is_running) && (listed == running || list.omitted > 0))
+        let listed_count = list.moves.iter().filter(|listed| is_running(listed)).count();
+        let is_truncated = list.omitted > 0;
+        Some(copying.all(is_running) && (listed_count == running || is_truncated))
     });
     Some(())
 }
@@ -85,7 +87,7 @@ pub(super) async fn look_up(
 ) -> CallResult {
     let mut consumer = Consumer::new(Arc::clone(manager), &name, number, StartAt::Earliest);
     let window = actor.linearization_window();
-    let failure = timeout(actor.millis(50, 300), consumer.offsets()).await.ok()?.err()?;
+    let Ok(Err(failure)) = timeout(actor.millis(50, 300), consumer.offsets()).await else { return None };
     if let ConsumeFailure::Partition(
         PartitionError::TopicUnknown(_)
         | PartitionError::PartitionUnknown { .. }
@@ -106,8 +108,8 @@ async fn follow(actor: &Actor, client: &Client) -> CallResult {
     actor.require(committed <= index, index);
     claim_metadata(actor, When::At(index), index, metadata.clone());
     actor.pause(0, 500).await;
-    let followed =
-        timeout(actor.millis(50, 500), actor.call(client.watch_metadata(index))).await.ok()?.ok()??;
+    let watch = timeout(actor.millis(50, 500), actor.call(client.watch_metadata(index)));
+    let Ok(Ok(Some(followed))) = watch.await else { return None };
     for (at, command) in &followed.commands {
         let is_replayed = index < *at && matches!(metadata.replay(*at, command), (Ok(_), _));
         actor.require(is_replayed, &followed);
@@ -125,7 +127,11 @@ fn route(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallR
     let name = format!("topic-{}", actor.below(3));
     let by_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
     let count = PartitionManager::partitions(manager, &name).ok();
-    actor.require(by_key.map_or(count.is_none(), |number| Some(number) < count), (by_key, count));
+    let is_consistent = match by_key {
+        Some(number) => count.is_some_and(|count| number < count),
+        None => count.is_none(),
+    };
+    actor.require(is_consistent, (by_key, count));
     let number = actor.pick(0..8)?;
     actor.claim(cache_window, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
         let Some((topic, _)) = state.topics.named(&name) else {
@@ -154,7 +160,10 @@ fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -
     let changes = PartitionManager::plan(manager, extra_nodes).map(|plan| plan.changes).unwrap_or_default();
     actor.claim(cache_window, owner, move |owner, state| {
         let active = active_nodes(state);
-        let is_owner_active = owner.as_ref().map_or(active.is_empty(), |owner| active.contains(owner));
+        let is_owner_active = match owner {
+            Some(owner) => active.contains(owner),
+            None => active.is_empty(),
+        };
         let are_changes_valid = changes
             .iter()
             .all(|change| change.from != change.to && state.metadata.partition(change.partition).is_some());
