@@ -131,7 +131,7 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
         world.run(ends.min(now + SPAN_MAX) + turn.then)
     });
     branched.broken = result.flatten().err();
-    branched.soft_states[0] = world.node.standing();
+    branched.soft_states = [world.node.standing(), recorded_state];
     branched.unread = world.disk.unread;
     Ok(branched)
 }
@@ -142,8 +142,12 @@ fn find_input(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input)
         Step::Input(at, input) => Some((index, *at, input)),
         Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
-    let found = wanted.checked_sub(1).and_then(|before| inputs.clone().nth(before));
-    found.ok_or_else(|| BranchError::NoSuchInput(inputs.count()))
+    if wanted > 0
+        && let Some(input) = inputs.clone().nth(wanted - 1)
+    {
+        return Ok(input);
+    }
+    Err(BranchError::NoSuchInput(inputs.count()))
 }
 
 /// Updates the trace and the disk after a step with the same outputs as in the recording.
@@ -175,7 +179,7 @@ fn recorded_snapshot(flight: &Flight, step: usize) -> Bytes {
 /// Returns the input of a step with its time, unless it is a result of the recorded disk.
 fn external_input(step: &Step) -> Option<(Instant, Input)> {
     let Step::Input(now, input) = step else { return None };
-    (!is_disk_result(input)).then(|| (*now, input.clone()))
+    if is_disk_result(input) { None } else { Some((*now, input.clone())) }
 }
 
 fn is_disk_result(input: &Input) -> bool {
@@ -214,6 +218,7 @@ fn replay_unchanged(flight: &Flight, steps: usize) -> (Option<Output>, Option<So
 struct Disk {
     /// Pending results, with their times.
     pending: VecDeque<(Instant, Input)>,
+    /// Number of reads that have returned no records.
     unread: usize,
 }
 
@@ -237,13 +242,14 @@ impl Disk {
 
     /// Removes a pending result that the recording has already delivered.
     fn record_input(&mut self, input: &Input) {
-        self.pending.retain(|(_, due)| match (due, input) {
-            (Input::Written(due), Input::Written(id)) => due != id,
-            (Input::Read { id: due, .. }, Input::Read { id, .. }) => due != id,
-            (Input::SnapshotSaved, Input::SnapshotSaved) => false,
-            (Input::SnapshotBuilt(_), Input::SnapshotBuilt(_)) => false,
-            _ => true,
-        });
+        let is_same_result = |pending: &Input| match (pending, input) {
+            (Input::Written(pending_id), Input::Written(id)) => pending_id == id,
+            (Input::Read { id: pending_id, .. }, Input::Read { id, .. }) => pending_id == id,
+            (Input::SnapshotSaved, Input::SnapshotSaved) => true,
+            (Input::SnapshotBuilt(_), Input::SnapshotBuilt(_)) => true,
+            _ => false,
+        };
+        self.pending.retain(|(_, pending)| !is_same_result(pending));
     }
 
     fn next_at(&self) -> Option<Instant> {
@@ -275,7 +281,10 @@ impl World<'_> {
         loop {
             let next_external = self.external_inputs.front().map(|(at, _)| *at);
             let next = [self.disk.next_at(), next_external, self.node.deadline()].into_iter().flatten().min();
-            let Some(next) = next.filter(|next| *next <= until) else { return Ok(()) };
+            let Some(next) = next else { return Ok(()) };
+            if next > until {
+                return Ok(());
+            }
             self.now = self.now.max(next);
             let now = self.now;
             if self.disk.next_at().is_some_and(|at| at <= now) {

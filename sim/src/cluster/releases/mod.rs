@@ -54,11 +54,13 @@ pub fn upgrade(seed: u64) -> Option<Scenario> {
     // A release has no knobs, and the world cannot see it shut down gracefully.
     shape.program = Program::Map;
     shape.knobs = BTreeMap::new();
+    // The kinds that are declared from `Decay` on rule a scenario out, except for targeted faults.
     let is_maintenance =
         |window: &Window| window.fault.kind() >= FaultKind::Decay && window.fault.kind() != FaultKind::Strike;
     let has_maintenance = scenario.faults.iter().any(is_maintenance);
     let is_possible = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
-    (shape.upgrade_at > 0 && is_possible).then_some(scenario)
+    let has_upgrade = shape.upgrade_at > 0;
+    (has_upgrade && is_possible).then_some(scenario)
 }
 
 /// A release whose nodes take part in a run.
@@ -173,7 +175,7 @@ impl ReleasedNode {
 
 impl Drop for ReleasedNode {
     fn drop(&mut self) {
-        // It ends by itself after the last answer. A run that breaks a rule drops it earlier.
+        // The child ends by itself after its last response. A run that breaks a rule drops the node earlier.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

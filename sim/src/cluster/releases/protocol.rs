@@ -25,6 +25,7 @@ pub struct Start {
     pub peers: Vec<PeerName>,
     pub timing: Timing,
     pub flow: Flow,
+    /// Whether the node may become a voter.
     pub votes: bool,
     pub gossip: Option<Gossip>,
     pub partitioning: Option<Partitioning>,
@@ -78,9 +79,12 @@ pub struct Executed {
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Replica {
     pub id: PartitionId,
+    /// The epoch in which the replica leads, if it does.
     pub leads: Option<LeaderEpoch>,
     pub high_watermark: Offset,
+    /// End of the durable part of the log.
     pub durable: Offset,
+    /// First offset of the log.
     pub start: Offset,
     pub min_in_sync: u64,
 }
@@ -93,13 +97,14 @@ pub struct Turn {
     pub results: VecDeque<Input>,
     pub deadline: Option<Instant>,
     pub halted: Option<Halt>,
+    /// Raft's soft state: role, term and leader.
     pub standing: Option<(Role, Term, Option<NodeId>)>,
     pub indexes: Option<Indexes>,
     pub membership: Option<Membership>,
     pub has_committed_in_its_term: bool,
     pub replicas: Vec<Replica>,
     pub executed: Vec<Executed>,
-    /// Sessions that have ended, each with the index of the entry that ended it.
+    /// IDs of the sessions that have ended, each with the index of the entry that ended it.
     pub ended: Vec<(LogIndex, LogIndex)>,
 }
 

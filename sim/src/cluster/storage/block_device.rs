@@ -193,12 +193,11 @@ impl Device {
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
     pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
         let file_changes_before = core::mem::take(&mut *lock(&self.file_changes_before));
+        // The commands of the device and the changes of the files form one sequence, of which a prefix was carried out.
         let done = below(random, file_changes_before.len() + self.files.pending() + 1);
-        let device_done = file_changes_before
-            .iter()
-            .enumerate()
-            .filter(|(index, file_changes)| index + *file_changes < done)
-            .count();
+        let positions =
+            file_changes_before.iter().enumerate().map(|(index, file_changes)| index + file_changes);
+        let device_done = positions.filter(|position| *position < done).count();
         let mut loss = lock(&self.disk).cut_after(device_done, cut, random);
         loss += self.files.cut_after(done - device_done, cut, &mut random.clone());
         self.update_usage();
@@ -299,7 +298,8 @@ impl Device {
             return offset;
         }
         let Some(shift) = disk.disk_faults.misdirects_by.take() else { return offset };
-        (offset / PAGE_BYTES + to_usize(shift)) % pages * PAGE_BYTES
+        let wrong_page = (offset / PAGE_BYTES + to_usize(shift)) % pages;
+        wrong_page * PAGE_BYTES
     }
 }
 
@@ -315,7 +315,8 @@ impl StorageBackend for Device {
             return Err(io::Error::other("the medium cannot be read"));
         }
         let start = usize::try_from(offset).map_err(io::Error::other)?;
-        if disk.now().seen().read(start, out) { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+        let is_within_file = disk.now().seen().read(start, out);
+        if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
     fn set_len(&self, length: u64) -> Result<(), io::Error> {
@@ -327,7 +328,8 @@ impl StorageBackend for Device {
     fn sync_data(&self) -> Result<(), io::Error> {
         let mut disk = self.lock_disk()?;
         lock(&self.file_changes_before).push(self.files.pending());
-        if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
+        if disk.disk_faults.fails_next_sync {
+            disk.disk_faults.fails_next_sync = false;
             let drops_pages = disk.disk_faults.drops_pages;
             disk.push(Command::FailedSync(drops_pages));
             return Err(io::Error::other("the sync failed"));

@@ -32,6 +32,7 @@ pub struct BusyDisk<C: Contents> {
     pub ended: u64,
     /// Faults of the disk.
     pub disk_faults: DiskFaults,
+    /// Contents as a process sees them, with all its commands.
     now: C,
     /// Contents when the disk last reported that it was done.
     settled: C,
@@ -81,7 +82,7 @@ impl<C: Contents> BusyDisk<C> {
         }
     }
 
-    /// Ends the process after the first `after` of the recent commands. Returns what was lost.
+    /// Ends the process after the first `done_count` of the recent commands. Returns what was lost.
     pub fn cut_after(&mut self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
         self.ended += 1;
         let recent = core::mem::take(&mut self.recent);

@@ -37,9 +37,10 @@ impl Content {
     /// Fills `buffer` from `offset` on. Returns `false` if the file ends earlier.
     #[must_use]
     pub fn read(&self, offset: usize, buffer: &mut [u8]) -> bool {
-        let Some(end) = offset.checked_add(buffer.len()).filter(|end| *end <= self.length) else {
+        let Some(end) = offset.checked_add(buffer.len()) else { return false };
+        if end > self.length {
             return false;
-        };
+        }
         for page in pages_of(&(offset..end)) {
             let (in_page, in_buffer) = overlap(page, &(offset..end));
             buffer[in_buffer].copy_from_slice(&self.pages[page][in_page]);
@@ -108,6 +109,7 @@ impl Content {
     }
 }
 
+/// Checks whether a page was never written. All such pages share the memory of [`ZEROS`].
 fn is_hole(page: &Bytes) -> bool {
     page.as_ptr() == ZEROS.as_ptr()
 }

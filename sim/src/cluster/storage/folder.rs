@@ -24,10 +24,14 @@ use crate::kit::runtime::choice::below;
 /// Error number of the system for data that a disk cannot read.
 const EIO: i32 = 5;
 
+/// Number of bytes that [`SimFolder::corrupt`] inverts, which is more than a checksum corrects.
+pub(crate) const CORRUPTED_BYTES: usize = 3;
+
 /// The folder of one node. It outlives the processes of the node; each new process attaches to it.
 #[derive(Clone, Default)]
 pub struct SimFolder {
     disk: Arc<Mutex<BusyDisk<Files>>>,
+    /// Number of processes that had ended when this process attached.
     attachment: u64,
     space: Arc<Mutex<Space>>,
 }
@@ -37,7 +41,7 @@ pub struct SimFolder {
 struct Space {
     /// Bytes that all files may have together, if there is a limit.
     capacity: Option<usize>,
-    /// Whether a write has failed because of it.
+    /// Whether a write has failed because of that limit.
     has_run_out: bool,
     /// Bytes of a block device on the same disk.
     device_bytes: usize,
@@ -72,6 +76,7 @@ pub struct Files {
     /// Changes of names since the last sync of the folder.
     unsynced: Vec<NameChange>,
     files: SortedMap<u64, CachedFile>,
+    /// Highest ID of a file so far.
     last_file: u64,
     /// The files that stay even without a name, once for each of their handles.
     held: Vec<u64>,
@@ -88,6 +93,7 @@ struct Extent {
 
 #[derive(Clone, Debug)]
 enum NameChange {
+    /// Gives a name to the new file with this ID.
     Add(String, u64),
     Rename(String, String),
     /// Renames all files whose names begin with a prefix.
@@ -104,10 +110,10 @@ enum FileOperation {
     Name(NameChange),
     SyncNames,
     SyncOwnName,
-    Write(u64, usize, Bytes),
-    SetLength(u64, usize),
-    SyncFile(u64),
-    FailSync(u64, bool),
+    Write { file: u64, offset: usize, bytes: Bytes },
+    SetLength { file: u64, length: usize },
+    SyncFile { file: u64 },
+    FailSync { file: u64, drops_pages: bool },
 }
 
 /// The durable contents of a folder.
@@ -121,6 +127,7 @@ pub struct Image {
 pub struct SimFile {
     folder: SimFolder,
     file: u64,
+    /// Whether this handle keeps the content even after the file is unlinked.
     is_held: bool,
 }
 
@@ -214,20 +221,30 @@ impl SimFolder {
     /// have a flipped bit.
     pub fn rot(&self, random: &mut Stream) -> u64 {
         let image = self.image();
-        let files: Vec<u64> = image.names.values().copied().collect();
-        let Extent { file: latest, offset, length } = lock(&self.disk).settled().last_write;
+        let file_ids: Vec<u64> = image.names.values().copied().collect();
+        let last_write = lock(&self.disk).settled().last_write;
         // Damage to the last write looks like a write that was never finished.
-        let hits_latest = files.contains(&latest) && random.chance(1, 3);
+        let hits_last_write = file_ids.contains(&last_write.file) && random.chance(1, 3);
         let flips = random.between(1, 5);
         for _ in 0..flips {
-            let file = if hits_latest { Some(&latest) } else { files.get(below(random, files.len().max(1))) };
+            let file = if hits_last_write {
+                Some(&last_write.file)
+            } else {
+                file_ids.get(below(random, file_ids.len().max(1)))
+            };
             let Some(file) = file else { return 0 };
-            let Some(bytes) = image.files.get(file).filter(|bytes| !bytes.is_empty()) else { continue };
+            let Some(bytes) = image.files.get(file) else { continue };
+            if bytes.is_empty() {
+                continue;
+            }
             // The used part of a file is hit more often than the empty rest.
-            let used = (0..bytes.len()).rfind(|position| bytes[*position] != 0).unwrap_or(0) + 1;
-            let end = if random.chance(3, 4) { used } else { bytes.len() };
-            let position =
-                if hits_latest { offset + below(random, length.max(1)) } else { below(random, end) };
+            let used_length = (0..bytes.len()).rfind(|position| bytes[*position] != 0).unwrap_or(0) + 1;
+            let end = if random.chance(3, 4) { used_length } else { bytes.len() };
+            let position = if hits_last_write {
+                last_write.offset + below(random, last_write.length.max(1))
+            } else {
+                below(random, end)
+            };
             // In half of the cases the disk detects the damage, and the sector becomes unreadable.
             let bit = random.below(16);
             lock(&self.disk).change(|files| match bit {
@@ -243,20 +260,23 @@ impl SimFolder {
     pub(crate) fn locate(&self, payload: &[u8], spared: usize) -> Option<(String, usize)> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
-        let newest = segments.rev().enumerate().find_map(|(age, (name, file))| {
-            let bytes = image.files.get(file).map(|content| content.copy(0..content.len()))?;
-            Some((age, name, bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?))
-        });
-        newest.filter(|(age, ..)| *age >= spared).map(|(_, name, start)| (name.clone(), start))
+        for (age, (name, file)) in segments.rev().enumerate() {
+            let Some(content) = image.files.get(file) else { continue };
+            let bytes = content.copy(0..content.len());
+            if let Some(offset) = bytes.windows(payload.len().max(1)).rposition(|window| window == payload) {
+                return if age < spared { None } else { Some((name.clone(), offset)) };
+            }
+        }
+        None
     }
 
-    /// Inverts three bytes of a file, if it exists, which is more than a checksum corrects.
+    /// Inverts [`CORRUPTED_BYTES`] bytes of a file, if it exists.
     ///
     /// If the name was given to a new file and that is not durable yet, this hits the old one, which `content` returns.
     pub(crate) fn corrupt(&self, name: &str, at: usize) {
         lock(&self.disk).change(|files| {
             if let Some(file) = files.disk.get(name).or(files.seen.get(name)).copied() {
-                for position in at..at + 3 {
+                for position in at..at + CORRUPTED_BYTES {
                     files.file(file).flip(position, 0xff);
                 }
             }
@@ -294,7 +314,7 @@ impl SimFolder {
         lock(&self.space).capacity = free_space.map(|free_space| lock(&self.disk).now().used() + free_space);
     }
 
-    /// Lifts that limit for one action.
+    /// Lifts the [`limit`](Self::limit) for one action.
     pub(crate) fn without_limit<T>(&self, action: impl FnOnce() -> T) -> T {
         let capacity = lock(&self.space).capacity.take();
         let result = action();
@@ -354,11 +374,11 @@ impl SimFolder {
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let FileOperation::Write(file, offset, bytes) = &operation {
-            lock(&self.space)
-                .admit(disk.now(), (offset + bytes.len()).saturating_sub(disk.now().length(*file)))?;
+        if let FileOperation::Write { file, offset, bytes } = &operation {
+            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file));
+            lock(&self.space).admit(disk.now(), growth)?;
         }
-        if let FileOperation::Write(file, offset, _) = &mut operation
+        if let FileOperation::Write { file, offset, .. } = &mut operation
             && let Some(sectors) = disk.disk_faults.misdirects_by
         {
             let length = disk.now().length(*file);
@@ -377,7 +397,8 @@ impl SimFolder {
         failed: impl FnOnce(DiskFaults) -> Option<FileOperation>,
     ) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
-        if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
+        if disk.disk_faults.fails_next_sync {
+            disk.disk_faults.fails_next_sync = false;
             if let Some(operation) = failed(disk.disk_faults) {
                 disk.push(Change(operation));
             }
@@ -486,31 +507,31 @@ impl Contents for Files {
                 self.files.retain(|file, _| kept.contains(file));
             }
             FileOperation::SyncOwnName => self.is_own_name_durable = true,
-            FileOperation::Write(file, offset, bytes) => {
+            FileOperation::Write { file, offset, bytes } => {
                 self.last_write = Extent { file: *file, offset: *offset, length: bytes.len() };
                 self.file(*file).write(*offset, bytes);
             }
-            FileOperation::SetLength(file, length) => self.file(*file).set_length(*length),
-            FileOperation::SyncFile(file) => self.file(*file).sync(),
-            FileOperation::FailSync(file, drops_pages) => self.file(*file).fail_sync(*drops_pages),
+            FileOperation::SetLength { file, length } => self.file(*file).set_length(*length),
+            FileOperation::SyncFile { file } => self.file(*file).sync(),
+            FileOperation::FailSync { file, drops_pages } => self.file(*file).fail_sync(*drops_pages),
         }
     }
 
     fn apply_some(&mut self, Change(operation): &Change, random: &mut Stream) {
-        if let FileOperation::Write(file, offset, bytes) = operation {
+        if let FileOperation::Write { file, offset, bytes } = operation {
             self.file(*file).write_some(*offset, bytes, random);
         }
     }
 
     fn sectors(Change(operation): &Change) -> u64 {
         match operation {
-            FileOperation::Write(_, _, bytes) => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
+            FileOperation::Write { bytes, .. } => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
             FileOperation::Name(_)
             | FileOperation::SyncNames
             | FileOperation::SyncOwnName
-            | FileOperation::SetLength(..)
-            | FileOperation::SyncFile(_)
-            | FileOperation::FailSync(..) => 0,
+            | FileOperation::SetLength { .. }
+            | FileOperation::SyncFile { .. }
+            | FileOperation::FailSync { .. } => 0,
         }
     }
 
@@ -526,8 +547,8 @@ impl Contents for Files {
             *self = Files { last_file: self.last_file, ..Files::default() };
             return Loss::default();
         }
-        let kept = if cut == Cut::Lost { 0 } else { below(random, self.unsynced.len() + 1) };
-        for change in self.unsynced[..kept].iter() {
+        let kept_count = if cut == Cut::Lost { 0 } else { below(random, self.unsynced.len() + 1) };
+        for change in self.unsynced[..kept_count].iter() {
             rename(&mut self.disk, change);
         }
         self.unsynced.clear();
@@ -606,7 +627,7 @@ impl SimFile {
     ///
     /// The fault of the disk.
     pub fn set_length(&mut self, length: u64) -> io::Result<()> {
-        self.folder.change(FileOperation::SetLength(self.file, to_usize(length)))
+        self.folder.change(FileOperation::SetLength { file: self.file, length: to_usize(length) })
     }
 }
 
@@ -638,18 +659,23 @@ impl FileBytes for SimFile {
         if !file.is_readable(from, buffer.len()) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        if file.seen().read(from, buffer) { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+        let is_within_file = file.seen().read(from, buffer);
+        if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = to_usize(offset);
-        self.folder.change(FileOperation::Write(self.file, offset, Bytes::copy_from_slice(bytes)))
+        self.folder.change(FileOperation::Write {
+            file: self.file,
+            offset,
+            bytes: Bytes::copy_from_slice(bytes),
+        })
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let file = self.file;
-        self.folder.sync_or_fail(FileOperation::SyncFile(file), |disk_faults| {
-            Some(FileOperation::FailSync(file, disk_faults.drops_pages))
+        self.folder.sync_or_fail(FileOperation::SyncFile { file }, |disk_faults| {
+            Some(FileOperation::FailSync { file, drops_pages: disk_faults.drops_pages })
         })
     }
 }

@@ -48,8 +48,10 @@ pub fn recover(
     Ok(SurvivorState { durable, holdings })
 }
 
-/// Number of damaged copies that are tried before a restore, and the size of the segments into which they go.
+/// Number of damaged copies of a backup that are tried before a restore.
 const DAMAGED_COPIES: usize = 4;
+
+/// Size of the segments into which a damaged copy is restored.
 const SEGMENT_BYTES: u64 = 32 * 1024;
 
 /// Name of the backup file.
@@ -116,10 +118,16 @@ fn reject_damaged_copies(owner: &Owner, copy: &OfflineBackup, wall: WallSeconds)
         let offset = rng.below(to_u64(file.len()));
         file[to_usize(offset)] ^= 1 << rng.below(8);
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
-        let restored = Backup::open(&file[..], owner).and_then(|backup| match backup.check_database() {
-            Ok(()) => backup.at(wall).restore_to(&SimFolder::default().attach(), open).map(drop),
-            Err(_) => backup.verify(),
-        });
+        let restore = || {
+            let damaged = Backup::open(&file[..], owner)?;
+            if damaged.check_database().is_err() {
+                // A restore would need a database, so the checksums alone must reject the file.
+                return damaged.verify();
+            }
+            damaged.at(wall).restore_to(&SimFolder::default().attach(), open)?;
+            Ok(())
+        };
+        let restored = restore();
         assert!(restored.is_err(), "a backup with a flipped bit in byte {offset} is restored");
     }
 }

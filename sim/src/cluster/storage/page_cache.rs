@@ -63,7 +63,8 @@ impl CachedFile {
 
     /// Checks whether the disk can read these bytes.
     pub fn is_readable(&self, offset: usize, length: usize) -> bool {
-        self.bad.range(offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES)).next().is_none()
+        let sectors = offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES);
+        self.bad.range(sectors).next().is_none()
     }
 
     /// Writes bytes to the cached file.
@@ -74,9 +75,11 @@ impl CachedFile {
         self.seen.write(offset, bytes);
         let mut begin = offset;
         let mut end = offset + bytes.len();
+        // A write to a stale page makes the whole page dirty again.
         let pages = begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
         for page in pages {
-            if self.stale.remove(&page) {
+            let was_stale = self.stale.remove(&page);
+            if was_stale {
                 begin = begin.min(page * PAGE_BYTES);
                 end = end.max((page + 1) * PAGE_BYTES).min(self.seen.len());
             }
@@ -151,6 +154,7 @@ impl CachedFile {
         for change in core::mem::take(&mut self.dirty) {
             let write_survives = random.chance(1, 2);
             let Change::Write(offset, bytes) = &change else {
+                // A change of the length survives whole or not at all.
                 if cut != Cut::Lost && write_survives {
                     apply(&mut self.disk, &change);
                 }

@@ -8,7 +8,7 @@ use rivven_cluster::partition::log::{Log, Logs, Stored};
 use rivven_cluster::partition::replica::producers::Sequel;
 use rivven_cluster::sorted_map::SortedMap;
 
-/// Returns what a store has found at its checkpoint and after it, and with it all batches, which checkers need.
+/// Adds all batches, which the checkers need, to the durable state of a start from the checkpoint.
 ///
 /// # Errors
 ///
@@ -16,7 +16,7 @@ use rivven_cluster::sorted_map::SortedMap;
 ///
 /// # Panics
 ///
-/// If the two differ.
+/// If that state differs from the result of a full read.
 pub(crate) fn with_batches<F: Folder>(
     resumed: Durable,
     folder: F,
@@ -51,11 +51,11 @@ fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
     logs.iter().map(|(_, log)| log.high_watermark())
 }
 
-/// Adds the batches that a store has to what it has found at a start.
+/// Adds the batches in `full_logs` to the durable state of a start, which has only summaries of the logs.
 ///
 /// # Panics
 ///
-/// If its summaries do not follow from them.
+/// If the summaries do not match the batches.
 pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
     let extents = |logs: Vec<Stored>| {
         Vec::from_iter(
@@ -87,11 +87,17 @@ pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
 pub(crate) fn check_producers(found: &Durable, was_truncated: impl Fn(PartitionId) -> bool) {
     let logs = found.logs.stored().into_iter().zip(found.logs.iter());
     for (summary, (partition, log)) in logs.filter(|(summary, _)| !was_truncated(summary.partition)) {
-        let whole = log.batches().filter(|batch| batch.first >= log.start());
-        let latest: SortedMap<_, _> =
-            whole.filter_map(|batch| Some((batch.stamp?.producer, (batch.stamp?, batch)))).collect();
-        for (sequence, batch) in latest.into_values() {
-            let is_known = matches!(summary.producers.judge(sequence, batch.count), Sequel::Repeats(found) if found.first == batch.first);
+        let mut last_by_producer = SortedMap::new();
+        for batch in log.batches() {
+            if batch.first >= log.start()
+                && let Some(sequence) = batch.stamp
+            {
+                last_by_producer.insert(sequence.producer, (sequence, batch));
+            }
+        }
+        for (sequence, batch) in last_by_producer.into_values() {
+            let retry = summary.producers.judge(sequence, batch.count);
+            let is_known = matches!(retry, Sequel::Repeats(original) if original.first == batch.first);
             assert!(is_known, "a start forgets the last batch of a producer in {partition}: {batch:?}");
         }
     }

@@ -15,7 +15,8 @@ use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss}
 
 /// Returns whether the last release of an application keeps its state on disk.
 pub(super) fn is_on_disk(app: &impl Application) -> bool {
-    app.machine_on(app.releases(), Device::default()).is_ok_and(|machine| machine.stored().is_some())
+    let latest_release = app.releases();
+    app.machine_on(latest_release, Device::default()).is_ok_and(|machine| machine.stored().is_some())
 }
 
 impl DatabaseDisk {
@@ -29,7 +30,9 @@ impl DatabaseDisk {
             self.device.set_capacity(capacity);
         }
         self.newest_release = self.newest_release.max(release);
-        self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
+        if machine.as_ref().is_ok_and(|machine| machine.stored().is_some()) {
+            self.is_used = true;
+        }
         self.settle();
         if machine.is_err() && is_new {
             self.replace(DatabaseImage::default());
@@ -54,13 +57,13 @@ impl DatabaseDisk {
         }
     }
 
-    /// Sets the faults that the disk reports. What it does silently is for the database to detect, not for the node.
+    /// Sets the faults that the disk reports as errors. Detecting a misdirected write is the job of the database engine.
     pub(super) fn set_faults(&mut self, faults: DiskFaults) {
         self.may_fail |= faults.causes_errors();
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
-    /// Records that the node has restored a snapshot, which syncs the state that it had unless the database fails.
+    /// Records that the node has restored a snapshot. That syncs its state, unless the database fails.
     pub(super) fn on_restored(&mut self, stored: &Stored) {
         self.settle();
         self.keeps_state |= stored.can_keep_state();
@@ -85,6 +88,7 @@ pub(super) struct Binary<'a, A> {
 
 /// The operations of an operator on a stopped node, with the binary of a release.
 impl NodeDisk {
+    /// Runs a command on the state machine of a binary, and then cuts the power.
     fn with_machine<A: Application, T>(
         &mut self,
         Binary { app, release }: Binary<'_, A>,
@@ -127,7 +131,7 @@ impl NodeDisk {
         self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))
     }
 
-    /// Returns whether the node must be able to continue alone.
+    /// Returns `false` if the database has no state yet, so that the node cannot be expected to continue alone.
     pub(super) fn has_state(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
         if !self.database.is_used {
             return true;
@@ -158,6 +162,7 @@ impl NodeDisk {
         })
     }
 
+    /// Checks whether a command has failed only because the node has not received its first state yet.
     fn may_lack_state<T>(&self, result: &Result<T, BackupError>) -> bool {
         !self.database.keeps_state && matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
     }

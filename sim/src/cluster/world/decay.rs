@@ -6,14 +6,16 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::inventory::Inventory;
-use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::folder::{CORRUPTED_BYTES, SimFolder};
 
 /// Size of a log segment in bytes: small, so that a run fills many segments.
 pub(super) const SEGMENT_BYTES: u64 = 32 * 1024;
 
 /// Damage that a disk may suffer.
 pub(super) struct Decay {
+    /// Name of the segment file.
     segment: String,
+    /// Offset of the damage in that file.
     at: usize,
     /// Whether it may hit the header of a write.
     is_hole: bool,
@@ -33,7 +35,8 @@ impl Decay {
         batch: &Batch,
         is_hole: bool,
     ) -> Option<Decay> {
-        let (segment, start) = folder.locate(&batch.records, 1)?;
+        let spared_segments = 1;
+        let (segment, start) = folder.locate(&batch.records, spared_segments)?;
         if !is_hole {
             let at = start + batch.records.len() / 2;
             let lost = vec![(partition, batch.first)];
@@ -41,7 +44,7 @@ impl Decay {
         }
         // Only the store knows which batches it has moved into that write. So a copy of it is damaged first.
         let copy = folder.duplicate();
-        let at = start - 3;
+        let at = start - CORRUPTED_BYTES;
         let mut lost = Vec::new();
         let mut store = resume(&copy, owner).ok()?;
         copy.settle();
@@ -66,16 +69,19 @@ impl Decay {
 
 /// Undoes the damage that the node has not replaced yet, if it cannot start with it.
 ///
-/// It may hide state of Raft, so a quarantine would be right. But no plan of faults expects one on several nodes.
+/// The damage may hide state of Raft, so a quarantine would be right. But no plan of faults expects a quarantine on
+/// several nodes.
 pub(super) fn undo_fatal_damage(folder: &SimFolder, inventory: &mut Inventory, owner: &Owner) {
     inventory.snapshots.undo(folder);
     if !inventory.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
         for (segment, at) in inventory.holes.drain(..) {
+            // Inverting the same bytes again restores them.
             folder.corrupt(&segment, at);
         }
     }
 }
 
+/// Opens a segment log from its checkpoint, as a node does when it starts.
 fn resume(folder: &SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
     SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, |_| {})
 }

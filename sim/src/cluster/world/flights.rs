@@ -14,7 +14,7 @@ const RING_BYTES: usize = 16 * 1024;
 /// Keys of the built-in clients, and the padding of their values.
 const SECRETS: [&str; 3] = ["own 1", "shared 0", "------------"];
 
-/// How the nodes of a run record.
+/// The settings of the flight recorders in a run.
 pub(super) struct Flights {
     payloads: Payloads,
     key: Key,
@@ -31,6 +31,7 @@ impl Flights {
         Ring::new(RING_BYTES, self.payloads, self.key)
     }
 
+    /// Checks that a recording replays, and that it shows no user data if its payloads are hashed.
     pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
         let is_in_file = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());

@@ -52,14 +52,15 @@ pub(crate) fn credentials(holder: impl Into<Holder>, issuer: usize) -> Credentia
     /// Time from 1970 after which named certificates expire, which no run reaches.
     const LIFETIME: Duration = Duration::from_secs(1 << 33);
     static ISSUED: Mutex<SortedMap<(Holder, usize), Credentials>> = Mutex::new(SortedMap::new());
-    let holder @ Holder { principal, certificate } = holder.into();
-    let issue = || match (principal.name(), certificate) {
-        (None, 0) => authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() }),
-        _ => authority(issuer).issue_named(
-            principal,
-            cluster(),
-            UNIX_EPOCH + LIFETIME + Duration::from_secs(certificate),
-        ),
+    let holder: Holder = holder.into();
+    let Holder { principal, certificate } = holder;
+    let issue = || {
+        if principal.name().is_none() && certificate == 0 {
+            return authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() });
+        }
+        // The certificates of one principal differ in their expiry.
+        let expiry = UNIX_EPOCH + LIFETIME + Duration::from_secs(certificate);
+        authority(issuer).issue_named(principal, cluster(), expiry)
     };
     lock(&ISSUED).entry((holder, issuer)).or_insert_with(|| issue().expect("a valid identity")).clone()
 }

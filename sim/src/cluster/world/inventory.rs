@@ -40,13 +40,16 @@ impl Inventory {
         Inventory { is_foreign, ..Inventory::default() }
     }
 
-    /// Checks what a new process has found, and starts over with it.
+    /// Checks the durable state that a new process has read, and resets the inventory to it.
     pub(super) fn on_opened(&mut self, durable: &Durable) {
         let lacks_headers = |partition| self.decayed.iter().any(|(id, _)| *id == partition);
-        check_producers(durable, |id| self.is_foreign || self.truncated.contains(&id) || lacks_headers(id));
+        let may_lack_producers =
+            |partition| self.is_foreign || self.truncated.contains(&partition) || lacks_headers(partition);
+        check_producers(durable, may_lack_producers);
         if starts_after_quarantine(durable) {
             self.clear_damage();
         }
+        // This copies the offsets of the batches, which have no payloads here.
         self.logs = durable.logs.map(|()| ());
         self.last = Vec::new();
         self.snapshots.current = durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
@@ -72,11 +75,12 @@ impl Inventory {
         offsets: &Range<Offset>,
     ) -> Vec<(PartitionId, Offset)> {
         let logs = self.latest();
-        let all = logs.get(partition).into_iter().flat_map(|log| log.batches());
-        let hit = all.filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
+        let Some(log) = logs.get(partition) else { return Vec::new() };
+        let hit = log.batches().filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
         hit.map(|batch| (partition, batch.first)).collect()
     }
 
+    /// Returns the logs with the changes of the last write.
     fn latest(&self) -> Logs<()> {
         let mut logs = self.logs.clone();
         for change in &self.last {
@@ -94,7 +98,7 @@ impl Inventory {
         self.decayed.remove(&batch);
     }
 
-    /// Records that a full read has found no damage, and checks what it has found.
+    /// Records that a full read has found no damage, and checks that it has returned all batches.
     pub(super) fn on_verified(&mut self, found: &Durable) {
         assert!(
             found.logs == self.latest(),
@@ -134,7 +138,7 @@ impl Inventory {
         committed.filter(|batch| !self.decayed.contains(batch)).collect()
     }
 
-    /// Adds the batches to what a start has found, with or without the last write.
+    /// Adds the batches to the durable state of a new process, which may or may not include the last write.
     pub(super) fn complete(&self, resumed: Durable) -> Durable {
         if has_extents(&resumed, &self.logs) {
             return with_listed(resumed, &self.logs);

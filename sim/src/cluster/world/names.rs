@@ -40,13 +40,17 @@ impl Names {
 
     /// Returns the name of a peer in the configuration file of `node`.
     pub(crate) fn listed(self, node: u64, peer: u64) -> Address {
+        // Half of all pairs of nodes know each other by their aliases.
         let is_alias = self.use_aliases && (node + peer) % 2 == 1;
         if is_alias { Address { node: peer, variant: NameVariant::Second } } else { self.own(peer) }
     }
 
     /// Checks that the name resolves to a node at this time.
     pub(crate) fn resolves(self, address: Address) -> bool {
-        (address.variant == NameVariant::Moved) == self.have_moved
+        match address.variant {
+            NameVariant::First | NameVariant::Second => !self.have_moved,
+            NameVariant::Moved => self.have_moved,
+        }
     }
 }
 

@@ -27,7 +27,9 @@ const SERVING_TIME: u64 = 2000;
 pub(super) struct Phases {
     /// Whether a procedure has outlasted the faults.
     awaits_operator: bool,
+    /// Whether the consumer groups have processed their backlog.
     is_drained: bool,
+    /// Whether the cluster has converged, is repaired and healthy, and has its preferred leader.
     is_settled: bool,
     /// Hash of what keeps the run from ending.
     obstacle_hash: u64,
@@ -86,12 +88,14 @@ impl Phases {
             }
             return;
         }
-        if core::mem::take(&mut self.awaits_operator) {
+        if self.awaits_operator {
+            self.awaits_operator = false;
             checkers.on_operator_done();
             shape.faults_until = now;
             shape.quorum_until = now;
         }
         shape.recover_from(checkers.recovery.since);
+        // Until `quorum_until`, a minority of the nodes keeps its faults.
         let has_minority = now < shape.quorum_until;
         let since = if has_minority { shape.faults_until } else { shape.quorum_until };
         if has_minority && checkers.commit_index() <= BIRTH.index {
@@ -101,7 +105,8 @@ impl Phases {
         }
         let is_in_liveness_mode = has_minority && shape.trial == Some(Trial::Lasting);
         if !is_in_liveness_mode
-            && Liveness::serves_since(shape, history, since).is_some_and(|since| now >= since + SERVING_TIME)
+            && Liveness::serves_since(shape, history, since)
+                .is_some_and(|serving_since| now >= serving_since + SERVING_TIME)
         {
             if has_minority {
                 shape.quorum_until = now;
@@ -161,7 +166,8 @@ impl Phases {
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
         let unsettled = self.settling_obstacle(shape, present, checkers);
-        let may_produce = unsettled.is_none() && !is_idle && shape.beat_interval > 0;
+        let has_partitions = shape.beat_interval > 0;
+        let may_produce = unsettled.is_none() && !is_idle && has_partitions;
         let (rule, what) = if let Some(obstacle) = unsettled {
             obstacle
         } else if !is_idle {
@@ -179,9 +185,8 @@ impl Phases {
         }
         if now >= shape.ends {
             // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
-            let advanced = self
-                .obstacle_changed_at
-                .min((shape.ends + shape.ends / 2).saturating_sub(shape.service_bound()));
+            let extended_end = shape.ends + shape.ends / 2;
+            let advanced = self.obstacle_changed_at.min(extended_end.saturating_sub(shape.service_bound()));
             // A request, also one for the health, may wait for the result of a job.
             let delayed =
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };

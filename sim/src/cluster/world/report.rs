@@ -39,7 +39,7 @@ pub struct Report {
     pub history: History,
     /// Simulated time that passed.
     pub simulated: Duration,
-    /// Number of events; 0 in the turmoil world, which does not count them.
+    /// Number of events that were handled; 0 in the turmoil world, which does not count them.
     pub events: u64,
     /// Number of elections won.
     pub elections: u64,

@@ -33,8 +33,8 @@ pub(super) struct Roster {
     upgrades: Upgrades,
     /// Latest release of the application.
     latest: u16,
-    /// ID and peers of each host that has joined with a token.
-    joined: SortedMap<u64, (NodeId, Vec<PeerName>)>,
+    /// The node of each host that has joined with a token.
+    joined: SortedMap<u64, JoinedNode>,
     /// Hosts on which an operator has installed the latest versions.
     upgraded: BTreeSet<u64>,
     /// Hosts whose nodes do not start until an operator starts them.
@@ -45,12 +45,19 @@ pub(super) struct Roster {
     returned: BTreeSet<u64>,
 }
 
+/// What a node has learned when it joined with a token.
+struct JoinedNode {
+    id: NodeId,
+    peers: Vec<PeerName>,
+}
+
 impl Roster {
     pub(super) fn new(scenario: &Scenario, app: &impl Application) -> Roster {
         let shape = scenario.shape.clone();
         let latest = app.releases();
         let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest);
-        let stopped = [shape.nodes + 1].into();
+        let spare_host = shape.nodes + 1;
+        let stopped = [spare_host].into();
         Roster {
             shape,
             upgrades,
@@ -63,13 +70,14 @@ impl Roster {
         }
     }
 
+    /// Returns the number of the spare host, which is the highest one.
     pub(super) fn spare(&self) -> u64 {
         self.shape.nodes + 1
     }
 
     /// Returns the ID of the node on a host.
     pub(super) fn id(&self, host: u64) -> u64 {
-        self.joined.get(&host).map_or(host, |(id, _)| id.value())
+        self.joined.get(&host).map_or(host, |node| node.id.value())
     }
 
     /// Returns the time before which a host has no node.
@@ -79,7 +87,8 @@ impl Roster {
 
     /// Checks that the supervisor of a host starts its node.
     pub(super) fn is_enabled(&self, host: u64) -> bool {
-        !self.stopped.contains(&host) && (!self.retired.contains(&self.id(host)) || self.has_returned(host))
+        let is_out = self.retired.contains(&self.id(host)) && !self.has_returned(host);
+        !self.stopped.contains(&host) && !is_out
     }
 
     /// Lets a lost node start again, until it is retired a second time.
@@ -114,7 +123,7 @@ impl Roster {
         if host != self.spare() {
             checkers.on_replacement(id, self.id(host));
         }
-        self.joined.insert(host, (id, peers));
+        self.joined.insert(host, JoinedNode { id, peers });
         self.upgrade(host);
     }
 
@@ -140,10 +149,12 @@ impl Roster {
 
     /// Returns when the node of a host may bootstrap a cluster.
     pub(super) fn founding(&self, host: u64) -> Founding {
-        match host {
-            _ if !self.shape.has_founding_record => Founding::Unrestricted,
-            1 => Founding::ByRecord,
-            _ => Founding::Never,
+        if !self.shape.has_founding_record {
+            Founding::Unrestricted
+        } else if host == 1 {
+            Founding::ByRecord
+        } else {
+            Founding::Never
         }
     }
 
@@ -153,7 +164,7 @@ impl Roster {
         let id = self.id(host);
         let address = names.own(host).name();
         let peers = match self.joined.get(&host) {
-            Some((_, peers)) => peers.iter().filter(|peer| **peer != address).cloned().collect(),
+            Some(node) => node.peers.iter().filter(|peer| **peer != address).cloned().collect(),
             None => shape.peers(host).into_iter().map(|peer| names.listed(host, peer).name()).collect(),
         };
         Config {

@@ -5,36 +5,47 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::raft::Position;
 use rivven_cluster::sorted_map::SortedMap;
 
-use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::folder::{CORRUPTED_BYTES, SimFolder};
 
 /// The snapshot of a store, and the damage to its files.
 #[derive(Default)]
 pub(super) struct SnapshotDamage {
     /// The snapshot that the last write refers to.
     pub(super) current: Position,
-    /// Offset of the damage in the file of each snapshot, with the content of that file since then.
-    damaged: SortedMap<Position, (usize, Bytes)>,
+    damaged: SortedMap<Position, DamagedFile>,
     /// The snapshot that the store has saved, until the node learns of that.
     saving: Option<Position>,
     /// The snapshot whose new file was damaged in that interval.
     damaged_after_save: Option<Position>,
 }
 
+/// The damage to the file of one snapshot.
+struct DamagedFile {
+    offset: usize,
+    /// Content of the file with the damage.
+    content: Bytes,
+}
+
 impl SnapshotDamage {
-    /// Damages the current snapshot at the offset that `pick` chooses, unless it is damaged already.
-    pub(super) fn damage(&mut self, folder: &SimFolder, pick: usize) -> Option<()> {
+    /// Damages the current snapshot at `pick` modulo its length, unless it is damaged already. Returns whether it has.
+    pub(super) fn damage(&mut self, folder: &SimFolder, pick: usize) -> bool {
         if self.is_damaged(folder, self.current) {
-            return None;
+            return false;
         }
         let name = file_of(self.current);
-        let content = folder.content(&name)?;
-        let at = pick.checked_rem(content.len().saturating_sub(3))?;
-        folder.corrupt(&name, at);
-        self.damaged.insert(self.current, (at, folder.content(&name)?));
+        let Some(original) = folder.content(&name) else { return false };
+        let offset_count = original.len().saturating_sub(CORRUPTED_BYTES);
+        if offset_count == 0 {
+            return false;
+        }
+        let offset = pick % offset_count;
+        folder.corrupt(&name, offset);
+        let Some(content) = folder.content(&name) else { return false };
+        self.damaged.insert(self.current, DamagedFile { offset, content });
         if self.saving == Some(self.current) {
             self.damaged_after_save = self.saving;
         }
-        Some(())
+        true
     }
 
     /// Records that the store has written a new file for a snapshot.
@@ -50,9 +61,8 @@ impl SnapshotDamage {
 
     /// Checks whether the file of a snapshot still has its damage.
     pub(super) fn is_damaged(&self, folder: &SimFolder, snapshot: Position) -> bool {
-        self.damaged
-            .get(&snapshot)
-            .is_some_and(|(_, content)| folder.content(&file_of(snapshot)).as_ref() == Some(content))
+        let Some(file) = self.damaged.get(&snapshot) else { return false };
+        folder.content(&file_of(snapshot)).is_some_and(|content| content == file.content)
     }
 
     /// Records that the node has reported a repair. From now on, no start may find the damage that preceded its save.
@@ -63,10 +73,11 @@ impl SnapshotDamage {
 
     /// Undoes the damage that the node has not replaced yet.
     pub(super) fn undo(&mut self, folder: &SimFolder) {
-        for (snapshot, (at, _)) in
-            self.damaged.iter().filter(|(snapshot, _)| self.is_damaged(folder, **snapshot))
-        {
-            folder.corrupt(&file_of(*snapshot), *at);
+        for (snapshot, file) in self.damaged.iter() {
+            if self.is_damaged(folder, *snapshot) {
+                // Inverting the same bytes again restores them.
+                folder.corrupt(&file_of(*snapshot), file.offset);
+            }
         }
         self.damaged.clear();
         self.saving = None;

@@ -36,10 +36,18 @@ pub(super) trait Medium: Send {
     /// Restores a backup to the empty medium, as the command of an operator does.
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
     fn quarantine(&self) -> Result<(), StorageError>;
+    /// Reports all commands as done. Unsynced writes can still be lost.
     fn settle(&self);
+
+    /// Ends the process at a random point of its recent commands.
     fn cut(&self, cut: Cut, random: &mut Stream) -> Loss;
+
+    /// Returns the durable content.
     fn image(&self) -> Image;
+
     fn replace(&self, image: Image);
+
+    /// Damages a few stored bytes, and returns how many.
     fn rot(&self, random: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&self, disk_faults: DiskFaults);
@@ -57,8 +65,10 @@ pub(super) enum InterruptedWrite {
     Lost { is_typical: bool },
 }
 
+/// A production store with its medium.
 pub(super) struct StoredDisk {
     pub(super) medium: Box<dyn Medium>,
+    /// `None` while no process runs.
     store: Option<Box<dyn Storage>>,
     is_writing: bool,
     /// Whether a damaged store was quarantined. A folder records this itself.
@@ -173,16 +183,13 @@ impl StoredDisk {
         (partition, from): (PartitionId, Offset),
         is_hole: bool,
     ) -> Option<Decay> {
-        let batches = self.store().read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
+        let batches = self.store().read(&single_batch_read(partition, from)).ok()?;
         Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, is_hole)
     }
 
     pub(super) fn decay(&mut self, decay: Decay) {
         for &(partition, from) in &decay.lost {
-            let batches = self
-                .store()
-                .read(&Read { partition, from, until: from.next(), bytes: 0 })
-                .unwrap_or_default();
+            let batches = self.store().read(&single_batch_read(partition, from)).unwrap_or_default();
             self.inventory
                 .originals
                 .extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
@@ -207,10 +214,18 @@ impl StoredDisk {
     }
 
     pub(super) fn replace(&mut self, image: Image) {
-        self.is_quarantined &= !image.is_empty();
-        self.inventory = Inventory::new(!image.is_empty());
+        if image.is_empty() {
+            self.is_quarantined = false;
+        }
+        let is_foreign = !image.is_empty();
+        self.inventory = Inventory::new(is_foreign);
         self.medium.replace(image);
     }
+}
+
+/// Returns a read of the batch at an offset. A read returns its first batch even if that exceeds `bytes`.
+fn single_batch_read(partition: PartitionId, from: Offset) -> Read {
+    Read { partition, from, until: from.next(), bytes: 0 }
 }
 
 #[cfg(feature = "cluster")]
@@ -291,7 +306,8 @@ impl Medium for SimFolder {
         self.clear_out_of_space();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
-        let before = self.disk_faults().misdirects_by.is_some().then(|| self.duplicate());
+        let will_misdirect = self.disk_faults().misdirects_by.is_some();
+        let before = will_misdirect.then(|| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
         if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
             return Ok((Box::new(store), inventory.complete(resumed)));

@@ -31,7 +31,7 @@ pub(super) struct KillPlan {
     pub(super) path: PathBuf,
     /// The last commit that it survives.
     pub(super) last_survived: u64,
-    /// Interval at which the thread wakes, as a percentage of the time that this commit took.
+    /// Interval at which the killing thread wakes, as a percentage of the duration of that last commit.
     percent: u32,
 }
 
@@ -67,9 +67,9 @@ pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, random
     let plan = KillPlan { test: test.to_owned(), path: path.to_owned(), last_survived, percent };
     let mut child = Command::new(env::current_exe().expect("the program has a path"));
     // The test harness names each thread after its test.
-    match thread::current().name().filter(|name| *name != "main") {
-        Some(name) => child.args([name, "--exact", "--include-ignored"]),
-        None => child.args(env::args_os().skip(1)),
+    match thread::current().name() {
+        Some(test_name) if test_name != "main" => child.args([test_name, "--exact", "--include-ignored"]),
+        Some(_) | None => child.args(env::args_os().skip(1)),
     };
     let plan = serde_json::to_string(&plan).expect("a temporary path is UTF-8");
     let output = child.env(KILL_PLAN_VARIABLE, plan).output().expect("the program can start itself");

@@ -4,7 +4,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 
 use super::medium::Medium;
-use super::rig::{Contents, DatabaseRig, apply, committed, create, history, last_commit, try_commit};
+use super::rig::{Contents, DatabaseRig, SYNC, apply, committed, create, history, last_commit, try_commit};
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::kit::runtime::choice::pick;
 
@@ -48,10 +48,12 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
             drop(database);
         }
         run.medium.cut(Cut::Lost, &mut random);
-        run.open(false);
+        let fails_sync = false;
+        run.open(fails_sync);
     }
 }
 
+/// The processes that open one database, one after the other.
 struct Run<'a, R: DatabaseRig> {
     medium: R::Medium,
     seed: u64,
@@ -69,7 +71,7 @@ impl<R: DatabaseRig> Run<'_, R> {
             apply::<R>(&mut database, self.seed, number);
             let fails = random.chance(1, 3);
             self.set_fault(fails);
-            if let Err(error) = try_commit(&mut database, number, true) {
+            if let Err(error) = try_commit(&mut database, number, SYNC) {
                 assert!(fails, "after a failed sync and a restart, a commit fails ({error}); {ADVICE}");
                 break;
             }

@@ -17,8 +17,8 @@ pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, NO_FAULT, Rows, Versioned, apply, commit, committed, contents, create, history, last_commit,
-    rows_after, sync, view_of,
+    Contents, NO_FAULT, NO_SYNC, Rows, SYNC, Versioned, apply, commit, committed, contents, create, history,
+    last_commit, rows_after, sync, view_of,
 };
 use super::block_device::Cut;
 
@@ -47,7 +47,8 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
             *before,
             "a view must show the last commit, and not the open transaction"
         );
-        commit(&mut database, number, number % 3 == 0);
+        let syncs = number.is_multiple_of(3);
+        commit(&mut database, number, syncs);
     }
     for (view, expected) in views.iter().zip(&history) {
         assert_eq!(contents(view), *expected, "later commits must not change a view");
@@ -66,6 +67,7 @@ pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
     let test = format!("{} {seed}", core::any::type_name::<R>());
     match KillPlan::from_environment() {
         Some(plan) if plan.test == test => commit_until_killed::<R>(&plan, seed),
+        // This process is the child of another test.
         Some(_) => {}
         None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test, seed),
         None => cut_inside_commits::<R>(seed),
@@ -74,7 +76,8 @@ pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
 
 fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     let mut database = create::<R>(&R::Medium::at(&plan.path).expect("it has a path"));
-    // An engine may write only when it syncs. In one that does not, nearly all kills would hit the wait for the disk.
+    // Some engines write only when they sync. In the others, nearly all kills of a synced commit would hit the wait for
+    // the disk. So half of the children sync every commit.
     let always_syncs = plan.last_survived.is_multiple_of(2);
     for number in 1..u64::MAX {
         apply::<R>(&mut database, seed, number);
@@ -109,10 +112,10 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
         let mut synced = 0;
         for number in 1..=last {
             medium.settle();
-            let sync = random.chance(1, 2);
+            let syncs = random.chance(1, 2);
             apply::<R>(&mut database, seed, number);
-            commit(&mut database, number, sync);
-            if sync && number < last {
+            commit(&mut database, number, syncs);
+            if syncs && number < last {
                 synced = number;
             }
         }
@@ -148,7 +151,8 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     let original_medium = R::Medium::default();
     let copy_medium = R::Medium::default();
     let mut original = filled::<R>(&original_medium, seed);
-    let mut copy = filled::<R>(&copy_medium, !seed);
+    let other_seed = !seed;
+    let mut copy = filled::<R>(&copy_medium, other_seed);
     let view = view_of(&original);
     replacements_are_atomic::<R>(&view, seed);
     if copy.copy_method() == CopyMethod::File {
@@ -160,11 +164,11 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
         );
         let expected = contents(&view);
         apply::<R>(&mut original, seed, TRANSACTIONS + 1);
-        commit(&mut original, TRANSACTIONS + 1, true);
+        commit(&mut original, TRANSACTIONS + 1, SYNC);
         install(&mut copy, &copy_medium, &file_of(&view));
         assert_eq!(committed(&copy), expected, "the file must have the rows and the journal of its view");
         apply::<R>(&mut copy, seed, TRANSACTIONS + 1);
-        commit(&mut copy, TRANSACTIONS + 1, false);
+        commit(&mut copy, TRANSACTIONS + 1, NO_SYNC);
     } else {
         copy = copy_rows::<R>(&view, copy, &copy_medium);
     }
@@ -175,9 +179,9 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
             "a copy must have the rows of the original"
         );
         let copy_answers = apply::<R>(&mut copy, seed, number);
-        commit(&mut copy, number, false);
+        commit(&mut copy, number, NO_SYNC);
         let original_answers = apply::<R>(&mut original, seed, number);
-        commit(&mut original, number, false);
+        commit(&mut original, number, NO_SYNC);
         assert_eq!(
             copy_answers, original_answers,
             "a copy must answer like the original; does `rows` leave out a part of the state?"
@@ -200,9 +204,9 @@ fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R
     copy.clear_as(1)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
-    copy.commit(&[], false).expect(NO_FAULT);
+    copy.commit(&[], NO_SYNC).expect(NO_FAULT);
     copy.clear_as(version).expect(NO_FAULT);
-    copy.commit(&[], false).expect(NO_FAULT);
+    copy.commit(&[], NO_SYNC).expect(NO_FAULT);
     assert_eq!(committed(&copy), Contents::default(), "`clear` must delete all rows and the journal");
     let mut copied = Rows::new();
     let all = contents(view).rows;
@@ -247,7 +251,8 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
     let mut random = Seed::new(seed).stream("replacements", 0);
     for cut in [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered].repeat(2) {
         let medium = R::Medium::default();
-        let mut database = filled::<R>(&medium, !seed);
+        let other_seed = !seed;
+        let mut database = filled::<R>(&medium, other_seed);
         let old = committed(&database);
         medium.settle();
         if database.copy_method() == CopyMethod::File {

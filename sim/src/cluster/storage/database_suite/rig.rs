@@ -11,6 +11,10 @@ use rivven_cluster::state_machine::{Context, Database, DatabaseResult, View};
 use super::medium::Medium;
 
 pub(super) const NO_FAULT: &str = "the disk has no fault";
+/// Values for the `sync` argument of a commit.
+pub(super) const SYNC: bool = true;
+pub(super) const NO_SYNC: bool = false;
+
 /// Distance between the numbers of two records in the journal, so that they differ in several bytes.
 const RECORD_STRIDE: u64 = 255;
 
@@ -111,18 +115,19 @@ pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
 }
 
 pub(super) fn sync(database: &mut impl Database) {
-    database.commit(&[], true).and_then(|()| database.sync_commits()).expect(NO_FAULT);
+    database.commit(&[], SYNC).and_then(|()| database.sync_commits()).expect(NO_FAULT);
 }
 
 /// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
 pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
     let mut rng = Seed::new(seed).stream("commands", number);
-    let apply = |step| {
+    // Each transaction has ten log indexes: up to four for its commands, and the last one for the other calls.
+    let apply_command = |step| {
         let mut context = context_at(database, number * 10 + step);
         context.session = Some(LogIndex::new(number));
         database.apply(&context, &R::command(&mut rng)).expect(NO_FAULT)
     };
-    let answers = (0..number % 5).map(apply).collect();
+    let answers = (0..number % 5).map(apply_command).collect();
     let context = context_at(database, number * 10 + 9);
     if database.next_deadline().expect(NO_FAULT).is_some_and(|deadline| deadline <= context.time) {
         database.deadline_reached(&context).expect(NO_FAULT);
@@ -137,6 +142,7 @@ pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, numbe
 pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
     let new = number * RECORD_STRIDE;
     let old = number.saturating_sub(3) * RECORD_STRIDE;
+    // `None` deletes a record, so the journal keeps the last three.
     database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync)?;
     if sync { database.sync_commits() } else { Ok(()) }
 }
@@ -152,7 +158,7 @@ pub(super) fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Conte
     let mut all = vec![committed(&twin)];
     for number in 1..=transactions {
         apply::<R>(&mut twin, seed, number);
-        commit(&mut twin, number, false);
+        commit(&mut twin, number, NO_SYNC);
         let found = committed(&twin);
         let expected: Vec<u64> =
             (number.saturating_sub(2).max(1)..=number).map(|kept| kept * RECORD_STRIDE).collect();

@@ -55,6 +55,7 @@ pub struct Life {
     pub durable: Durable,
     /// Logs of the partitions, with their records, according to the contract.
     pub records: Logs<Bytes>,
+    /// A snapshot that was saved, and to which no batch refers yet.
     saved: Option<Snapshot>,
     batches: u64,
 }
@@ -94,6 +95,7 @@ impl Life {
             return Step::Write(batch);
         }
         if let Some(snapshot) = self.saved.take() {
+            // The node compacts its log up to its own snapshot, and replaces its log by that of a leader.
             let is_own = snapshot.at.index <= self.last().index;
             if is_own {
                 batch.compact = Some(snapshot);
@@ -249,7 +251,8 @@ pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageErr
         Step::Write(batch) => store.write(batch)?,
         Step::Save(snapshot) => store.save(snapshot)?,
     }
-    store.tidy().map(|_| ())
+    store.tidy()?;
+    Ok(())
 }
 
 /// Performs the next operation on a disk without faults, and records it as durable. Returns the operation.
@@ -299,7 +302,8 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
             let found = store.recover().expect("it was opened");
             assert!(found == before || found == after, "cut {crash_point} of {step:?}: {found:?}");
             copy.settle();
-            check_continues(copy, store, &step, found == after, life.clone());
+            let is_done = found == after;
+            check_continues(copy, store, &step, is_done, life.clone());
         });
         life.done(&step);
     }
@@ -309,11 +313,11 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
 ///
 /// The records of partitions are not repeated if the operation `is_done`: they would be appended a second time.
 fn check_continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
-    let again = match step {
+    let repeated_step = match step {
         Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
         Step::Write(_) | Step::Save(_) => step.clone(),
     };
-    carry_out(&mut store, &again).expect("a sound disk");
+    carry_out(&mut store, &repeated_step).expect("a sound disk");
     rig.settle();
     life.done(step);
     for number in 0..25 {

@@ -33,6 +33,7 @@ impl Rig for RedbRig {
     }
 
     fn cuts(&self) -> usize {
+        // Each of the three kinds of power loss is tried twice.
         6
     }
 

@@ -13,6 +13,9 @@ pub struct SegmentRig(SimFolder);
 /// Size of a segment in the suite. A few batches fill it.
 pub(crate) const SEGMENT_BYTES: u64 = 12 * 1024;
 
+/// Salt of the checksums. Any value will do.
+const SALT: u64 = 77;
+
 impl Rig for SegmentRig {
     type Store = SegmentStorage<SimFolder>;
 
@@ -22,7 +25,7 @@ impl Rig for SegmentRig {
 
     fn open(&self) -> Result<Self::Store, StorageError> {
         // Without an index in memory, each read searches its segment.
-        SegmentStorage::open_sized(self.0.attach(), &owner(), 77, SEGMENT_BYTES)
+        SegmentStorage::open_sized(self.0.attach(), &owner(), SALT, SEGMENT_BYTES)
             .map(|store| store.with_index_bytes(0))
     }
 

@@ -36,7 +36,7 @@ pub(super) struct NodeDisk {
     upkeep: Option<(Upkeep, UpkeepResult)>,
     /// Whether a change of the store has failed in this process.
     has_failed: bool,
-    /// Whether a change has followed a failed one.
+    /// Whether the node has changed the store after a change had failed, which is a bug.
     pub(super) is_misused: bool,
 }
 
@@ -202,7 +202,7 @@ impl NodeDisk {
                 Ok(())
             }
             LogDisk::Stored(disk) => {
-                // This is damage, which does not go through the faulty device. The next start meets its faults.
+                // This simulates damage, so the faults of the disk must not hit it. They stay active for the next start.
                 let faults = disk.medium.disk_faults();
                 disk.medium.set_disk_faults(DiskFaults::default());
                 let result = disk.quarantine();
@@ -334,6 +334,7 @@ impl NodeDisk {
     /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
     pub(super) fn finish_compaction(&mut self) {
         if let Some(disk) = self.stored() {
+            // Each call does one step, and returns whether more remain.
             while disk.store().tidy() == Ok(true) {}
             disk.medium.settle();
         }
@@ -380,7 +381,7 @@ impl NodeDisk {
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
     pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
         let Some(StoredDisk { medium, inventory, .. }) = self.stored() else { return false };
-        medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, pick).is_some())
+        medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, pick))
     }
 
     /// Records that the node has reported the repair.
@@ -397,7 +398,7 @@ impl NodeDisk {
         inventory.snapshots.is_damaged(folder, inventory.snapshots.current)
     }
 
-    /// Checks whether a gap has replaced a segment with a hole.
+    /// Checks whether the store has replaced a segment that was damaged outside of payloads by a `.gap` file.
     pub(super) fn has_replaced_a_hole(&mut self) -> bool {
         let Some(folder) = self.folder() else { return false };
         let Some(inventory) = self.inventory() else { return false };
@@ -454,15 +455,19 @@ impl Storage for BatchDisk {
 
 impl BatchDisk {
     fn begin(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        let reason = if self.disk_faults.is_full {
-            "no space left"
-        } else if core::mem::take(&mut self.disk_faults.fails_next_sync) {
-            "the sync failed"
-        } else {
-            self.in_flight = Some(batch.clone());
-            return Ok(());
+        let failure = |reason: &str| StorageError::Failed {
+            place: "the simulated disk".to_owned(),
+            reason: reason.to_owned(),
         };
-        Err(StorageError::Failed { place: "the simulated disk".to_owned(), reason: reason.to_owned() })
+        if self.disk_faults.is_full {
+            return Err(failure("no space left"));
+        }
+        if self.disk_faults.fails_next_sync {
+            self.disk_faults.fails_next_sync = false;
+            return Err(failure("the sync failed"));
+        }
+        self.in_flight = Some(batch.clone());
+        Ok(())
     }
 
     fn apply(&mut self, batch: &WriteBatch) {

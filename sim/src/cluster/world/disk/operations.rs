@@ -18,7 +18,7 @@ impl NodeDisk {
         }
     }
 
-    /// Runs any other task.
+    /// Runs a task other than a write.
     pub(in crate::cluster::world) fn run(&mut self, task: StoreTask) -> NodeInput {
         self.run_deferred_write();
         task.run(self)
@@ -68,7 +68,8 @@ impl NodeDisk {
 
     /// Checks for a fault that is meant for a write of the node.
     pub(super) fn has_faults(&self) -> bool {
-        (DiskFaults { drops_pages: false, ..self.disk_faults() }) != DiskFaults::default()
+        let faults = self.disk_faults();
+        faults.causes_errors() || faults.misdirects_by.is_some()
     }
 
     /// Changes the store, and records whether that follows a failed change.
@@ -77,7 +78,11 @@ impl NodeDisk {
         change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         self.is_misused |= self.has_failed;
-        change(self).inspect_err(|_| self.has_failed = true)
+        let result = change(self);
+        if result.is_err() {
+            self.has_failed = true;
+        }
+        result
     }
 }
 

@@ -20,6 +20,7 @@ pub(crate) fn with_boxed_disk<C>(parts: Parts<impl Disk + Send + 'static, C>) ->
 
 type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Defines `AnyDisk`, a dyn-compatible copy of [`Disk`], and forwards the listed methods in both directions.
 macro_rules! forward {
     (
         $(fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*

@@ -32,6 +32,7 @@ pub(crate) struct SimDisk {
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// The tasks that pause during a lone write, if the process has a dedicated runtime.
     pub(super) dedicated: Option<PauseGate>,
+    /// Source of the durations of all operations.
     pub(super) latency: Stream,
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
@@ -48,7 +49,8 @@ pub(super) struct PendingOperation {
 impl SimDisk {
     /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
     pub(crate) fn choose_runtime(&mut self, tasks: &PauseGate) {
-        self.dedicated = self.latency.chance(1, 2).then(|| tasks.clone());
+        let is_dedicated = self.latency.chance(1, 2);
+        self.dedicated = is_dedicated.then(|| tasks.clone());
     }
 
     fn random_latency(&mut self) -> Duration {
@@ -63,6 +65,7 @@ impl SimDisk {
         Duration::from_micros(micros)
     }
 
+    /// Runs an operation on the disk, and records whether a fault has misdirected it.
     fn work<T>(&self, work: impl FnOnce(&mut NodeDisk) -> T) -> T {
         let mut disk = lock(&self.disk);
         let had_misdirection = disk.disk_faults().misdirects_by.is_some();

@@ -64,20 +64,20 @@ impl NodeFaults {
     /// effect.
     pub(crate) fn extra_sync_time_max(&mut self, node: u64) -> Option<u64> {
         let window = self.active.get(&(node, FaultKind::SlowSync))?;
-        let Fault::SlowSync { most, .. } = window.fault else { return None };
+        let Fault::SlowSync { most: extra_millis_max, .. } = window.fault else { return None };
         lock(&self.effects).count(window.id, FaultKind::SlowSync);
-        Some(most)
+        Some(extra_millis_max)
     }
 
     /// Counts the fault that made a write fail: an active disk fault, or else a recent one. Returns `false` if there
     /// is none.
     pub(crate) fn write_failed(&mut self, node: u64) -> bool {
-        let lasting = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let active = lasting.into_iter().find(|kind| self.is_on(node, *kind));
-        let disk_faults =
+        let lasting_kinds = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
+        let all_kinds =
             [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let mut recent = disk_faults.into_iter().filter(|kind| self.last.contains_key(&(node, *kind)));
-        match active.or_else(|| recent.next()) {
+        let active_kind = lasting_kinds.into_iter().find(|kind| self.is_on(node, *kind));
+        let earlier_kind = all_kinds.into_iter().find(|kind| self.last.contains_key(&(node, *kind)));
+        match active_kind.or(earlier_kind) {
             Some(kind) => self.count_effect(node, kind),
             None => false,
         }

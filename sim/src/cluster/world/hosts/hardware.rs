@@ -19,7 +19,7 @@ pub(crate) struct Hardware {
     pub(in crate::cluster::world) disk: Arc<Mutex<NodeDisk>>,
     pub(crate) clock: SkewedClock,
     pub(crate) pause_gate: PauseGate,
-    /// Number of nodes that have started.
+    /// Number of processes that have started on the host.
     pub(crate) started: Arc<Mutex<u64>>,
 }
 
@@ -66,7 +66,7 @@ impl Hardware {
         lock(&self.disk).limit(Some(random.below(SEGMENT_BYTES)));
     }
 
-    /// Lifts that limit. Returns whether it has refused a write.
+    /// Lifts the limit of [`limit_log`](Self::limit_log). Returns whether it has refused a write.
     pub(crate) fn lift_limit(&self) -> bool {
         let mut disk = lock(&self.disk);
         disk.limit(None);
@@ -78,7 +78,7 @@ impl Hardware {
         lock(&self.disk).change_faults(|disk| fault.switch(disk, begins, seed));
     }
 
-    /// Checks whether the disk has such a fault.
+    /// Checks whether the disk has a fault that it reports as an error.
     pub(crate) fn has_disk_fault(&self) -> bool {
         lock(&self.disk).disk_faults().causes_errors()
     }

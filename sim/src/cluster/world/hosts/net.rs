@@ -101,8 +101,11 @@ struct SimResolver(NetworkState);
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let names = *lock(&self.0.names);
-        let Some(named) = Address::parse(name).filter(|named| names.resolves(*named)) else {
-            return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
+        let named = match Address::parse(name) {
+            Some(named) if names.resolves(named) => named,
+            Some(_) | None => {
+                return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
+            }
         };
         if named.is_alias() {
             lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
@@ -113,8 +116,10 @@ impl Resolver for SimResolver {
             let is_outdated =
                 lock(&self.0.old_address_until).get(&named.node).is_some_and(|until| sim_millis() < *until);
             let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));
+            if is_outdated {
+                addresses.clear();
+            }
             addresses.insert(0, SocketAddr::new(earlier.into(), name.port()));
-            addresses.truncate(if is_outdated { 1 } else { 2 });
         }
         Box::pin(async move {
             if names.are_slow {

@@ -20,6 +20,7 @@ pub(crate) struct PauseGate(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
+    /// Whether a fault pauses the process.
     is_closed: bool,
     /// Whether the thread of the process waits for its disk.
     is_blocked: bool,

@@ -109,8 +109,8 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.on_execute(&self.app, self.node, &executed);
         checkers.record_database_calls(self.node, node);
         checkers.on_restore(self.node, node);
-        for output in self.first.take().iter().flatten() {
-            checkers.output(self.node, output);
+        for output in self.first.take().unwrap_or_default() {
+            checkers.output(self.node, &output);
         }
         if !executed.is_empty() {
             self.app.has_applied(&mut checkers, self.node, node.state_machine().machine());
@@ -126,7 +126,8 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         }
         checkers.check_gossip(self.node, node.gossip());
         checkers.check_replicas(self.node, node.replicas(), node.metadata());
-        if checkers.check_metadata(self.node, node.metadata()) {
+        let is_metadata_new = checkers.check_metadata(self.node, node.metadata());
+        if is_metadata_new {
             lock(&self.site.marks).observe_metadata(node.metadata());
         }
         checkers.check_readiness(self.node, node);

@@ -121,9 +121,13 @@ impl Site {
     ) -> io::Result<Parts<SimDisk, SkewedClock>> {
         let listen =
             |port, seed| self.network.environment(Host(host), port, seed, hardware.pause_gate.clone());
-        let gossip = config.gossip.as_ref().map(|_| listen(GOSSIP_PORT, seed.child("gossip endpoint", 0)));
+        let gossip = if config.gossip.is_some() {
+            Some(listen(GOSSIP_PORT, seed.child("gossip endpoint", 0))?)
+        } else {
+            None
+        };
         Ok(Parts {
-            gossip: gossip.transpose()?,
+            gossip,
             seams: listen(PORT, seed)?,
             storage: self.disk(host, hardware, config, seed),
             durable,

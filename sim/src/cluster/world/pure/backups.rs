@@ -20,6 +20,7 @@ use crate::cluster::world::disk::DatabaseDisk;
 use crate::cluster::world::hosts::clock::wall_at;
 
 impl<A: Application> World<A> {
+    /// Restores an online backup, and passes the result to the checkers.
     pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {
         self.marks.hit(Mark::BackedUpOnline);
         match self.restore_elsewhere(file, report) {
@@ -35,16 +36,18 @@ impl<A: Application> World<A> {
         let folder = SimFolder::default();
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
         let mut disk = DatabaseDisk::default();
-        let mut machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
+        let latest_release = self.app.releases();
+        let records_calls = false;
+        let mut machine = Recorded::new(disk.open(&self.app, latest_release)?, records_calls);
         let backup = Backup::open(file, owner)?.at(wall_at(self.now)).for_machine(&mut machine)?;
         let last = backup.restore_to(&folder.attach(), open)?.last;
         drop(machine);
-        let machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
+        let machine = Recorded::new(disk.open(&self.app, latest_release)?, records_calls);
         // A node starts without verifying its records. They must be intact unless the backup has reported a gap.
         let mut storage = if report.gaps.is_empty() {
             open(folder.attach())?
         } else {
-            SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, drop)?
+            SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, |_| {})?
         };
         let durable = storage.recover()?;
         let mut logs = Logs::default();

@@ -14,27 +14,30 @@ use crate::kit::runtime::MILLISECOND;
 /// Interval at which the world checks whether the cluster can tolerate the loss, in nanoseconds.
 const CHECK_INTERVAL: u64 = 150 * MILLISECOND;
 
+/// The node that gets the founding record.
+const FIRST_NODE: u64 = 1;
+
 impl<A: Application> World<A> {
     /// Does what `init` does to the store of the first node, if the shape says so.
     pub(super) fn write_founding_record(&mut self) {
         if !self.scenario.shape.has_founding_record {
             return;
         }
-        let batch = Durable::founding_record(node_id(1));
-        let disk = &mut self.host(1).disk;
+        let batch = Durable::founding_record(node_id(FIRST_NODE));
+        let disk = &mut self.host(FIRST_NODE).disk;
         let mut write_record = || {
-            disk.open(&owner(1))?;
+            disk.open(&owner(FIRST_NODE))?;
             disk.write(&batch)?;
             disk.finish()
         };
         let written = write_record();
-        self.end_process(1, Cut::Killed);
+        self.end_process(FIRST_NODE, Cut::Killed);
         if let Err(error) = written {
             self.checkers.broken(Rule::Invariant, format!("the founding record cannot be written: {error}"));
         }
         let id = batch.id;
-        self.checkers.output(1, &Output::Write(batch));
-        self.checkers.input(1, &Input::Written(id));
+        self.checkers.output(FIRST_NODE, &Output::Write(batch));
+        self.checkers.input(FIRST_NODE, &Input::Written(id));
     }
 
     /// Empties the data directory of each initial member that keeps the cluster from forming.
@@ -47,7 +50,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Replaces the disk of the initial member: at once if it had a founding record, and otherwise when all members can warn it.
+    /// Replaces the disk of the initial member: at once if it had a founding record, and otherwise as soon as the cluster
+    /// keeps a majority without it.
     pub(super) fn wipe_initial_member(&mut self, fault_index: usize, node: u64, window: &Window) {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);

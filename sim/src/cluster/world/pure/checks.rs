@@ -68,10 +68,10 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[index_of(node)];
         let interval = if is_crowded { SECOND } else { CHECK_INTERVAL };
         let is_new_second = self.now / SECOND != host.checked_at / SECOND;
-        let is_due = self.now / interval != host.checked_at / interval;
+        let is_new_interval = self.now / interval != host.checked_at / interval;
         host.checked_at = self.now;
-        let checks_all_partitions =
-            (host.has_partition_output && !is_crowded) || self.now >= host.partitions_checked_at + interval;
+        let are_partitions_overdue = self.now >= host.partitions_checked_at + interval;
+        let checks_all_partitions = (host.has_partition_output && !is_crowded) || are_partitions_overdue;
         if checks_all_partitions {
             host.partitions_checked_at = self.now;
             host.has_partition_output = false;
@@ -91,9 +91,9 @@ impl<A: Application> World<A> {
             for Executed { command, answer, .. } in &executed {
                 let command = Ticket::unwrap(command).map_or(&command[..], |(_, command)| command);
                 let Some(text) = self.app.describe_command(command) else { continue };
-                let answer = self.app.describe_answer(command, answer);
-                let answer = answer.map_or_else(String::new, |answer| format!(": {answer}"));
-                picture.event(self.now, Lane::Node(node), Kind::Output, format!("executes {text}{answer}"));
+                let answer_text = self.app.describe_answer(command, answer);
+                let suffix = answer_text.map(|answer_text| format!(": {answer_text}")).unwrap_or_default();
+                picture.event(self.now, Lane::Node(node), Kind::Output, format!("executes {text}{suffix}"));
             }
         });
         if self.app.releases() > 1 && executed.iter().any(|executed| executed.version > 1) {
@@ -121,13 +121,16 @@ impl<A: Application> World<A> {
         } else {
             self.checkers.record_deletions(id, machine.replicas());
         }
-        if checks_all_partitions && self.checkers.check_metadata(id, machine.metadata()) {
-            self.marks.observe_metadata(machine.metadata());
+        if checks_all_partitions {
+            let is_metadata_new = self.checkers.check_metadata(id, machine.metadata());
+            if is_metadata_new {
+                self.marks.observe_metadata(machine.metadata());
+            }
         }
         if is_new_second && self.is_on_disk {
             self.checkers.check_journal_size(id, machine);
         }
-        if is_due || machine.halted().is_some() {
+        if is_new_interval || machine.halted().is_some() {
             self.checkers.check_readiness(id, machine);
         }
     }

@@ -25,10 +25,16 @@ enum Claim {
 /// The claims of the questions that one process has not answered yet.
 #[derive(Default)]
 pub(super) struct Claims {
-    /// The session of each request. One that travels alone has its ID instead.
+    /// The session of each request. A request outside of a session uses its own ID as the session.
     sessions: SortedMap<RequestId, u64>,
-    /// Claims by session and tag.
-    open: SortedMap<(u64, u64), (PartitionId, Claim)>,
+    pending: SortedMap<QuestionId, (PartitionId, Claim)>,
+}
+
+/// Identifies a question among those of all clients.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct QuestionId {
+    session: u64,
+    tag: u64,
 }
 
 impl Claims {
@@ -47,34 +53,44 @@ impl Claims {
         for (tag, partition, question) in questions(request) {
             let asked_in =
                 if matches!(request, Request::Ask { .. }) { None } else { leader_epoch(partition) };
-            let claim = match question.plain() {
-                _ if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) => {
-                    None
-                }
-                _ if matches!(question, Question::Delete(_)) => Some(Claim::Deleted),
-                PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
-                PartitionRequest::Consume(consume) => Some(Claim::From { consume, asked_in }),
-                PartitionRequest::Offsets => Some(Claim::End { asked_in }),
-                PartitionRequest::Produce(_) => None,
-            };
-            if let Some(claim) = claim {
-                self.open.insert((session, tag), (partition, claim));
+            if let Some(claim) = Claim::of(&question, asked_in) {
+                self.pending.insert(QuestionId { session, tag }, (partition, claim));
             }
         }
     }
 
-    /// Returns what a reply claims.
+    /// Removes the claims that a reply answers, and returns what the client learns from it.
     pub(super) fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
         let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
-        let response = |(tag, answer): (u64, Option<Answer>)| {
-            let (partition, claim) = self.open.remove(&(session, tag))?;
-            claim.response(partition, answer?)
-        };
-        answers(reply).into_iter().filter_map(response).collect()
+        let mut responses = Vec::new();
+        for (tag, answer) in answers(reply) {
+            if let Some((partition, claim)) = self.pending.remove(&QuestionId { session, tag })
+                && let Some(answer) = answer
+            {
+                responses.extend(claim.response(partition, answer));
+            }
+        }
+        responses
     }
 }
 
 impl Claim {
+    /// Returns what the answer to a question will claim, if anything.
+    fn of(question: &Question, asked_in: Option<LeaderEpoch>) -> Option<Claim> {
+        if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) {
+            return None;
+        }
+        if matches!(question, Question::Delete(_)) {
+            return Some(Claim::Deleted);
+        }
+        match question.plain() {
+            PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
+            PartitionRequest::Consume(consume) => Some(Claim::From { consume, asked_in }),
+            PartitionRequest::Offsets => Some(Claim::End { asked_in }),
+            PartitionRequest::Produce(_) => None,
+        }
+    }
+
     /// Returns what a client learns about a partition from `answer`, if anything.
     fn response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
         match (self, answer) {

@@ -8,7 +8,7 @@ use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::session::Proposal;
 use rivven_cluster::time::Instant;
 
-use super::client_state::{Client, Worker};
+use super::client_state::{Client, NEVER, Worker};
 use super::event::{Attempt, Event, FIRST_CLIENT};
 use super::requests::IDLE_TIMEOUT;
 use super::{World, client_key, index_of};
@@ -20,12 +20,16 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
+/// A number that no request of a client has, so that the client ignores the reply.
+const ABANDONED_REQUEST: u64 = 0;
+
 impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, number: u64) {
         let count = self.scenario.shape.nodes;
         // Each client begins with another node.
         let order = (0..count).map(|step| (number + step) % count + 1);
         let mut nodes = Nodes::new(order.map(|node| Names::default().own(node).name()).collect());
+        // Every third client runs in the process of a node.
         let local_node = number.is_multiple_of(3).then_some(number % count + 1);
         if let Some(local_node) = local_node {
             nodes.set_own(Names::default().own(local_node).name());
@@ -74,7 +78,7 @@ impl<A: Application> World<A> {
             return self.queue.push(client.paused_until, Event::ClientTimer { client: number });
         }
         if client.wakes_at <= self.now {
-            client.wakes_at = u64::MAX;
+            client.wakes_at = NEVER;
         }
         client.machine.handle_timeout(now);
         self.drive_client(index_of(number));
@@ -83,7 +87,7 @@ impl<A: Application> World<A> {
     /// Handles the outcome of an attempt.
     pub(super) fn on_client_outcome(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
         let now = self.instant();
-        let Attempt { client, request: id, number, .. } = attempt;
+        let Attempt { client, request_number: id, number, .. } = attempt;
         if let Some(receiver) = self.clients.get(index_of(client))
             && receiver.paused_until > self.now
         {
@@ -109,16 +113,17 @@ impl<A: Application> World<A> {
         let mut wakes_at = self.step_worker(index);
         while let Some(output) = self.clients[index].machine.poll() {
             match output {
-                ClientOutput::Send { id, attempt, to, request } => {
-                    if attempt > 1 && matches!(request, Request::Propose(Proposal::Once { .. })) {
+                ClientOutput::Send { id, attempt: attempt_number, to, request } => {
+                    let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
+                    if attempt_number > 1 && is_in_session {
                         reachable!(self.marks, SentAgain);
                     }
                     let now = self.instant();
                     let node = Address::of(&to).node;
                     let client = &mut self.clients[index];
-                    self.checkers.record_verdict(client.attempts.on_send(now, (id, attempt), &to, &request));
-                    let attempt = Attempt::new(client.number, id, attempt, node);
-                    let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
+                    let verdict = client.attempts.on_send(now, (id, attempt_number), &to, &request);
+                    self.checkers.record_verdict(verdict);
+                    let attempt = Attempt::new(client.number, id, attempt_number, node);
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
                     // A client that still runs is not in a process that stays paused.
                     let is_local = client.local_node == Some(node) && !self.stays_paused(node);
@@ -139,7 +144,7 @@ impl<A: Application> World<A> {
             }
         }
         let client = &mut self.clients[index];
-        let deadline = client.machine.deadline().map_or(u64::MAX, Instant::as_nanos);
+        let deadline = client.machine.deadline().map_or(NEVER, Instant::as_nanos);
         let wakes_at = wakes_at.min(deadline).max(self.now + 1);
         if wakes_at < client.wakes_at {
             client.wakes_at = wakes_at;
@@ -153,7 +158,7 @@ impl<A: Application> World<A> {
         let stream = self.choices.stream(Draw::Pause, client_key(attempt.client));
         if self.now < shape.faults_until * MILLISECOND && stream.chance(1, 6) {
             let node = if stream.chance(1, 2) { attempt.node } else { stream.between(1, shape.nodes + 1) };
-            let attempt = Attempt { request: 0, node, ..attempt };
+            let attempt = Attempt { request_number: ABANDONED_REQUEST, node, ..attempt };
             self.queue.push(
                 self.now + stream.between(1, 2000) * MILLISECOND,
                 Event::Request { node, attempt, request },
@@ -161,7 +166,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Lets a worker take its next steps. Returns when it wants to be woken.
+    /// Runs a worker, and sometimes pauses its client during the faults. Returns the time of its next timer.
     fn step_worker(&mut self, index: usize) -> u64 {
         let now = self.now;
         let shape = &self.scenario.shape;

@@ -26,8 +26,12 @@ const FOREIGN_CALLS: u64 = 60;
 impl<A: Application> World<A> {
     /// Restarts a node with another database, if the cluster can do without its state.
     pub(super) fn replace_database(&mut self, node: u64, substitute: Substitute, window: &Window) {
-        let all_have_state = self.hosts.iter().filter_map(Host::node).all(|node| !node.lacks_state());
-        let has_database = self.host(node).node().is_some_and(|node| node.state_machine().stored().is_some());
+        let all_have_state =
+            self.hosts.iter().filter_map(Host::node).all(|running_node| !running_node.lacks_state());
+        let has_database = self
+            .host(node)
+            .node()
+            .is_some_and(|running_node| running_node.state_machine().stored().is_some());
         if !all_have_state || !self.can_spare(node) || !has_database {
             return;
         }
@@ -119,13 +123,13 @@ impl<A: Application> World<A> {
         let old_rows = self.row_bytes(index)?;
         let device = &self.hosts[index].disk.database.device;
         let overhead = device.used_bytes().saturating_sub(old_rows);
-        let ballast =
-            device.attach().files().open("state.reserve").and_then(|file| file.length()).unwrap_or(0);
+        let reserve_file = device.attach().files().open("state.reserve");
+        let ballast = reserve_file.and_then(|file| file.length()).unwrap_or(0);
         let additional = new_rows.saturating_sub(old_rows);
         Some(new_rows + additional + overhead + ballast + RESERVE_BYTES / 4)
     }
 
-    /// Measures the rows of a host's database. Returns `None` if they are incomplete, or a read would meet a fault.
+    /// Returns the size of the rows in a host's database, unless they are incomplete or the disk cannot be read.
     fn row_bytes(&self, index: usize) -> Option<u64> {
         let host = &self.hosts[index];
         if host.disk.database.device.disk_faults().is_unreadable {
@@ -139,8 +143,10 @@ impl<A: Application> World<A> {
     fn foreign_database(&mut self, window: &Window) -> DatabaseImage {
         let mut disk = DatabaseDisk::default();
         let mut memory = A::Memory::default();
-        let Ok(mut machine) = disk.open(&self.app, 1) else { return DatabaseImage::default() };
+        let first_release = 1;
+        let Ok(mut machine) = disk.open(&self.app, first_release) else { return DatabaseImage::default() };
         let rng = self.choices.stream(Draw::Fault, fault_key(window.id));
+        // With the larger stride, the database is ahead of the log of this cluster.
         let stride = *pick(rng, &[1, 1000]);
         for operation in 2..FOREIGN_CALLS {
             if let Call::Command(command) = self.app.call(&mut memory, Ticket { client: 1, operation }, rng) {

@@ -21,6 +21,32 @@ use crate::reachable;
 /// Rate of the scrub while records decay, in bytes per second. A pass takes two seconds.
 const SCRUB_RATE: u64 = 128 * 1024 * 1024;
 
+/// Random bits that decide what one step of the fault damages.
+#[derive(Clone, Copy)]
+struct DamageChoice(u64);
+
+impl DamageChoice {
+    /// True in one of 16 steps.
+    fn hits_snapshot(self) -> bool {
+        self.0 % 16 == 1
+    }
+
+    /// True in one of 8 steps. The others hit the payload of the batch.
+    fn hits_header(self) -> bool {
+        self.0.is_multiple_of(8)
+    }
+
+    /// True in half of the steps.
+    fn loses_checkpoint(self) -> bool {
+        self.0 & 8 == 0
+    }
+
+    /// Chooses one of `batch_count` batches, if there are any.
+    fn batch_index(self, batch_count: usize) -> Option<usize> {
+        to_usize(self.0 >> 32).checked_rem(batch_count)
+    }
+}
+
 impl<A: Application> World<A> {
     /// Damages a batch on a random host, and schedules the next one while the fault lasts.
     pub(super) fn decay(&mut self, fault_index: usize) {
@@ -32,13 +58,16 @@ impl<A: Application> World<A> {
         let random = self.choices.stream(Draw::Fault, id);
         self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { fault_index });
         let node = random.between(1, self.scenario.shape.nodes + 1);
-        let pick = random.draw();
+        let damage = DamageChoice(random.draw());
         let restarts = random.chance(1, 4);
-        // The bits of `pick` select the target of the damage, and whether the checkpoint is lost.
-        if pick % 16 == 1 {
+        if damage.hits_snapshot() {
             return self.damage_snapshot(node, id);
         }
-        if self.host(node).process.is_none() || !self.damage_batch(node, pick) {
+        if self.host(node).process.is_none() {
+            return;
+        }
+        let is_damaged = self.damage_batch(node, damage);
+        if !is_damaged {
             return;
         }
         self.effects.count(id, FaultKind::Decay);
@@ -46,7 +75,7 @@ impl<A: Application> World<A> {
         if restarts {
             // A checkpoint is only a cache. Without it, the start reads the damaged segment.
             self.end_process(node, Cut::Killed);
-            if pick & 8 == 0 {
+            if damage.loses_checkpoint() {
                 self.host(node).disk.lose_checkpoint();
             }
             self.start_within(node, 50, 300);
@@ -76,20 +105,21 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Damages the batch that `pick` chooses, or the header of its write, unless too few intact copies would be left.
-    fn damage_batch(&mut self, node: u64, pick: u64) -> bool {
-        let own_intact = self.host(node).disk.inventory().map(Inventory::intact).unwrap_or_default();
-        let batch_index =
-            usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(own_intact.len()));
-        let Some(batch) = batch_index.and_then(|index| own_intact.iter().nth(index)) else { return false };
+    /// Damages a batch, or the header of its write, unless too few intact copies would be left. Returns whether it has.
+    fn damage_batch(&mut self, node: u64, damage: DamageChoice) -> bool {
+        let candidates = self.host(node).disk.inventory().map(Inventory::intact).unwrap_or_default();
+        let Some(batch_index) = damage.batch_index(candidates.len()) else { return false };
+        let Some(batch) = candidates.iter().nth(batch_index) else { return false };
         let owner = owner(self.identity(node));
-        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != index_of(node));
-        let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.inventory()?.intact())).collect();
-        let copies = self.copies_to_keep();
+        let other_hosts = self.hosts.iter().enumerate().filter(|(index, _)| *index != index_of(node));
+        let intact_by_host: Vec<_> =
+            other_hosts.filter_map(|(_, host)| host.disk.inventory()).map(Inventory::intact).collect();
+        let copies_min = self.copies_to_keep();
         self.host(node).disk.run_deferred_write();
         let Some(disk) = self.host(node).disk.stored() else { return false };
-        let Some(decay) = disk.plan_decay(&owner, *batch, pick.is_multiple_of(8)) else { return false };
-        let has_copies = |batch| intact.iter().filter(|all| all.contains(batch)).count() >= copies;
+        let Some(decay) = disk.plan_decay(&owner, *batch, damage.hits_header()) else { return false };
+        let has_copies =
+            |batch| intact_by_host.iter().filter(|intact| intact.contains(batch)).count() >= copies_min;
         let may_decay = decay.lost.iter().all(has_copies);
         if may_decay {
             disk.decay(decay);
@@ -113,6 +143,7 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Records the result of a scrub or repair task, and restores the batches that no host could repair.
     pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
         if matches!(result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
             reachable!(self.marks, ScrubFoundDamage);
@@ -148,8 +179,8 @@ impl<A: Application> World<A> {
 
     /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
     pub(super) fn unrepaired(&self, present: &BTreeSet<u64>) -> Option<String> {
-        let hosts =
-            (1..).map(|host| self.roster.id(host)).zip(&self.hosts).filter(|(id, _)| present.contains(id));
+        let node_ids = (1..).map(|host_number| self.roster.id(host_number));
+        let hosts = node_ids.zip(&self.hosts).filter(|(id, _)| present.contains(id));
         if let Some((node, _)) = hosts.clone().find(|(_, host)| host.disk.has_damaged_snapshot()) {
             return Some(format!(
                 "the snapshot of node {node} is still damaged, so it could not start again"
@@ -159,10 +190,11 @@ impl<A: Application> World<A> {
         let mut damaged = inventories
             .iter()
             .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.suspects(*id));
-        let (node, inventory) = damaged.find(|(_, inventory)| {
+        let is_repairable = |inventory: &Inventory| {
             let intact: BTreeSet<_> = inventories.iter().flat_map(|(_, other)| other.intact()).collect();
             inventory.lost().all(|batch| intact.contains(&batch))
-        })?;
+        };
+        let (node, inventory) = damaged.find(|(_, inventory)| is_repairable(inventory))?;
         Some(format!(
             "the store of node {node} is still damaged, and has lost {:?}",
             Vec::from_iter(inventory.lost())

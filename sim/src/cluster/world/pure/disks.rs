@@ -31,30 +31,33 @@ const SLOW_SNAPSHOT_MICROS_MAX: u64 = 1_500_000;
 impl<A: Application> World<A> {
     /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any.
     pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
-        let process = self.host(node).started;
+        let process_number = self.host(node).started;
         match output {
             Some(Output::Write(batch)) => self.write(node, &batch, Some(task)),
             Some(Output::SaveSnapshot(snapshot)) => {
                 self.save(node, &snapshot, |world| world.run_task(node, task))
             }
+            // A read runs later in one of four cases, so that other tasks overtake it.
             Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
-                let at = self.now + self.random_disk_delay(node, false);
-                self.queue.push(at, Event::Read { node, process, task });
+                let is_snapshot = false;
+                let at = self.now + self.random_disk_delay(node, is_snapshot);
+                self.queue.push(at, Event::Read { node, process_number, task });
             }
             Some(_) => {
                 let result = self.run_task(node, task);
                 self.finish_later(node, result);
             }
+            // A task without an output is a scrub, a repair or other maintenance.
             None => {
                 let result = self.run_task(node, task);
-                let Some((task, upkeep_result)) = self.host(node).disk.take_upkeep() else {
+                let Some((upkeep, upkeep_result)) = self.host(node).disk.take_upkeep() else {
                     return self.end_maintenance(node, result);
                 };
                 let (_, write_micros_max) = self.scenario.shape.write_micros;
-                let done = Box::new(CompletedUpkeep { task, result: upkeep_result, input: result });
+                let done = Box::new(CompletedUpkeep { task: upkeep, result: upkeep_result, input: result });
                 self.queue.push(
                     self.now + write_micros_max * MICROSECOND,
-                    Event::UpkeepDone { node, process, done },
+                    Event::UpkeepDone { node, process_number, done },
                 );
             }
         }
@@ -66,8 +69,8 @@ impl<A: Application> World<A> {
             return self.feed(node, result);
         }
         // A node that halts drops its replicas, so the checkers must see the end of this step first.
-        let process = self.host(node).started;
-        self.queue.push(self.now, Event::Input { node, process, input: result.into() });
+        let process_number = self.host(node).started;
+        self.queue.push(self.now, Event::Input { node, process_number, input: result.into() });
     }
 
     /// Runs a job, unless it has the state machine, and delivers its result later.
@@ -115,7 +118,7 @@ impl<A: Application> World<A> {
         let done = self.delay_write(node, self.now + micros * MICROSECOND);
         let host = &mut self.hosts[index];
         let id = batch.id;
-        let process = host.started;
+        let process_number = host.started;
         // A power loss that waits for this write is to hit in the middle of it.
         let is_deferred = is_deferred && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
@@ -124,26 +127,26 @@ impl<A: Application> World<A> {
         if (batch.snapshot.is_some() || batch.compact.is_some())
             && let Some(segment) = host.disk.current_segment()
         {
-            // This write may begin one more.
+            // This write may begin one more segment.
             let used = (segment + 1).saturating_sub(host.compacted_in);
             host.compacted_in = segment;
             host.segments_per_snapshot = host.segments_per_snapshot.max(used);
         }
         if let Some(task) = task {
             host.disk.submit(task, is_deferred);
-        } else if let Some(process) = &mut host.process {
-            process.is_writing = true;
+        } else if let Some(released_process) = &mut host.process {
+            released_process.is_writing = true;
         }
         self.detect_misdirection(node, before);
-        self.queue.push(done, Event::WriteDone { node, process, id });
-        let is_due = |fault: &usize| {
-            let kind = self.scenario.faults[*fault].fault.kind();
-            kind != FaultKind::Restart || self.hosts[index].disk.is_renaming()
-        };
-        if let Some(fault) = self.hosts[index].pending_crash.filter(is_due) {
+        self.queue.push(done, Event::WriteDone { node, process_number, id });
+        // A power loss waits for any write, and a restart for one that renames files.
+        if let Some(fault_index) = self.hosts[index].pending_crash
+            && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
+                || self.hosts[index].disk.is_renaming())
+        {
             // The power fails while the write is in progress, where it does the most harm.
             let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);
-            self.queue.push(at, Event::PowerCut { fault_index: fault });
+            self.queue.push(at, Event::PowerCut { fault_index });
         }
     }
 
@@ -155,7 +158,7 @@ impl<A: Application> World<A> {
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.
     fn save(&mut self, node: u64, snapshot: &Snapshot, run: impl FnOnce(&mut Self) -> NodeInput) {
-        // Nothing stops the wrong program before the entry that names the right one.
+        // A node cannot detect that it runs the wrong program until its log has the rules of the right one.
         let is_unnamed =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
         if self.host(node).is_impostor && is_unnamed() {
@@ -186,12 +189,13 @@ impl<A: Application> World<A> {
         faults
     }
 
+    /// Delivers an input after the duration of a disk operation.
     pub(super) fn finish_later(&mut self, node: u64, input: impl Into<Arrival>) {
         let input = input.into();
         let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
         let at = self.now + self.random_disk_delay(node, is_snapshot);
-        let process = self.host(node).started;
-        self.queue.push(at, Event::Input { node, process, input });
+        let process_number = self.host(node).started;
+        self.queue.push(at, Event::Input { node, process_number, input });
     }
 
     /// Draws the duration of an operation other than a write, in nanoseconds.
@@ -217,8 +221,8 @@ impl<A: Application> World<A> {
         let millis_max = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(millis_max) * MILLISECOND;
         self.phases.delay_result(shape, now, (self.now + delay) / MILLISECOND);
-        let process = self.host(node).started;
-        self.queue.push(self.now + delay, Event::Input { node, process, input: result.into() });
+        let process_number = self.host(node).started;
+        self.queue.push(self.now + delay, Event::Input { node, process_number, input: result.into() });
     }
 
     pub(super) fn on_input(&mut self, node: u64, input: Arrival) {
@@ -263,17 +267,17 @@ impl<A: Application> World<A> {
         if shape.store != Store::Segments || snapshot_bytes == 0 {
             return;
         }
-        for host in 1..=shape.nodes {
-            let id = self.roster.id(host);
-            let state = &mut self.hosts[super::index_of(host)];
-            if state.node().is_none() || state.disk.is_busy() {
+        for node in 1..=shape.nodes {
+            let id = self.roster.id(node);
+            let host = &mut self.hosts[super::index_of(node)];
+            if host.node().is_none() || host.disk.is_busy() {
                 continue;
             }
-            state.disk.finish_compaction();
-            let Ok(durable) = state.disk.read_copy(&owner(id)) else { continue };
+            host.disk.finish_compaction();
+            let Ok(durable) = host.disk.read_copy(&owner(id)) else { continue };
             // Only the operator deletes quarantined files, so the limit does not cover them.
             let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
-            let files = state.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
+            let files = host.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
             let usage = LogUsage {
                 used: files.map(|(_, bytes)| to_u64(bytes.len())).sum(),
                 records: durable
@@ -285,7 +289,7 @@ impl<A: Application> World<A> {
                 state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
                 snapshot_bytes,
                 segment: SEGMENT_BYTES,
-                segments_per_snapshot: state.segments_per_snapshot,
+                segments_per_snapshot: host.segments_per_snapshot,
             };
             self.checkers.check_log_size(id, usage);
         }

@@ -22,27 +22,27 @@ pub(super) enum Event {
     /// A message arrives at a host.
     Message { envelope: Envelope, to: u64, message: Message },
     /// The link between two hosts can take more of the messages that wait for it.
-    LinkFree { path: (u64, u64) },
+    LinkFree { path: Path },
     /// A node dials a peer.
-    Dial { node: u64, process: u64, peer: Address },
+    Dial { node: u64, process_number: u64, peer: Address },
     /// A node detects that the process of a peer has ended.
-    LinkLost { node: u64, process: u64, peer: Address },
+    LinkLost { node: u64, process_number: u64, peer: Address },
     /// The disk of a node has completed a write.
-    WriteDone { node: u64, process: u64, id: WriteId },
+    WriteDone { node: u64, process_number: u64, id: WriteId },
     /// A process receives an input, such as the result of a read, a background job or a gossip request.
-    Input { node: u64, process: u64, input: Arrival },
+    Input { node: u64, process_number: u64, input: Arrival },
     /// A read that later tasks may have overtaken reaches the store.
-    Read { node: u64, process: u64, task: StoreTask },
+    Read { node: u64, process_number: u64, task: StoreTask },
     /// The store of a node has completed a task of the scrub or the repair.
-    UpkeepDone { node: u64, process: u64, done: Box<CompletedUpkeep> },
+    UpkeepDone { node: u64, process_number: u64, done: Box<CompletedUpkeep> },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
     /// A gossip request arrives.
     GossipRequest { node: u64, requester: Requester, question: Question },
     /// A node reads its wall clock.
-    WallClockTick { node: u64, process: u64 },
+    WallClockTick { node: u64, process_number: u64 },
     /// The timer of a node fires. Its deadline may have passed.
-    Timer { node: u64, process: u64 },
+    Timer { node: u64, process_number: u64 },
     /// The request of a client arrives at a node.
     Request { node: u64, attempt: Attempt, request: Request },
     /// A client learns the outcome of an attempt.
@@ -58,7 +58,7 @@ pub(super) enum Event {
     /// A fault cuts the power of a node, unless that has happened already.
     PowerCut { fault_index: usize },
     /// The power of a node fails soon after it has restarted from a failure.
-    Outage { node: u64, process: u64 },
+    Outage { node: u64, process_number: u64 },
     /// A faulty member sends a forged message.
     Forge { fault_index: usize },
     /// An operator carries out a step of an operation on the whole cluster.
@@ -68,9 +68,9 @@ pub(super) enum Event {
     /// A node is restarted with another version.
     Version { node: u64 },
     /// A node has finished the work of its last step.
-    WorkDone { node: u64, process: u64 },
+    WorkDone { node: u64, process_number: u64 },
     /// The executor of a node has carried out its task, for at most `count` entries or queries.
-    Executed { node: u64, process: u64, count: u64 },
+    Executed { node: u64, process_number: u64, count: u64 },
     /// The leader receives the next commands of the backlog.
     Flood,
     /// The flight recordings of the nodes are replayed.
@@ -82,26 +82,42 @@ pub(super) enum Event {
 }
 
 impl Event {
-    /// Returns the node that handles the event as soon as it is awake, and its process, if only that one may handle it.
+    /// Returns the node that handles the event, unless the event happens even while that node is paused or busy.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others happen even if the node is paused")]
-    pub(super) fn receiver(&self) -> Option<(u64, Option<u64>)> {
+    pub(super) fn recipient(&self) -> Option<Recipient> {
         match self {
             Event::Message { to: node, .. }
             | Event::Datagram { to: node, .. }
             | Event::GossipRequest { node, .. }
-            | Event::Request { node, .. } => Some((*node, None)),
-            Event::Dial { node, process, .. }
-            | Event::LinkLost { node, process, .. }
-            | Event::WriteDone { node, process, .. }
-            | Event::Input { node, process, .. }
-            | Event::Executed { node, process, .. }
-            | Event::UpkeepDone { node, process, .. }
-            | Event::Read { node, process, .. }
-            | Event::WallClockTick { node, process }
-            | Event::Timer { node, process } => Some((*node, Some(*process))),
+            | Event::Request { node, .. } => Some(Recipient { node: *node, process_number: None }),
+            Event::Dial { node, process_number, .. }
+            | Event::LinkLost { node, process_number, .. }
+            | Event::WriteDone { node, process_number, .. }
+            | Event::Input { node, process_number, .. }
+            | Event::Executed { node, process_number, .. }
+            | Event::UpkeepDone { node, process_number, .. }
+            | Event::Read { node, process_number, .. }
+            | Event::WallClockTick { node, process_number }
+            | Event::Timer { node, process_number } => {
+                Some(Recipient { node: *node, process_number: Some(*process_number) })
+            }
             _ => None,
         }
     }
+}
+
+/// The node that handles an event.
+pub(super) struct Recipient {
+    pub(super) node: u64,
+    /// The only process that may handle the event. `None` if any process of the node may.
+    pub(super) process_number: Option<u64>,
+}
+
+/// One direction between two hosts.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Path {
+    pub(super) from: u64,
+    pub(super) to: u64,
 }
 
 /// A task of the scrub or the repair that the store has run.
@@ -117,7 +133,7 @@ pub(super) struct CompletedUpkeep {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Requester {
     pub(super) node: u64,
-    pub(super) process: u64,
+    pub(super) process_number: u64,
     /// ID of the call in that process.
     pub(super) call: CallId,
 }
@@ -135,7 +151,7 @@ pub(super) struct Envelope {
 pub(super) struct Attempt {
     pub(super) client: u64,
     /// Number of the request at its client.
-    pub(super) request: u64,
+    pub(super) request_number: u64,
     /// Number of the attempt, from 1.
     pub(super) number: u64,
     /// Node that gets the request.
@@ -147,17 +163,17 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Creates an attempt of an ordinary client, over the network.
-    pub(super) fn new(client: u64, request: u64, number: u64, node: u64) -> Attempt {
-        Attempt { client, request, number, node, sender: Caller::Client.into(), is_local: false }
+    pub(super) fn new(client: u64, request_number: u64, number: u64, node: u64) -> Attempt {
+        Attempt { client, request_number, number, node, sender: Caller::Client.into(), is_local: false }
     }
 
-    /// Returns the lane of its client in the report. All programs share one.
+    /// Returns the lane of its client in the HTML timeline. All programs share one.
     pub(super) fn lane(self) -> u64 {
         self.client.min(FIRST_CLIENT)
     }
 
     /// Returns a number that identifies the attempt among those of its client.
     pub(super) fn request_id(self) -> u64 {
-        self.request << 16 | self.number
+        self.request_number << 16 | self.number
     }
 }

@@ -71,7 +71,8 @@ impl<A: Application> World<A> {
             Fault::DiskWiped { node } => {
                 self.host(*node).is_off = true;
                 self.end_process(*node, Cut::Killed);
-                if self.host(*node).disk.empty() {
+                let had_data = self.host(*node).disk.empty();
+                if had_data {
                     self.effects.count(window.id, FaultKind::DiskWiped);
                 }
                 self.checkers.on_disk_wiped(*node);
@@ -90,10 +91,9 @@ impl<A: Application> World<A> {
             Fault::ClockJump { node, ahead } => {
                 self.checkers.on_uneven_clocks();
                 self.host(*node).clock.jump(now, ahead * MILLISECOND);
-                let host = self.host(*node);
-                if let Some(process) = host.process.as_ref().map(|process| process.number) {
+                if let Some(process_number) = self.host(*node).process_number() {
                     self.effects.count(window.id, FaultKind::ClockJump);
-                    self.dispatch(Event::Timer { node: *node, process });
+                    self.dispatch(Event::Timer { node: *node, process_number });
                 }
             }
             Fault::ClockDrift { node, ppm } => {
@@ -106,7 +106,8 @@ impl<A: Application> World<A> {
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
-                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, true, seed));
+                let is_on = true;
+                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, is_on, seed));
             }
             Fault::Misdirection { node } => {
                 let shift = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
@@ -149,8 +150,9 @@ impl<A: Application> World<A> {
                 self.start(*node);
             }
             Fault::Divergence { node } => {
-                let machine = self.host(*node).node();
-                if machine.is_some_and(|machine| machine.state_machine().converge() > 0) {
+                let Some(machine) = self.host(*node).node() else { return };
+                let divergence_count = machine.state_machine().converge();
+                if divergence_count > 0 {
                     self.effects.count(window.id, FaultKind::Divergence);
                     self.checkers.check_divergence_reported(self.roster.id(*node));
                 }
@@ -173,7 +175,8 @@ impl<A: Application> World<A> {
             Fault::SlowSync { node, .. } => self.host(*node).slow_sync = None,
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
-                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, false, seed));
+                let is_on = false;
+                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, is_on, seed));
             }
             Fault::Misdirection { node } => {
                 self.host(*node).disk.change_faults(|disk| disk.misdirects_by = None);
@@ -200,11 +203,11 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Restarts a node with the program of another application. Its log must name its own, or nothing could tell them apart.
+    /// Restarts a node with the program of another application. Its log must have the rules of the right program,
+    /// or the node could not detect the wrong one.
     fn install_impostor(&mut self, node: u64) {
-        let machine = self.host(node).node();
-        if machine.is_some_and(|machine| machine.rules_in_force().is_some()) && self.app.impostor().is_some()
-        {
+        let has_rules = self.host(node).node().is_some_and(|machine| machine.rules_in_force().is_some());
+        if has_rules && self.app.impostor().is_some() {
             self.end_process(node, Cut::Killed);
             self.host(node).is_impostor = true;
             self.start(node);
@@ -246,15 +249,16 @@ impl<A: Application> World<A> {
         let is_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let stream = self.choices.stream(Draw::Disk, node);
         if may_have_unsynced_data && !is_over && stream.chance(1, 2) {
+            // Between 256 µs and 131 ms, with each order of magnitude equally likely.
             let micros_max = 1 << stream.between(8, 18);
             let at = self.now + stream.below(micros_max) * MICROSECOND;
-            let process = self.host(node).started;
-            self.queue.push(at, Event::Outage { node, process });
+            let process_number = self.host(node).started;
+            self.queue.push(at, Event::Outage { node, process_number });
         }
     }
 
-    pub(super) fn on_outage(&mut self, node: u64, process: u64) {
-        if self.host(node).runs(process) {
+    pub(super) fn on_outage(&mut self, node: u64, process_number: u64) {
+        if self.host(node).runs(process_number) {
             self.end_process(node, Cut::Lost);
             self.start_within(node, 50, 300);
         }
@@ -274,7 +278,8 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         let host = self.host(node);
         let Some(image) = host.images.remove(&fault_index) else { return };
-        if host.disk.replace(image) {
+        let has_changed = host.disk.replace(image);
+        if has_changed {
             self.effects.count(window.id, FaultKind::OldDisk);
             self.checkers.on_disk_reverted(node);
         }
@@ -284,7 +289,8 @@ impl<A: Application> World<A> {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
         let mut random = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
-        if self.host(node).disk.rot(&mut random) > 0 {
+        let flip_count = self.host(node).disk.rot(&mut random);
+        if flip_count > 0 {
             self.effects.count(window.id, FaultKind::BitRot);
             self.checkers.on_damage(node);
         }

@@ -33,6 +33,14 @@ struct Victim {
     third: NodeId,
 }
 
+/// The state of a node that a dropped message leaves unchanged.
+#[derive(Eq, PartialEq)]
+struct RaftState {
+    term: Term,
+    commit_index: LogIndex,
+    last_index: LogIndex,
+}
+
 /// Numbers of messages that a node has not handled.
 #[derive(Default, Eq, PartialEq)]
 struct DropCounts {
@@ -74,7 +82,7 @@ impl<A: Application> World<A> {
         let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
         let victim = rng.between(1, self.scenario.shape.nodes + 1);
         let delay = rng.between(2, 20);
-        let lacks_state = self.host(victim).node().is_some_and(|node| node.lacks_state());
+        let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
         if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else if victim != forger && self.host(victim).waiting.is_none() {
@@ -105,13 +113,15 @@ impl<A: Application> World<A> {
     }
 
     fn intake(&mut self, node: u64) -> Intake {
-        let Some(node) = self.host(node).node() else {
+        let Some(machine) = self.host(node).node() else {
             return Intake::Open;
         };
-        let is_ahead_of_log = node.indexes().is_some_and(|log| node.machine_status().applied > log.commit);
-        if node.status().halted.is_some() {
+        let is_ahead_of_log =
+            machine.indexes().is_some_and(|log| machine.machine_status().applied > log.commit);
+        let has_task_without_entries = machine.pending_task() == Some(false);
+        if machine.status().halted.is_some() {
             Intake::Halted
-        } else if node.pending_task() == Some(false) || is_ahead_of_log {
+        } else if has_task_without_entries || is_ahead_of_log {
             // The node does not distinguish a restore from the other tasks that apply no entries.
             Intake::Restoring
         } else {
@@ -119,16 +129,19 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Returns the term of a node, its commit index and the end of its log, which a dropped message leaves unchanged.
-    fn raft_state(&mut self, node: u64) -> Option<(Term, LogIndex, LogIndex)> {
+    fn raft_state(&mut self, node: u64) -> Option<RaftState> {
         let process = self.host(node).process.as_ref()?;
-        let log = process.indexes()?;
-        Some((process.standing()?.term, log.commit, log.last))
+        let indexes = process.indexes()?;
+        Some(RaftState {
+            term: process.standing()?.term,
+            commit_index: indexes.commit,
+            last_index: indexes.last,
+        })
     }
 
     fn drop_counts(&mut self, node: u64) -> DropCounts {
-        let Some(node) = self.host(node).node() else { return DropCounts::default() };
-        let stats = node.status().stats;
+        let Some(machine) = self.host(node).node() else { return DropCounts::default() };
+        let stats = machine.status().stats;
         DropCounts { refused: stats.refused.values().sum(), stalled: stats.stalled }
     }
 
@@ -139,10 +152,10 @@ impl<A: Application> World<A> {
         let process = self.host(victim).process.as_ref()?;
         let soft_state = process.standing()?;
         let indexes = process.indexes()?;
-        let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
+        let third_host = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
         let from = node_id(self.roster.id(forger));
         let id = node_id(self.roster.id(victim));
-        let third = node_id(self.roster.id(third));
+        let third = node_id(self.roster.id(third_host));
         let (from, message) = random_forgery(from, &Victim { id, soft_state, indexes, third }, rng);
         let sent = message.clone();
         self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });
@@ -159,42 +172,58 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
     let granted = Verdict { granted: true, commit: Position::default() };
     let is_leader = victim.soft_state.role == Role::Leader;
     let message = match rng.below(18) {
+        // A message for another node.
         0 => Message { to: victim.third, term, body: Body::VoteResponse(granted) },
+        // A vote from a node that is not a member.
         1 => return (node_id(UNKNOWN_NODE), message_in(later, Body::VoteResponse(granted))),
+        // A message from the victim itself.
         2 => return (to, message_in(later, heartbeat(0))),
+        // Term 0, which has no leader.
         3 => message_in(Term::new(0), append(Position::default(), vec![])),
+        // A term that is about to overflow.
         4 => message_in(Term::new(u64::MAX - rng.below(3)), heartbeat(0)),
+        // Entries with a gap.
         5 => message_in(later, append(Position::default(), vec![entry(1, later), entry(3, later)])),
         6 => message_in(
             later,
             append(at(victim.indexes.last, term), entries_with_falling_terms(victim.indexes.last, later)),
         ),
+        // An index that is about to overflow.
         7 => message_in(later, append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, later)])),
+        // A previous entry of term 0.
         8 => {
             let beyond = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
             message_in(later, append(at(beyond, Term::new(0)), vec![]))
         }
         9 => message_in(later, contradiction(victim, later)),
+        // A commit index beyond the end of the log.
         10 => message_in(later, heartbeat(victim.indexes.last.value() + 1 + rng.below(5))),
+        // An acknowledgment of entries that the leader does not have.
         11 if is_leader => {
             let index = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(5));
             message_in(term, Body::AppendAccepted { index, commit: index })
         }
+        // A rejection of such entries.
         12 if is_leader => {
             let hint = at(LogIndex::new(victim.indexes.last.value() + 9), term);
             let index = LogIndex::new(victim.indexes.last.value() + 9);
             message_in(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
         }
+        // A second leader in the same term.
         13 if is_leader => message_in(term, heartbeat(0)),
+        // A leadership transfer from a node that does not lead.
         14 if victim.soft_state.leader != Some(forger) => message_in(term, Body::TimeoutNow),
+        // A vote that the victim cannot have requested, because its log is not durable yet.
         15 if !is_leader && victim.indexes.persisted < victim.indexes.last => {
             message_in(term, Body::VoteResponse(granted))
         }
+        // A heartbeat with a malformed read context.
         16 => {
             let commit = LogIndex::default();
             let context = bytes::Bytes::from_static(b"a read");
             message_in(later, Body::Heartbeat { commit, context })
         }
+        // A candidate whose last entry has term 0.
         _ => {
             let last = at(victim.indexes.last, Term::new(0));
             let ballot = Ballot { last, commit: Position::default(), transfer: false };

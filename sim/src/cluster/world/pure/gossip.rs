@@ -30,22 +30,22 @@ const LOCAL_DELAY_MICROS: u64 = 1000;
 
 impl<A: Application> World<A> {
     /// Passes the wall clock to a node, now and every [`WALL_INTERVAL`].
-    pub(super) fn update_wall_clock(&mut self, node: u64, process: u64) {
+    pub(super) fn update_wall_clock(&mut self, node: u64, process_number: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
         let needs_wall_clock = shape.gossip_period > 0 || shape.beat_interval > 0;
-        if !needs_wall_clock || !self.host(node).runs(process) {
+        if !needs_wall_clock || !self.host(node).runs(process_number) {
             return;
         }
-        self.queue.push(now + WALL_INTERVAL, Event::WallClockTick { node, process });
+        self.queue.push(now + WALL_INTERVAL, Event::WallClockTick { node, process_number });
         let input = self.read_wall_clock(node);
         self.feed(node, input);
     }
 
     pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
-        let seconds = i64::try_from(WALL_START_SECONDS + self.now / SECOND).unwrap_or(i64::MAX);
-        let seconds = seconds.saturating_add(self.host(node).wall_ahead).max(0);
-        Input::WallClock(WallSeconds(saturating_u32(seconds)))
+        let true_seconds = i64::try_from(WALL_START_SECONDS + self.now / SECOND).unwrap_or(i64::MAX);
+        let shown_seconds = true_seconds.saturating_add(self.host(node).wall_ahead).max(0);
+        Input::WallClock(WallSeconds(saturating_u32(shown_seconds)))
     }
 
     /// Sets the error of a node's wall clock, and lets the node read the clock.
@@ -54,10 +54,10 @@ impl<A: Application> World<A> {
         self.checkers.on_wall_clock_change(self.roster.id(node));
         let host = self.host(node);
         if host.process.is_some() && !host.is_paused {
-            let process = host.started;
+            let process_number = host.started;
             self.effects.count(fault_id, FaultKind::WallClock);
             let input = self.read_wall_clock(node);
-            self.dispatch(Event::Input { node, process, input: input.into() });
+            self.dispatch(Event::Input { node, process_number, input: input.into() });
         }
     }
 
@@ -69,7 +69,7 @@ impl<A: Application> World<A> {
             swim::Output::Answer { call, answer } => {
                 let Some(process) = &mut self.host(node).process else { return };
                 let Some(requester) = process.gossip_requests.remove(&call) else { return };
-                let Some(delay) = self.gossip_delays(node, requester.node, 0).first().copied() else {
+                let Some(delay) = self.gossip_stream_delay(node, requester.node) else {
                     return;
                 };
                 let input = swim::Input::Answered {
@@ -77,43 +77,44 @@ impl<A: Application> World<A> {
                     from: node_id(self.identity(node)),
                     answer,
                 };
-                self.schedule_gossip_input(delay, requester.node, requester.process, input);
+                self.schedule_gossip_input(delay, requester.node, requester.process_number, input);
             }
             swim::Output::Resolve(name) => self.resolve(node, name),
             swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
         }
     }
 
-    fn send_datagram(&mut self, from: u64, to: Target, bytes: Vec<u8>) {
-        if to.address == LOOPBACK {
+    fn send_datagram(&mut self, from: u64, target: Target, bytes: Vec<u8>) {
+        if target.address == LOOPBACK {
             self.checkers.broken(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
-        let Some(to) = node_of(to.address) else { return };
+        let Some(to) = node_of(target.address) else { return };
         for delay in self.gossip_delays(from, to, bytes.len()) {
             let at = self.now + delay * MICROSECOND;
             self.queue.push(at, Event::Datagram { from, to, bytes: bytes.clone() });
         }
     }
 
-    fn send_gossip_request(&mut self, node: u64, call: CallId, to: Target, question: Question) {
-        let process = self.host(node).started;
+    fn send_gossip_request(&mut self, node: u64, call: CallId, target: Target, question: Question) {
+        let process_number = self.host(node).started;
         self.schedule_gossip_input(
             REQUEST_TIMEOUT / MICROSECOND,
             node,
-            process,
+            process_number,
             swim::Input::Unanswered { call },
         );
-        let Some(to) = node_of(to.address) else { return };
-        let Some(delay) = self.gossip_delays(node, to, 0).first().copied() else { return };
+        let Some(to) = node_of(target.address) else { return };
+        let Some(delay) = self.gossip_stream_delay(node, to) else { return };
         let at = self.now + delay * MICROSECOND;
         self.queue.push(
             at,
-            Event::GossipRequest { node: to, requester: Requester { node, process, call }, question },
+            Event::GossipRequest { node: to, requester: Requester { node, process_number, call }, question },
         );
     }
 
     fn resolve(&mut self, node: u64, name: PeerName) {
-        let process = self.host(node).started;
+        let process_number = self.host(node).started;
+        // Every other host resolves its own name as Debian does.
         let is_debian = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
         let addresses = if name.as_str().parse() == Ok(WILDCARD) {
             reachable!(self.marks, OwnAddressFound);
@@ -125,18 +126,23 @@ impl<A: Application> World<A> {
         self.schedule_gossip_input(
             LOCAL_DELAY_MICROS,
             node,
-            process,
+            process_number,
             swim::Input::Resolved { name, addresses },
         );
     }
 
-    fn schedule_gossip_input(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
+    fn schedule_gossip_input(&mut self, micros: u64, node: u64, process_number: u64, input: swim::Input) {
         let at = self.now + micros * MICROSECOND;
-        self.queue.push(at, Event::Input { node, process, input: Input::Gossip(input).into() });
+        self.queue.push(at, Event::Input { node, process_number, input: Input::Gossip(input).into() });
     }
 
-    /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost. A stream
-    /// passes the length 0, because QUIC splits it into packets that fit the path.
+    /// Returns the delay of a message on a stream in microseconds, unless it is lost.
+    fn gossip_stream_delay(&mut self, from: u64, to: u64) -> Option<u64> {
+        // The length does not matter, because QUIC splits a stream into packets that fit the path.
+        self.gossip_delays(from, to, 0).first().copied()
+    }
+
+    /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost.
     fn gossip_delays(&mut self, from: u64, to: u64, length: usize) -> Vec<u64> {
         if self.blocks_gossip(from, to) {
             return Vec::new();
@@ -148,8 +154,9 @@ impl<A: Application> World<A> {
         match fate {
             // QUIC drops damaged packets.
             Fate::Dropped(_) | Fate::Delivered { damage: Some(_), .. } => Vec::new(),
-            Fate::Delivered { delay, again, damage: None, .. } => {
-                [Some(delay), again].into_iter().flatten().collect()
+            Fate::Delivered { delay, again: None, damage: None, .. } => vec![delay],
+            Fate::Delivered { delay, again: Some(duplicate_delay), damage: None, .. } => {
+                vec![delay, duplicate_delay]
             }
         }
     }
@@ -162,7 +169,12 @@ impl<A: Application> World<A> {
     pub(super) fn on_gossip_request(&mut self, node: u64, requester: Requester, question: Question) {
         let Some(process) = &mut self.host(node).process else {
             let input = swim::Input::Unanswered { call: requester.call };
-            return self.schedule_gossip_input(LOCAL_DELAY_MICROS, requester.node, requester.process, input);
+            return self.schedule_gossip_input(
+                LOCAL_DELAY_MICROS,
+                requester.node,
+                requester.process_number,
+                input,
+            );
         };
         let call = process.admit_gossip_request(requester);
         let input = swim::Input::Asked { call, from: node_id(self.identity(requester.node)), question };

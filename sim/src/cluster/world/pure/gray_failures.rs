@@ -47,7 +47,7 @@ impl<A: Application> World<A> {
             || self.has_gray_failure(to, Ailment::ClosedGossipPort)
     }
 
-    /// Returns the host that a dial of `from` reaches at the name of `host`.
+    /// Returns the host that `from` reaches when it dials the name of `host`, if any.
     pub(super) fn host_at(&self, from: u64, host: u64) -> Option<u64> {
         if let Some((window, node)) = self.active_gray_failure(Ailment::StaleName)
             && node == host
@@ -56,7 +56,7 @@ impl<A: Application> World<A> {
             let neighbor = self.neighbor(host);
             return (neighbor != from).then_some(neighbor);
         }
-        (!self.has_gray_failure(host, Ailment::Nat)).then_some(host)
+        if self.has_gray_failure(host, Ailment::Nat) { None } else { Some(host) }
     }
 
     /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
@@ -72,6 +72,7 @@ impl<A: Application> World<A> {
         Some(if is_misled { self.neighbor(host) } else { host })
     }
 
+    /// Returns the host to which the stale name of `host` leads.
     fn neighbor(&self, host: u64) -> u64 {
         host % self.scenario.shape.nodes + 1
     }
@@ -88,7 +89,8 @@ impl<A: Application> World<A> {
         }
         self.gray_failure = Some(fault_index);
         self.effects.count(self.scenario.faults[fault_index].id, FaultKind::Ailment);
-        let leader = self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(host, _)| host);
+        let leader =
+            self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(leader, _)| leader);
         match failure {
             Ailment::SlowDisks => {
                 if let Some(leader) = leader {
@@ -153,9 +155,9 @@ impl<A: Application> World<A> {
         let hung_after_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
         let is_diagnosed = match failure {
             Ailment::HungDisk => {
-                is_reported_by_host("disk_hung")
-                    || affected
-                        .is_none_or(|node| node.health().write_time.as_millis() < hung_after_millis.into())
+                let is_too_early =
+                    |node: &Node<_>| node.health().write_time.as_millis() < hung_after_millis.into();
+                is_reported_by_host("disk_hung") || affected.is_none_or(is_too_early)
             }
             Ailment::SlowDisks => {
                 (leader.is_some() || self.is_handing_over())
@@ -172,10 +174,11 @@ impl<A: Application> World<A> {
                 (1..=self.scenario.shape.nodes).all(|other| other == host || self.reaches(other, host))
             }
         };
-        let is_false_alarm = |kind| {
-            (kind == "unanswered" && !matches!(failure, Ailment::Nat | Ailment::HungDisk))
-                || (kind == "gossip_blocked" && failure != Ailment::ClosedGossipPort)
-                || (kind == "disk_hung" && failure != Ailment::HungDisk)
+        let is_false_alarm = |kind| match kind {
+            "unanswered" => !matches!(failure, Ailment::Nat | Ailment::HungDisk),
+            "gossip_blocked" => failure != Ailment::ClosedGossipPort,
+            "disk_hung" => failure != Ailment::HungDisk,
+            _ => false,
         };
         if is_diagnosed && !problems.iter().any(|(_, problem)| is_false_alarm(problem.kind())) {
             return Ok(());
@@ -198,6 +201,7 @@ impl<A: Application> World<A> {
         deadline <= self.now && follower_log.last < leader_log.commit
     }
 
+    /// Checks that `from` is connected to the node on `host`, or does not run.
     fn reaches(&self, from: u64, host: u64) -> bool {
         let id = self.identity(host);
         self.hosts[index_of(from)]

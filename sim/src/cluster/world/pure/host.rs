@@ -19,7 +19,7 @@ use crate::kit::runtime::clock::Skew;
 /// The hardware of a node. It outlives the processes of the node.
 pub(super) struct Host<M> {
     pub(super) process: Option<Process<M>>,
-    /// Number of processes that have started.
+    /// Number of the last process that has started. They are numbered from 1.
     pub(super) started: u64,
     /// Feature level that the last process supports.
     pub(super) features: u16,
@@ -33,7 +33,7 @@ pub(super) struct Host<M> {
     pub(super) is_impostor: bool,
     /// Whether its node has reported that a later generation has stopped it.
     pub(super) is_superseded: bool,
-    /// Whether its snapshot was damaged after the work.
+    /// Whether its snapshot was damaged after the workload had ended.
     pub(super) has_decayed_at_rest: bool,
     /// Whether the process is receiving a batch of inputs.
     pub(super) is_batching: bool,
@@ -123,11 +123,17 @@ impl<M: StateMachine> Host<M> {
 
     /// Returns the addresses at which the process wants to be connected to `peer`.
     pub(super) fn dials(&self, peer: u64) -> Vec<Address> {
-        let dials = self.process.iter().flat_map(|process| &process.dials);
-        dials.filter(|address| address.node == peer).copied().collect()
+        let Some(process) = &self.process else { return Vec::new() };
+        process.dials.iter().filter(|address| address.node == peer).copied().collect()
     }
 
-    pub(super) fn runs(&self, process: u64) -> bool {
-        self.process.as_ref().is_some_and(|running| running.number == process)
+    /// Returns the number of the process that runs, if one does.
+    pub(super) fn process_number(&self) -> Option<u64> {
+        self.process.as_ref().map(|process| process.number)
+    }
+
+    /// Checks whether the process with this number still runs.
+    pub(super) fn runs(&self, process_number: u64) -> bool {
+        self.process_number() == Some(process_number)
     }
 }

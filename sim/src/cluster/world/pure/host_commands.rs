@@ -45,9 +45,9 @@ impl<A: Application> World<A> {
         let until = self.now + LEAVE_TIMEOUT;
         let Some(process) = &mut self.host(node).process else { return self.workload.has_stopped(node) };
         process.shutdown_deadline = Some(until);
-        let process = process.number;
-        self.queue.push(self.now, Event::Input { node, process, input: Input::Leave.into() });
-        self.queue.push(until, Event::Timer { node, process });
+        let process_number = process.number;
+        self.queue.push(self.now, Event::Input { node, process_number, input: Input::Leave.into() });
+        self.queue.push(until, Event::Timer { node, process_number });
     }
 
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.

@@ -14,6 +14,7 @@ pub(super) enum Duty {
     Output(Output),
     /// A task of the store, with the form in which it was observed, if it has one.
     Task(StoreTask, Option<Output>),
+    /// A background job, likewise.
     Job(NodeJob, Option<Output>),
     ReadWallClock,
     /// The node has no further output for now.
@@ -29,6 +30,7 @@ pub(super) enum Arrival {
 }
 
 impl Arrival {
+    /// Returns the form in which the checkers and the trace see it, if it has one.
     pub(super) fn observed(&self) -> Option<&Input> {
         match self {
             Arrival::Input(input) => Some(input),
@@ -56,6 +58,7 @@ pub(super) struct Driven<S> {
     is_custom: bool,
     /// The last sender that was announced.
     sender: Option<Sender>,
+    /// How the node has stopped, once it has: gracefully, or with a halt.
     pub(super) stop: Option<Result<(), Halt>>,
 }
 
@@ -78,9 +81,13 @@ impl<S: StateMachine> Driven<S> {
         self.sender = input.announced_sender().or(self.sender);
         match input {
             Input::Message { from, message } => NodeInput::message(from, message.into()),
+            // A custom driver has only the request IDs whose highest bit is clear.
             Input::Request { id, from, request } if i64::try_from(id.value()).is_ok() => {
-                let sender = self.sender.filter(|sender| sender.principal.role() == from);
-                NodeInput::request(id, sender.unwrap_or_else(|| from.into()), request.into())
+                let sender = match self.sender {
+                    Some(announced) if announced.principal.role() == from => announced,
+                    Some(_) | None => from.into(),
+                };
+                NodeInput::request(id, sender, request.into())
             }
             other => other.into(),
         }

@@ -35,7 +35,7 @@ impl<A: Application> World<A> {
         (1..)
             .zip(&self.hosts)
             .filter(|(_, host)| host.process.is_some())
-            .map(|(host, _)| self.roster.id(host))
+            .map(|(node, _)| self.roster.id(node))
     }
 
     /// Starts the process of a node on its disk. Does nothing if the process runs, if a fault or an operator keeps the
@@ -51,8 +51,8 @@ impl<A: Application> World<A> {
         host.has_failed = false;
         host.faults_at_write = DiskFaults::default();
         host.has_partition_output = true;
-        if let Some(release) = self.release_of(node) {
-            return self.start_released(node, number, &release);
+        if let Some(old_release) = self.release_of(node) {
+            return self.start_released(node, number, &old_release);
         }
         let Some(durable) = self.open_disk(node) else { return };
         let at = self.now / MILLISECOND;
@@ -79,18 +79,19 @@ impl<A: Application> World<A> {
         let is_impostor = host.is_impostor;
         let may_predate_rules =
             is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
-        let now = host.clock.local(now);
+        let local_now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let is_lax = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
         let mut options = StartOptions::default();
         options.founding = self.roster.founding(installed);
-        let start = Start { options, config, seed, durable, now, release, has_custom_driver, is_lax };
+        let start =
+            Start { options, config, seed, durable, now: local_now, release, has_custom_driver, is_lax };
         match Process::start(number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
-                if let Some(node) = process.node() {
-                    node.state_machine().take_restored();
+                if let Some(running_node) = process.node() {
+                    running_node.state_machine().take_restored();
                 }
                 self.host(node).process = Some(process);
                 self.host(node).disk.database.settle();
@@ -150,7 +151,8 @@ impl<A: Application> World<A> {
                 return None;
             }
         };
-        if durable.logs.iter().next().is_none() && self.host(node).wall_ahead != 0 {
+        let has_no_partitions = durable.logs.iter().next().is_none();
+        if has_no_partitions && self.host(node).wall_ahead != 0 {
             // A new machine starts with a correct clock: it holds no record that could prove the clock wrong.
             self.host(node).wall_ahead = 0;
             self.checkers.exempt(Exemption::ClockAtFirstRecord);
@@ -174,7 +176,7 @@ impl<A: Application> World<A> {
         let number = self.host(node).started;
         self.marks.started(node);
         if number > 1 {
-            self.restarts += 1;
+            self.restart_count += 1;
         }
         self.trace.record(now, &Record::Start { node, process: number, refused: None });
         self.connect(node, peers);
@@ -278,7 +280,8 @@ impl<A: Application> World<A> {
         let before = host.disk.disk_faults();
         let ended = host.disk.cut(cut, &mut random);
         self.detect_misdirection(node, before);
-        if core::mem::take(&mut self.host(node).disk.is_misused) {
+        let has_changed_failed_store = core::mem::take(&mut self.host(node).disk.is_misused);
+        if has_changed_failed_store {
             self.checkers
                 .broken(Rule::Invariant, format!("node {node} has changed its store after that had failed"));
         }
@@ -312,8 +315,11 @@ impl<A: Application> World<A> {
         self.disconnect(node, &process);
         let host = self.host(node);
         host.busy_until = 0;
-        let waiting = core::mem::replace(&mut host.waiting, host.is_paused.then(Vec::new));
-        for event in waiting.into_iter().flatten() {
+        let lost_events = host.waiting.take().unwrap_or_default();
+        if host.is_paused {
+            host.waiting = Some(Vec::new());
+        }
+        for event in lost_events {
             if let Event::Request { attempt, .. } = event {
                 self.break_connection_soon(attempt);
             }
@@ -331,13 +337,14 @@ impl<A: Application> World<A> {
             self.workload.has_stopped(node);
         }
         for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
-            let millis_max = if ended.shutdown_deadline.is_some() { 20 } else { 2000 };
+            let is_graceful = ended.shutdown_deadline.is_some();
+            let millis_max = if is_graceful { 20 } else { 2000 };
             let delay = self.random_delay(link_key(peer, node), 5, millis_max);
             let Some(other) = &self.hosts[super::index_of(peer)].process else { continue };
             for address in other.links.keys().filter(|address| address.node == node) {
                 self.queue.push(
                     self.now + delay,
-                    Event::LinkLost { node: peer, process: other.number, peer: *address },
+                    Event::LinkLost { node: peer, process_number: other.number, peer: *address },
                 );
             }
         }

@@ -7,8 +7,7 @@ use std::collections::VecDeque;
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Lane, Message, Reply, Request, SnapshotMessage};
-use rivven_cluster::partition::replica::io::Batch;
-use rivven_cluster::partition::replicas::exchange::Question;
+
 use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest, Produce};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
@@ -37,21 +36,39 @@ const REPETITIONS_MAX: u64 = 2;
 pub(super) enum LinkMessage {
     /// A message between two node IDs.
     Message(Envelope, Message),
-    /// A request, and the time by which the client needs a connection for it.
-    Request(Attempt, Request, u64),
+    /// A request of a client, which needs a connection for it by `connect_deadline`.
+    Request {
+        attempt: Attempt,
+        request: Request,
+        connect_deadline: u64,
+    },
     Reply(Attempt, Reply),
 }
 
 /// The identity of a chunk of payload.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum PayloadId {
-    Entry(u64, u64),
-    SnapshotPart(u64, u64),
+    Entry {
+        index: u64,
+        term: u64,
+    },
+    SnapshotPart {
+        index: u64,
+        offset: u64,
+    },
     /// A batch for a follower.
     Batch(PartitionId, Offset),
-    /// A batch for a client, by its checksum.
-    Consumed(u64, [u8; 8]),
-    Produced(PartitionId, u64, u64),
+    /// A batch for a consumer.
+    Consumed {
+        client: u64,
+        checksum: [u8; 8],
+    },
+    /// A batch from a producer.
+    Produced {
+        partition: PartitionId,
+        producer: u64,
+        sequence: u64,
+    },
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
@@ -60,7 +77,7 @@ impl LinkMessage {
         OVERHEAD
             + to_u64(match self {
                 LinkMessage::Message(_, message) => codec::encoded_length(message),
-                LinkMessage::Request(_, request, _) => codec::encoded_length(request),
+                LinkMessage::Request { request, .. } => codec::encoded_length(request),
                 LinkMessage::Reply(_, reply) => codec::encoded_length(reply),
             })
     }
@@ -68,7 +85,7 @@ impl LinkMessage {
     fn lane(&self) -> Lane {
         match self {
             LinkMessage::Message(_, message) => message.lane(),
-            LinkMessage::Request(_, request, _) if request.is_of_records() => Lane::Records,
+            LinkMessage::Request { request, .. } if request.is_of_records() => Lane::Records,
             LinkMessage::Reply(_, reply) if reply.is_of_records() => Lane::Records,
             _ => Lane::Log,
         }
@@ -76,66 +93,77 @@ impl LinkMessage {
 
     /// Returns the chunks of its payload, with their lengths.
     fn chunks(&self) -> Vec<(PayloadId, usize)> {
+        let mut chunks = Vec::new();
         match self {
             LinkMessage::Message(
                 _,
                 Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
-            ) => entries
-                .iter()
-                .map(|entry| {
-                    (PayloadId::Entry(entry.at.index.value(), entry.at.term.value()), entry.length())
-                })
-                .collect(),
-            LinkMessage::Message(
-                _,
-                Message::Transfer(SnapshotMessage::Part { parcel: meta, offset, bytes }),
             ) => {
-                vec![(PayloadId::SnapshotPart(meta.at.index.value(), *offset), bytes.len())]
+                for entry in entries {
+                    let id = PayloadId::Entry { index: entry.at.index.value(), term: entry.at.term.value() };
+                    chunks.push((id, entry.length()));
+                }
             }
-            LinkMessage::Message(_, Message::Records(io::Message::Fetched(all))) => {
-                let each = all.iter().flat_map(|delivery| {
-                    delivery
-                        .records
-                        .iter()
-                        .map(|batch| (PayloadId::Batch(delivery.partition, batch.first), batch.records.len()))
-                });
-                each.collect()
+            LinkMessage::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
+                let id = PayloadId::SnapshotPart { index: parcel.at.index.value(), offset: *offset };
+                chunks.push((id, bytes.len()));
             }
-            LinkMessage::Request(_, request, _) => {
-                let chunk = |(_, partition, question): (u64, PartitionId, Question)| {
-                    let PartitionRequest::Produce(Produce { stamp, records, .. }) = question.plain() else {
-                        return None;
-                    };
-                    Some((
-                        PayloadId::Produced(partition, stamp?.producer.value(), stamp?.sequence),
-                        records.len(),
-                    ))
-                };
-                questions(request).into_iter().filter_map(chunk).collect()
+            LinkMessage::Message(_, Message::Records(io::Message::Fetched(deliveries))) => {
+                for delivery in deliveries.iter() {
+                    for batch in delivery.records.iter() {
+                        chunks.push((PayloadId::Batch(delivery.partition, batch.first), batch.records.len()));
+                    }
+                }
+            }
+            LinkMessage::Request { request, .. } => {
+                for (_, partition, question) in questions(request) {
+                    if let PartitionRequest::Produce(Produce { stamp: Some(stamp), records, .. }) =
+                        question.plain()
+                    {
+                        let producer = stamp.producer.value();
+                        let id = PayloadId::Produced { partition, producer, sequence: stamp.sequence };
+                        chunks.push((id, records.len()));
+                    }
+                }
             }
             LinkMessage::Reply(Attempt { client, .. }, reply) => {
-                let batches = answers(reply).into_iter().flat_map(|(_, answer)| match answer {
-                    Some(Answer::Consumed { batches, .. }) => batches,
-                    _ => Vec::new(),
-                });
-                let chunk = |batch: Batch| {
-                    Some((PayloadId::Consumed(*client, *batch.records.first_chunk()?), batch.records.len()))
-                };
-                batches.filter_map(chunk).collect()
+                for (_, answer) in answers(reply) {
+                    let Some(Answer::Consumed { batches, .. }) = answer else { continue };
+                    for batch in batches {
+                        let Some(&checksum) = batch.records.first_chunk() else { continue };
+                        chunks.push((PayloadId::Consumed { client: *client, checksum }, batch.records.len()));
+                    }
+                }
             }
-            _ => Vec::new(),
+            _ => {}
         }
+        chunks
     }
 }
 
 /// What happens to a message that is handed to a link.
 pub(super) enum Sent {
-    /// Its last byte leaves at this time.
-    Leaves(u64, LinkMessage),
-    /// It waits. If it is the first one to, [`Link::take`] is due at this time.
-    Waits(Option<u64>),
+    /// It does not have to wait.
+    Leaves(Departure),
+    /// It waits. If it is the first one to, [`Link::fill_window`] is due at `window_at`.
+    Waits { window_at: Option<u64> },
     /// Its queue is full.
     Dropped(LinkMessage),
+}
+
+/// A message that leaves a link.
+pub(super) struct Departure {
+    /// Time at which its last byte leaves.
+    pub(super) at: u64,
+    pub(super) message: LinkMessage,
+}
+
+/// The result of [`Link::fill_window`].
+pub(super) struct FilledWindow {
+    /// The messages that end in the window.
+    pub(super) departures: Vec<Departure>,
+    /// Start of the next window, if messages still wait.
+    pub(super) next_window_at: Option<u64>,
 }
 
 /// One direction of a connection. Times are in nanoseconds.
@@ -145,14 +173,15 @@ pub(super) struct Link {
     busy_until: u64,
     /// The messages that wait.
     lanes: SortedMap<Lane, VecDeque<Queued>>,
-    /// Whether [`Link::take`] will be called.
+    /// Whether [`Link::fill_window`] will be called.
     is_scheduled: bool,
     /// Whether snapshots come before records in the present window.
     prefers_snapshot: bool,
     /// Number of copies of each chunk that waits.
     copies: SortedMap<PayloadId, u64>,
-    /// Bytes of these chunks, with all copies and with one.
+    /// Bytes of these chunks, with all their copies.
     waiting_bytes: u64,
+    /// Bytes of these chunks, with one copy of each.
     distinct_bytes: u64,
     /// A batch that waits for a follower too many times.
     repeated: Option<(PartitionId, Offset)>,
@@ -177,11 +206,11 @@ impl Link {
         self.busy_until = self.busy_until.max(now);
         if !self.is_scheduled && self.busy_until + duration <= now + WINDOW {
             self.busy_until += duration;
-            return Sent::Leaves(self.busy_until, message);
+            return Sent::Leaves(Departure { at: self.busy_until, message });
         }
         let lane = self.lane_for(&message);
-        let lane = self.lanes.entry(lane).or_default();
-        if lane.len() >= MESSAGES_MAX {
+        let queue = self.lanes.entry(lane).or_default();
+        if queue.len() >= MESSAGES_MAX {
             return Sent::Dropped(message);
         }
         for (chunk, length) in message.chunks() {
@@ -197,12 +226,12 @@ impl Link {
                 self.distinct_bytes += to_u64(length);
             }
         }
-        lane.push_back(Queued { remaining: duration, message });
+        queue.push_back(Queued { remaining: duration, message });
         if self.is_scheduled {
-            return Sent::Waits(None);
+            return Sent::Waits { window_at: None };
         }
         self.is_scheduled = true;
-        Sent::Waits(Some(self.busy_until))
+        Sent::Waits { window_at: Some(self.busy_until) }
     }
 
     /// Returns the lane in which a message waits.
@@ -220,27 +249,27 @@ impl Link {
         message.lane()
     }
 
-    /// Fills the next window. Returns the messages that end in it, with their times, and when to call it again.
-    pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, LinkMessage)>, Option<u64>) {
-        let mut done = Vec::new();
+    /// Sends the waiting bytes that fit into the next [`WINDOW`].
+    pub(super) fn fill_window(&mut self, now: u64) -> FilledWindow {
+        let mut departures = Vec::new();
         let mut at = now;
-        let end = now + WINDOW;
+        let window_end = now + WINDOW;
         self.prefers_snapshot = !self.prefers_snapshot;
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
         // In every other window, the records go last.
         lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
-        for (_, lane) in lanes {
-            while let Some(queued) = lane.pop_front_if(|queued| at + queued.remaining <= end) {
+        for (_, queue) in lanes {
+            while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining <= window_end) {
                 at += queued.remaining;
-                done.push((at, queued.message));
+                departures.push(Departure { at, message: queued.message });
             }
-            if let Some(queued) = lane.front_mut() {
-                queued.remaining -= end - at;
-                at = end;
+            if let Some(queued) = queue.front_mut() {
+                queued.remaining -= window_end - at;
+                at = window_end;
                 break;
             }
         }
-        for (chunk, length) in done.iter().flat_map(|(_, message)| message.chunks()) {
+        for (chunk, length) in departures.iter().flat_map(|departure| departure.message.chunks()) {
             self.waiting_bytes -= to_u64(length);
             let copies = self.copies.remove(&chunk).unwrap_or_default();
             if copies > 1 {
@@ -250,28 +279,28 @@ impl Link {
             }
         }
         self.busy_until = at;
-        self.is_scheduled = self.lanes.values().any(|lane| !lane.is_empty());
-        (done, self.is_scheduled.then_some(at))
+        self.is_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
+        FilledWindow { departures, next_window_at: self.is_scheduled.then_some(at) }
     }
 
     /// Removes the messages of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
     ///
     /// The caller must [`clear`](Self::clear) the link afterwards.
-    pub(super) fn flush(&mut self, deadline: u64) -> Vec<(u64, LinkMessage)> {
-        let Some(lane) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
-        let mut done = Vec::new();
+    pub(super) fn flush(&mut self, deadline: u64) -> Vec<Departure> {
+        let Some(queue) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
+        let mut departures = Vec::new();
         let mut at = self.busy_until;
-        while let Some(queued) = lane.pop_front_if(|queued| at + queued.remaining <= deadline) {
+        while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining <= deadline) {
             at += queued.remaining;
-            done.push((at, queued.message));
+            departures.push(Departure { at, message: queued.message });
         }
-        done
+        departures
     }
 
     /// Removes and returns all messages that wait.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
-        let lanes =
-            core::mem::replace(self, Link { is_scheduled: self.is_scheduled, ..Link::default() }).lanes;
+        let lanes = core::mem::take(&mut self.lanes);
+        *self = Link { is_scheduled: self.is_scheduled, ..Link::default() };
         lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
 
@@ -291,9 +320,9 @@ impl Link {
         }
         let (chunk, _) = self.copies.iter().max_by_key(|(_, copies)| **copies)?;
         let (what, when) = match chunk {
-            PayloadId::Entry(..) => ("log entries", when),
-            PayloadId::SnapshotPart(..) => ("snapshot parts", ""),
-            PayloadId::Batch(..) | PayloadId::Consumed(..) | PayloadId::Produced(..) => ("records", ""),
+            PayloadId::Entry { .. } => ("log entries", when),
+            PayloadId::SnapshotPart { .. } => ("snapshot parts", ""),
+            PayloadId::Batch(..) | PayloadId::Consumed { .. } | PayloadId::Produced { .. } => ("records", ""),
         };
         Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct{when}"))
     }
@@ -303,6 +332,7 @@ impl Link {
 mod tests {
 
     use rivven_cluster::id::{LeaderEpoch, LogIndex, NodeId, Term};
+    use rivven_cluster::partition::replica::io::Batch;
     use rivven_cluster::raft::{Entry, Position};
     use rivven_cluster::time::WallSeconds;
 
@@ -325,17 +355,18 @@ mod tests {
     #[test]
     fn heartbeat_overtakes_a_long_message_which_takes_its_time() {
         let mut link = Link::default();
-        assert!(matches!(link.send(0, 1000, append(1)), Sent::Waits(Some(0))));
-        let (mut left, mut next) = link.take(0);
+        assert!(matches!(link.send(0, 1000, append(1)), Sent::Waits { window_at: Some(0) }));
+        let FilledWindow { departures: mut left, next_window_at: mut next } = link.fill_window(0);
         let heartbeat =
             of_raft(Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() });
-        assert!(matches!(link.send(1, 1000, heartbeat), Sent::Waits(None)));
+        assert!(matches!(link.send(1, 1000, heartbeat), Sent::Waits { window_at: None }));
         while let Some(now) = next {
-            let done;
-            (done, next) = link.take(now);
-            left.extend(done);
+            let window = link.fill_window(now);
+            next = window.next_window_at;
+            left.extend(window.departures);
         }
-        let left: Vec<_> = left.iter().map(|(at, carried)| (at / MILLISECOND / 10, carried.lane())).collect();
+        let left: Vec<_> =
+            left.iter().map(|Departure { at, message }| (at / MILLISECOND / 10, message.lane())).collect();
         assert_eq!(left, [(0, Lane::Control), (40, Lane::Log)]);
     }
 
@@ -355,8 +386,7 @@ mod tests {
             let mut link = Link::default();
             drop(link.send(0, 2000, reply(read)));
             drop(link.send(0, 2000, reply(Answer::Produced { first: None })));
-            let (left, _) = link.take(0);
-            !left.is_empty()
+            !link.fill_window(0).departures.is_empty()
         };
         assert!(overtakes(1_000_000));
         assert!(!overtakes(100_000));
@@ -368,7 +398,8 @@ mod tests {
         for index in [1, 2] {
             drop(link.send(0, 1000, append(index)));
         }
-        let left: Vec<u64> = link.flush(500 * MILLISECOND).iter().map(|(at, _)| at / MILLISECOND).collect();
+        let left: Vec<u64> =
+            link.flush(500 * MILLISECOND).iter().map(|departure| departure.at / MILLISECOND).collect();
         assert_eq!(left, [400]);
         assert_eq!(link.clear().len(), 1);
     }

@@ -18,9 +18,10 @@ const RETURNS_WITHIN: u64 = 6000;
 const STOPS_WITHIN: u64 = RETURNS_WITHIN + 4000;
 
 impl<A: Application> World<A> {
-    /// Lets the members return that a survivor has left behind. Its disk `held` this state.
+    /// Lets the members return that a survivor has left behind. Its disk had `survivor_state` before.
     pub(super) fn bring_back(&mut self, survivor: u64, held: &Durable) {
-        let has_lineage = has_lineage_in(held, LogIndex::new(u64::MAX));
+        let end_of_log = LogIndex::new(u64::MAX);
+        let has_lineage = has_lineage_in(held, end_of_log);
         for node in 1..=self.scenario.shape.nodes {
             if node == survivor || self.scenario.shape.is_successor(node) || !self.checkers.is_member(node) {
                 continue;
@@ -66,12 +67,14 @@ impl<A: Application> World<A> {
     }
 }
 
-/// Checks whether a log has a lineage by this index.
+/// Checks whether the snapshot and the entries up to `last_index` have assigned a lineage (cluster ID).
 fn has_lineage_in(durable: &Durable, until: LogIndex) -> bool {
     let restored = durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
     let Some((mut state, _)) = restored else { return false };
     for entry in durable.entries.iter().filter(|entry| entry.at.index <= until) {
-        if let Some(command) = entry.command().filter(|command| !command.is_empty()) {
+        if let Some(command) = entry.command()
+            && !command.is_empty()
+        {
             state.apply(entry.at, command, |_| Bytes::new());
         }
     }

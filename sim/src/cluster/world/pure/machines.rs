@@ -23,6 +23,14 @@ const BATCH_TIME_SLICE: u64 = 10 * MILLISECOND;
 /// One in this many calls that apply no command is slow, during the fault.
 const SLOW_IN: u64 = 10;
 
+/// A fault that slows down a state machine. Times are in nanoseconds.
+struct Slowdown {
+    fault_id: u64,
+    command_time: u64,
+    query_time_max: u64,
+    ends_at: u64,
+}
+
 /// How a misconfigured initial member differs from the others.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mismatch {
@@ -120,23 +128,41 @@ impl<A: Application> World<A> {
 
     /// Schedules the job that has the state machine of a node.
     pub(super) fn schedule_execution(&mut self, node: u64, job: NodeJob) {
-        let slow = self.active_faults().find_map(|window| {
-            let Fault::SlowMachine { node: slow, command, query } = window.fault else { return None };
-            (slow == node).then_some((window.id, command * MILLISECOND, query * MILLISECOND, window.ends))
-        });
+        let slowdown = self.slowdown_of(node);
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
         let backlog = process.queue_job(job);
         let stream = self.choices.stream(Draw::Execution, node);
         let mut duration = stream.between(20, 300) * MICROSECOND;
-        let mut count = u64::MAX;
-        if let Some((id, command, query, ends)) = slow {
-            self.effects.count(id, FaultKind::SlowMachine);
-            count = backlog.clamp(1, (BATCH_TIME_SLICE / command.max(1)).max(1));
-            let query_time = if stream.chance(1, SLOW_IN) { stream.below(query) } else { 0 };
-            let extra = if backlog > 0 { count * command } else { query_time };
-            duration += extra.min(ends * MILLISECOND - self.now);
+        let mut steps_max = u64::MAX;
+        if let Some(Slowdown { fault_id, command_time, query_time_max, ends_at }) = slowdown {
+            self.effects.count(fault_id, FaultKind::SlowMachine);
+            let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
+            steps_max = backlog.clamp(1, commands_per_slice);
+            let query_time = if stream.chance(1, SLOW_IN) { stream.below(query_time_max) } else { 0 };
+            let extra_time = if backlog > 0 { steps_max * command_time } else { query_time };
+            duration += extra_time.min(ends_at - self.now);
         }
-        self.queue.push(self.now + duration, Event::Executed { node, process: process.number, count });
+        self.queue.push(
+            self.now + duration,
+            Event::Executed { node, process_number: process.number, count: steps_max },
+        );
+    }
+
+    /// Returns the fault that slows down the state machine of a node, if one is active.
+    fn slowdown_of(&self, node: u64) -> Option<Slowdown> {
+        for window in self.active_faults() {
+            if let Fault::SlowMachine { node: target, command, query } = window.fault
+                && target == node
+            {
+                return Some(Slowdown {
+                    fault_id: window.id,
+                    command_time: command * MILLISECOND,
+                    query_time_max: query * MILLISECOND,
+                    ends_at: window.ends * MILLISECOND,
+                });
+            }
+        }
+        None
     }
 
     /// Passes the calls that a node has made to a state on disk to the checkers.
@@ -148,16 +174,16 @@ impl<A: Application> World<A> {
 
     /// Makes the calls of a task, for at most `count` entries or queries, and passes the result to the node.
     pub(super) fn execute(&mut self, node: u64, count: u64) {
-        if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.run_job(count)) {
-            let host = self.host(node);
-            if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
-                && let Some(stored) = machine.stored()
-                && machine.has_restored()
-            {
-                host.disk.database.on_restored(stored);
-            }
-            self.record_database_changes(node);
-            self.deliver(node, result);
+        let Some(process) = &mut self.host(node).process else { return };
+        let Some(result) = process.run_job(count) else { return };
+        let host = self.host(node);
+        if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
+            && let Some(stored) = machine.stored()
+            && machine.has_restored()
+        {
+            host.disk.database.on_restored(stored);
         }
+        self.record_database_changes(node);
+        self.deliver(node, result);
     }
 }

@@ -20,6 +20,9 @@
 //! Each event happens to one node or client. Time jumps from event to event, so an idle cluster costs only its
 //! heartbeats. A step that needs much work keeps its node busy for as long as the work would take (see `work`).
 //!
+//! Throughout this module, `node: u64` is the number of the host on which a node runs. Its node ID can differ (see
+//! `roster`). Times are nanoseconds since the start of the run, unless a name says otherwise.
+//!
 //! [`Node`]: rivven_cluster::node::Node
 
 mod addresses;
@@ -70,7 +73,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use self::armed_fault::ArmedFault;
 use self::client_state::Client;
-use self::event::{CompletedUpkeep, Event};
+use self::event::{CompletedUpkeep, Event, Path, Recipient};
 use self::host::Host;
 use self::links::Link;
 use super::names::Names;
@@ -116,8 +119,8 @@ fn index_of(number: u64) -> usize {
 }
 
 /// Returns the key of the random stream of a fault that is not tied to a path.
-fn fault_key(id: u64) -> u64 {
-    id * 10_000
+fn fault_key(fault_id: u64) -> u64 {
+    fault_id * 10_000
 }
 
 /// Returns the key of the random stream for the delays of a client. The key of a node is its number.
@@ -127,7 +130,9 @@ fn client_key(client: u64) -> u64 {
 
 /// Returns the key of the random stream for the delays of the link from one node to another.
 fn link_key(node: u64, peer: u64) -> u64 {
-    if node.max(peer) < 10 { 100 + node * 10 + peer } else { 100_000 + node * 100 + peer }
+    // The key consists of the decimal digits of both numbers, in a range that no node or client uses.
+    let have_one_digit = node.max(peer) < 10;
+    if have_one_digit { 100 + node * 10 + peer } else { 100_000 + node * 100 + peer }
 }
 
 /// A cluster with its clients and faults, at one point of simulated time.
@@ -154,10 +159,10 @@ pub struct World<A: Application> {
     /// `None` without programs, and once all have ended.
     programs: Option<program_runtime::Running>,
     workload: WorldHandle,
-    /// Clients with the hosts to which they are connected.
+    /// The open connections, each as the numbers of a client and of a host.
     connected: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
-    links: SortedMap<(u64, u64), Link>,
+    links: SortedMap<Path, Link>,
     /// Index in the plan of the gray failure that is in effect.
     gray_failure: Option<usize>,
     /// The targeted faults that wait for their steps.
@@ -180,14 +185,15 @@ pub struct World<A: Application> {
     cloned: Option<u64>,
     /// Backups, by the index of the restore in the plan of faults.
     backups: SortedMap<usize, OfflineBackup>,
-    events: u64,
-    elections: u64,
-    restarts: u64,
+    event_count: u64,
+    election_count: u64,
+    restart_count: u64,
     /// Number of commands of the backlog that were proposed.
     flooded: u64,
     is_over: bool,
     /// Whether the application keeps its state on disk.
     is_on_disk: bool,
+    /// Whether the linearizability search reached its step limit without a result.
     undecided: bool,
 }
 
@@ -200,7 +206,8 @@ impl<A: Application> World<A> {
         let shape = &scenario.shape;
         let network_faults = shape.network(seed.child("weather", 0));
         let gossip_faults = shape.network(seed.child("gossip weather", 0));
-        let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store, shape.tidies)).collect();
+        let hosts_with_spare = shape.nodes + 1;
+        let hosts = (1..=hosts_with_spare).map(|_| Host::new(shape.store, shape.tidies)).collect();
         let mut checkers = Checkers::of(&scenario, &app, options.ignored);
         if options.release.is_some() {
             checkers.exempt(Exemption::SoundReleases);
@@ -237,9 +244,9 @@ impl<A: Application> World<A> {
             names: Names::default(),
             cloned: None,
             backups: SortedMap::new(),
-            events: 0,
-            elections: 0,
-            restarts: 0,
+            event_count: 0,
+            election_count: 0,
+            restart_count: 0,
             flooded: 0,
             is_on_disk,
             is_over: false,
@@ -261,8 +268,8 @@ impl<A: Application> World<A> {
         processes.map(|process| process.round_trip_image(&self.app)).sum()
     }
 
-    /// Returns what was recorded of each running node since the last call. Starts to record the other nodes in a
-    /// `new` ring.
+    /// Returns what was recorded of each running node since the last call. Starts to record the other nodes, each
+    /// in a ring from `new_ring`.
     fn take_tapes(&mut self, new: impl Fn() -> Ring) -> Vec<Tape> {
         let _knobs = self.knobs.enter();
         let processes =
@@ -308,7 +315,7 @@ impl<A: Application> World<A> {
         let Some((at, event)) = self.queue.pop() else { return false };
         debug_assert!(at >= self.now, "time goes forward");
         self.now = at;
-        self.events += 1;
+        self.event_count += 1;
         self.checkers.set_time(at);
         let _knobs = self.knobs.enter();
         self.dispatch(event);
@@ -330,9 +337,9 @@ impl<A: Application> World<A> {
             tally: self.checkers.tally().clone(),
             history: self.history,
             simulated: Duration::from_nanos(self.now),
-            events: self.events,
-            elections: self.elections,
-            restarts: self.restarts,
+            events: self.event_count,
+            elections: self.election_count,
+            restarts: self.restart_count,
             records: self.trace.records(),
             hash: self.trace.hash(),
             undecided: self.undecided,
@@ -369,9 +376,10 @@ impl<A: Application> World<A> {
 
     /// Handles an event. One for a paused or busy node waits, and one for a process that has ended is lost.
     fn dispatch(&mut self, event: Event) {
-        if let Some((node, process)) = event.receiver() {
+        if let Some(Recipient { node, process_number }) = event.recipient() {
             let host = self.host(node);
-            if process.is_some_and(|process| !host.runs(process)) {
+            let has_process_ended = process_number.is_some_and(|number| !host.runs(number));
+            if has_process_ended {
                 return;
             }
             if let Some(waiting) = &mut host.waiting {
@@ -381,8 +389,8 @@ impl<A: Application> World<A> {
         match event {
             Event::Message { envelope, to, message } => self.on_message(envelope, to, message),
             Event::LinkFree { path } => self.on_link_free(path),
-            Event::Dial { node, process, peer } => self.dial(node, process, peer),
-            Event::LinkLost { node, process, peer } => self.on_link_lost(node, process, peer),
+            Event::Dial { node, process_number, peer } => self.dial(node, process_number, peer),
+            Event::LinkLost { node, process_number, peer } => self.on_link_lost(node, process_number, peer),
             Event::WriteDone { node, id, .. } => self.on_write_done(node, id),
             Event::Input { node, input, .. } => self.on_input(node, input),
             Event::Read { node, task, .. } => {
@@ -398,8 +406,8 @@ impl<A: Application> World<A> {
             Event::GossipRequest { node, requester, question } => {
                 self.on_gossip_request(node, requester, question)
             }
-            Event::WallClockTick { node, process } => {
-                self.update_wall_clock(node, process);
+            Event::WallClockTick { node, process_number } => {
+                self.update_wall_clock(node, process_number);
                 self.complete_step(node);
             }
             Event::Timer { node, .. } => self.on_timer(node),
@@ -410,12 +418,12 @@ impl<A: Application> World<A> {
             Event::ToggleFault { fault_index, begins } => self.toggle_fault(fault_index, begins),
             Event::CopyDisk { fault_index } => self.copy_disk(fault_index),
             Event::PowerCut { fault_index } => self.cut_power(fault_index),
-            Event::Outage { node, process } => self.on_outage(node, process),
+            Event::Outage { node, process_number } => self.on_outage(node, process_number),
             Event::Forge { fault_index } => self.forge(fault_index),
             Event::Operation { fault_index } => self.continue_operation(fault_index),
             Event::Programs => self.run_programs(),
             Event::Version { node } => self.change_version(node),
-            Event::WorkDone { node, process } => self.on_work_done(node, process),
+            Event::WorkDone { node, process_number } => self.on_work_done(node, process_number),
             Event::Executed { node, count, .. } => self.execute(node, count),
             Event::Flood => self.flood(),
             Event::Flights => self.replay_flights(),

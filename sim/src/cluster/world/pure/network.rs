@@ -3,8 +3,8 @@
 use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
-use super::event::{CLIENT_HOST, Envelope, Event};
-use super::links::{LinkMessage, Sent};
+use super::event::{CLIENT_HOST, Envelope, Event, Path};
+use super::links::{Departure, LinkMessage, Sent};
 use super::{World, link_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Rule, level_of};
@@ -27,11 +27,12 @@ impl<A: Application> World<A> {
         let lineage = self.host(from).node().and_then(|node| node.lineage());
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
         let mut is_sent = route.is_some();
-        if let Some((host, id)) = route
-            && let Some(host) = self.receiver(host, id, &message)
+        if let Some((dialed_host, id)) = route
+            && let Some(receiving_host) = self.receiver(dialed_host, id, &message)
         {
             let envelope = Envelope { sender, receiver: id, lineage };
-            is_sent = self.transmit((from, host), LinkMessage::Message(envelope, message));
+            is_sent =
+                self.transmit(Path { from, to: receiving_host }, LinkMessage::Message(envelope, message));
         }
         match to {
             Peer::Node(id) if is_reported && !is_sent => Some(id.value()),
@@ -40,21 +41,22 @@ impl<A: Application> World<A> {
     }
 
     /// Hands a message to the link between two hosts. Returns `false` if its queue is full.
-    pub(super) fn transmit(&mut self, path: (u64, u64), link_message: LinkMessage) -> bool {
+    pub(super) fn transmit(&mut self, path: Path, link_message: LinkMessage) -> bool {
         let kbits = self.scenario.shape.link_kbits;
-        if kbits == 0 {
+        let is_unlimited = kbits == 0;
+        if is_unlimited {
             self.depart(path, self.now, link_message);
             return true;
         }
-        let (from, to) = path;
+        let Path { from, to } = path;
         // An earlier release has the flow control of its time, which this tree cannot change.
         let is_released = from != CLIENT_HOST && self.is_released(from);
         let link = self.links.entry(path).or_default();
         match link.send(self.now, kbits, link_message) {
-            Sent::Leaves(at, link_message) => self.depart(path, at, link_message),
-            Sent::Waits(due) => {
+            Sent::Leaves(Departure { at, message }) => self.depart(path, at, message),
+            Sent::Waits { window_at } => {
                 reachable!(self.marks, LinkQueued);
-                if let Some(at) = due {
+                if let Some(at) = window_at {
                     self.queue.push(at, Event::LinkFree { path });
                 }
                 let reorders = |window: &Window| {
@@ -77,12 +79,12 @@ impl<A: Application> World<A> {
     }
 
     /// Sends the next messages that wait for a link.
-    pub(super) fn on_link_free(&mut self, path: (u64, u64)) {
-        let (done, next) = self.links.entry(path).or_default().take(self.now);
-        for (at, link_message) in done {
-            self.depart(path, at, link_message);
+    pub(super) fn on_link_free(&mut self, path: Path) {
+        let window = self.links.entry(path).or_default().fill_window(self.now);
+        for Departure { at, message } in window.departures {
+            self.depart(path, at, message);
         }
-        if let Some(at) = next {
+        if let Some(at) = window.next_window_at {
             self.queue.push(at, Event::LinkFree { path });
         }
     }
@@ -93,17 +95,17 @@ impl<A: Application> World<A> {
     /// request finds no process. Queued records are still lost, so producers and consumers have to retry.
     pub(super) fn flush_client_links(&mut self, node: u64) {
         let deadline = self.now + CLOSE_TIMEOUT;
-        for path in [(node, CLIENT_HOST), (CLIENT_HOST, node)] {
+        for path in [Path { from: node, to: CLIENT_HOST }, Path { from: CLIENT_HOST, to: node }] {
             let Some(link) = self.links.get_mut(&path) else { continue };
-            for (at, link_message) in link.flush(deadline) {
-                self.depart(path, at, link_message);
+            for Departure { at, message } in link.flush(deadline) {
+                self.depart(path, at, message);
             }
         }
     }
 
     /// Drops the messages that wait for the links of a host whose process has ended.
     pub(super) fn clear_links(&mut self, node: u64) {
-        let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
+        let own = self.links.iter_mut().filter(|(path, _)| path.from == node || path.to == node);
         let link_messages: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
         for link_message in link_messages.iter() {
             self.discard(link_message);
@@ -111,25 +113,26 @@ impl<A: Application> World<A> {
     }
 
     fn discard(&mut self, link_message: &LinkMessage) {
-        if let LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _) = link_message {
+        if let LinkMessage::Request { attempt, .. } | LinkMessage::Reply(attempt, _) = link_message {
             self.break_connection_soon(*attempt);
         }
     }
 
     /// Decides the fate of a message whose last byte leaves at a time.
-    fn depart(&mut self, (from, to): (u64, u64), at: u64, link_message: LinkMessage) {
+    fn depart(&mut self, path: Path, at: u64, link_message: LinkMessage) {
+        let Path { from, to } = path;
         let LinkMessage::Message(envelope, message) = link_message else {
-            return self.deliver_client_message((from, to), at, link_message);
+            return self.deliver_client_message(path, at, link_message);
         };
         let fate = self.fate(from, to, || length_of(&message));
         let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
         // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
-        if let Some(Host(to)) = misdelivered_to
-            && level_of(&message) <= self.host(to).features
+        if let Some(Host(wrong_host)) = misdelivered_to
+            && level_of(&message) <= self.host(wrong_host).features
         {
-            let envelope = Envelope { receiver: self.identity(to), ..envelope };
-            self.queue
-                .push(at + delay * MICROSECOND, Event::Message { envelope, to, message: message.clone() });
+            let envelope = Envelope { receiver: self.identity(wrong_host), ..envelope };
+            let event = Event::Message { envelope, to: wrong_host, message: message.clone() };
+            self.queue.push(at + delay * MICROSECOND, event);
         }
         let Some(message) = damaged(message, damage) else { return };
         if let Some(again) = again {
@@ -144,7 +147,7 @@ impl<A: Application> World<A> {
     /// QUIC prevents that.
     pub(super) fn arrival_time(
         &mut self,
-        (from, to): (u64, u64),
+        Path { from, to }: Path,
         at: u64,
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
@@ -199,19 +202,22 @@ impl<A: Application> World<A> {
 
     /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
     /// Otherwise it retries later.
-    pub(super) fn dial(&mut self, node: u64, process: u64, address: Address) {
+    pub(super) fn dial(&mut self, node: u64, process_number: u64, address: Address) {
         if !self.host(node).process.as_ref().is_some_and(|process| process.dials.contains(&address)) {
             return;
         }
-        let found = self.host_at(node, address.node);
+        let reached_host = self.host_at(node, address.node);
         let now = self.now;
-        let peer = found.unwrap_or(address.node);
-        let listens = found.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
-        let works_both_ways = self.arrival_time((node, peer), now, || 0).is_some()
-            && self.arrival_time((peer, node), now, || 0).is_some();
-        if !listens || !works_both_ways || !self.names.resolves(address) {
+        let peer = reached_host.unwrap_or(address.node);
+        let is_listening =
+            reached_host.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
+        let handshake_length = || 0;
+        let works_both_ways =
+            self.arrival_time(Path { from: node, to: peer }, now, handshake_length).is_some()
+                && self.arrival_time(Path { from: peer, to: node }, now, handshake_length).is_some();
+        if !is_listening || !works_both_ways || !self.names.resolves(address) {
             let delay = self.random_delay(link_key(node, peer), 100, 500);
-            return self.queue.push(now + delay, Event::Dial { node, process, peer: address });
+            return self.queue.push(now + delay, Event::Dial { node, process_number, peer: address });
         }
         let id = self.identity(peer);
         let before = self.host(node).process.as_mut().and_then(|process| process.links.insert(address, id));
@@ -228,9 +234,9 @@ impl<A: Application> World<A> {
     pub(super) fn schedule_dial(&mut self, node: u64, address: Address) {
         let Some(process) = &mut self.host(node).process else { return };
         process.dials.insert(address);
-        let process = process.number;
+        let process_number = process.number;
         let delay = self.random_delay(link_key(node, address.node), 1, 60);
-        self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
+        self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
     }
 
     /// Closes the connection of a node to an address and stops dialling it.
@@ -241,7 +247,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    pub(super) fn on_link_lost(&mut self, node: u64, process: u64, address: Address) {
+    pub(super) fn on_link_lost(&mut self, node: u64, process_number: u64, address: Address) {
         let peer = address.node;
         if self.host(peer).process.is_some() && self.names.resolves(address) {
             // The peer has restarted, and the node has dialled it again since.
@@ -252,7 +258,7 @@ impl<A: Application> World<A> {
         }
         self.deliver(node, link_down(address));
         let delay = self.random_delay(link_key(node, peer), 100, 500);
-        self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
+        self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
     }
 }
 

@@ -71,7 +71,8 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[index_of(node)];
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
-        if process.deadline().is_none_or(|deadline| deadline > now) {
+        let is_due = process.deadline().is_some_and(|deadline| deadline <= now);
+        if !is_due {
             return;
         }
         self.trace.record(at, &Record::Timeout { node, now: now.as_nanos() });
@@ -95,6 +96,7 @@ impl<A: Application> World<A> {
             }
             let is_lax = self.host(node).process.as_ref().is_some_and(|process| process.is_lax);
             if is_lax {
+                // Reporting an unreachable peer is optional for a driver.
                 break;
             }
             let Some(peer) = undelivered.pop() else { break };
@@ -120,7 +122,8 @@ impl<A: Application> World<A> {
         match duty {
             Duty::Output(output) => {
                 self.observe(node, &output);
-                if !self.trigger_at_output(node, &output) {
+                let is_lost = self.trigger_at_output(node, &output);
+                if !is_lost {
                     self.carry_out_output(node, output, undelivered);
                 }
             }
@@ -201,12 +204,16 @@ impl<A: Application> World<A> {
 
     /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
     fn on_elected(&mut self, node: u64, term: Term) {
-        self.elections += 1;
+        self.election_count += 1;
         self.elected_at = self.now;
-        let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
-            Some((self.roster.id(holder), host.node()?.read_lease(host.clock.local(self.now))?))
-        };
-        let leases: Vec<_> = (1..).zip(&self.hosts).filter_map(with_a_lease).collect();
+        let mut leases = Vec::new();
+        for (holder, host) in (1..).zip(&self.hosts) {
+            if let Some(running_node) = host.node()
+                && let Some(lease) = running_node.read_lease(host.clock.local(self.now))
+            {
+                leases.push((self.roster.id(holder), lease));
+            }
+        }
         self.checkers.check_election_against_leases(self.roster.id(node), term, &leases);
     }
 
@@ -215,7 +222,8 @@ impl<A: Application> World<A> {
         if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
             return self.on_halted(node, &halt);
         }
-        if self.finish_leaving(node) {
+        let has_shut_down = self.finish_leaving(node);
+        if has_shut_down {
             return;
         }
         let host = &mut self.hosts[index_of(node)];
@@ -224,7 +232,7 @@ impl<A: Application> World<A> {
         let at = host.clock.world(deadline).max(self.now);
         if process.timer_at.is_none_or(|timer| timer > at) {
             process.timer_at = Some(at);
-            self.queue.push(at, Event::Timer { node, process: process.number });
+            self.queue.push(at, Event::Timer { node, process_number: process.number });
         }
     }
 
@@ -232,7 +240,9 @@ impl<A: Application> World<A> {
         let now = self.now;
         if let Some(process) = &mut self.host(node).process {
             // This timer has fired. A later one stays set.
-            process.timer_at = process.timer_at.filter(|timer| *timer > now);
+            if process.timer_at.is_some_and(|timer_at| timer_at <= now) {
+                process.timer_at = None;
+            }
         }
         self.complete_step(node);
     }

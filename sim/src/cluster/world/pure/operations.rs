@@ -37,8 +37,8 @@ impl<A: Application> World<A> {
                 let is_graceful =
                     self.choices.choose(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
                 if is_graceful {
-                    let process = self.host(*node).started;
-                    self.dispatch(Event::Input { node: *node, process, input: Input::Leave.into() });
+                    let process_number = self.host(*node).started;
+                    self.dispatch(Event::Input { node: *node, process_number, input: Input::Leave.into() });
                 }
                 let delay = if is_graceful { LEAVE_DURATION } else { 0 };
                 self.queue.push(self.now + delay, Event::Operation { fault_index });
@@ -180,7 +180,9 @@ impl<A: Application> World<A> {
         let binary = Binary { app: &self.app, release: self.installed_release(node) };
         let disk = &mut self.hosts[super::index_of(node)].disk;
         let read = held.and_then(|held| {
-            Ok((disk.rows_not_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
+            let rows = disk.rows_not_from_log(binary, &held)?;
+            let durable = disk.read_all(&owner(node))?;
+            Ok((rows, held, durable))
         });
         match read {
             Ok((rows, held, durable)) => {
@@ -197,12 +199,11 @@ impl<A: Application> World<A> {
     /// Checks that all other nodes run and that each of them counts all nodes as voters, so that a majority remains
     /// without this node.
     pub(super) fn can_spare(&self, node: u64) -> bool {
-        let members = (1..=self.scenario.shape.nodes).filter(|other| *other != node);
-        let all: Option<Vec<_>> = members.map(|other| self.members_of(other)).collect();
-        all.is_some_and(|all| {
-            let nodes = to_usize(self.scenario.shape.nodes);
-            all.iter().all(|members| !members.is_joint() && members.voters().len() == nodes)
-        })
+        let node_count = to_usize(self.scenario.shape.nodes);
+        let has_all_voters =
+            |members: &Membership| !members.is_joint() && members.voters().len() == node_count;
+        let mut other_nodes = (1..=self.scenario.shape.nodes).filter(|other| *other != node);
+        other_nodes.all(|other| self.members_of(other).is_some_and(has_all_voters))
     }
 
     /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.
@@ -256,9 +257,8 @@ impl<A: Application> World<A> {
 
     /// Counts an effect of the fault of this kind. A plan has at most one of each such kind.
     pub(super) fn count_kind(&mut self, kind: FaultKind) {
-        let found = self.scenario.faults.iter().find(|window| window.fault.kind() == kind);
-        if let Some(id) = found.map(|window| window.id) {
-            self.effects.count(id, kind);
+        if let Some(window) = self.scenario.faults.iter().find(|window| window.fault.kind() == kind) {
+            self.effects.count(window.id, kind);
         }
     }
 }

@@ -40,7 +40,8 @@ impl<A: Application> World<A> {
             let window = &mut self.scenario.faults[fault_index];
             if window.ends == until {
                 window.ends = self.now / MILLISECOND;
-                self.toggle_fault(fault_index, false);
+                let begins = false;
+                self.toggle_fault(fault_index, begins);
             }
         }
     }
@@ -61,7 +62,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn has_settled(&mut self, is_idle: bool) -> bool {
+    /// Checks all nodes once more, and returns whether the run can end.
+    fn has_settled(&mut self, are_clients_idle: bool) -> bool {
         for node in 1..=self.roster.spare() {
             self.host(node).has_partition_output = true;
             self.check_node(node, 0);
@@ -71,10 +73,11 @@ impl<A: Application> World<A> {
         let mut fetching = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
         self.checkers.fetched_bytes =
             fetching.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
-        let is_work_done = is_idle && self.programs.is_none();
-        let is_idle =
+        let is_work_done = are_clients_idle && self.programs.is_none();
+        let has_caught_up =
             is_work_done && all_run && !fetching.any(|node| present.contains(&node.status().node.value()));
-        let is_idle = self.have_lost_nodes_stopped() && is_idle;
+        let have_lost_nodes_stopped = self.have_lost_nodes_stopped();
+        let is_idle = have_lost_nodes_stopped && has_caught_up;
         self.decay_at_rest();
         self.checkers.set_unrepaired(self.unrepaired(&present));
         self.phases.can_end(
@@ -98,17 +101,18 @@ impl<A: Application> World<A> {
 
     fn compare_states(&mut self) {
         let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
-        let nodes = (1..)
-            .map(|host| self.roster.id(host))
-            .zip(&self.hosts)
-            .filter(|(node, _)| present.contains(node));
-        let states = nodes.filter_map(|(node, host)| {
-            let running = host.node()?;
-            let applied = running.indexes()?.applied;
-            let machine = running.state_machine();
-            let state = (machine.snapshot(), Contents::of(machine), running.cluster_state());
-            Some((node, (applied, state)))
-        });
-        self.checkers.compare_states(&states.collect());
+        let mut states = Vec::new();
+        for (host_number, host) in (1..).zip(&self.hosts) {
+            let id = self.roster.id(host_number);
+            if present.contains(&id)
+                && let Some(node) = host.node()
+                && let Some(indexes) = node.indexes()
+            {
+                let machine = node.state_machine();
+                let state = (machine.snapshot(), Contents::of(machine), node.cluster_state());
+                states.push((id, (indexes.applied, state)));
+            }
+        }
+        self.checkers.compare_states(&states.into_iter().collect());
     }
 }

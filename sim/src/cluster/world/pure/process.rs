@@ -31,7 +31,9 @@ use crate::cluster::world::names::Address;
 
 /// What a process runs.
 enum Program<M> {
+    /// A node of this build.
     Present(Box<Driven<Recorded<M>>>),
+    /// A node of an earlier release, in a child process.
     Released(Box<ReleasedProgram>),
 }
 
@@ -60,7 +62,7 @@ pub(super) struct Process<M> {
     pub(super) lineage: Option<Lineage>,
     /// The job that has the state machine, until it runs.
     job: Option<NodeJob>,
-    /// Whether the driver omits what the guide calls optional, and delays what it may.
+    /// Whether the driver skips the optional duties of `docs/develop/custom-driver.md`, and delays the others if it may.
     pub(super) is_lax: bool,
     /// End of a graceful shutdown at the latest, in the world's time.
     pub(super) shutdown_deadline: Option<u64>,
@@ -183,7 +185,10 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn halted(&self) -> Option<&Halt> {
         match &self.program {
-            Program::Present(driven) => driven.stop.as_ref()?.as_ref().err(),
+            Program::Present(driven) => match &driven.stop {
+                Some(Err(halt)) => Some(halt),
+                Some(Ok(())) | None => None,
+            },
             Program::Released(released) => released.turn.halted.as_ref(),
         }
     }
@@ -307,6 +312,7 @@ impl<M: StateMachine> Process<M> {
         if let Program::Released(released) = &mut self.program {
             return released.turn.outputs.pop_front().map(Duty::Output);
         }
+        // The ring leaves `self` while the node is polled, so that both can be borrowed.
         let Some(mut ring) = self.ring.take() else { return self.work(|driven| driven.poll(|_| {})) };
         let duty = self.work(|driven| driven.poll(|output| ring.output(output)));
         self.ring = Some(ring);
@@ -328,7 +334,7 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    /// Returns whether the graceful shutdown has ended at this time of the world: complete or not.
+    /// Returns whether the graceful shutdown has completed or timed out by `now`, in the world's time.
     pub(super) fn has_stopped(&self, now: u64) -> bool {
         match &self.program {
             Program::Present(driven) => driven.stop.is_some(),
@@ -346,7 +352,8 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn queue_job(&mut self, job: NodeJob) -> u64 {
         self.job = Some(job);
         if let Some(node) = self.node()
-            && node.pending_task() == Some(true)
+            && let Some(applies_entries) = node.pending_task()
+            && applies_entries
             && let Some(indexes) = node.indexes()
         {
             return indexes.commit.value().saturating_sub(indexes.applied.value());
@@ -354,8 +361,9 @@ impl<M: StateMachine> Process<M> {
         0
     }
 
-    /// Runs that job, for at most `count` entries or queries.
+    /// Runs the queued job, for at most `count` entries or queries.
     pub(super) fn run_job(&mut self, count: u64) -> Option<NodeInput> {
+        // The first step needs no permission.
         let mut remaining_steps = 1..count;
         let Program::Present(driven) = &mut self.program else { return None };
         Some(driven.machine.run_local(self.job.take()?, || remaining_steps.next().is_some()))

@@ -30,11 +30,13 @@ pub(super) type Outcome = Result<Reply, Failure>;
 /// The programs of a run, while any of them runs.
 pub(super) struct Running {
     pub(super) runtime: Runtime,
+    /// Time on the clock of the runtime at the start of the run.
     pub(super) origin: Instant,
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Outbox,
     /// Programs that wait for a reply, by the number of the request.
     pub(super) waiting: SortedMap<u64, oneshot::Sender<Outcome>>,
+    /// Outcomes for the next turn, each with the number of its request.
     pub(super) arrived: Vec<(u64, Outcome)>,
     /// Tickets of those requests that are commands in a session.
     pub(super) tickets: SortedMap<u64, Ticket>,
@@ -110,31 +112,36 @@ impl WorkloadEnvironment for Outbox {
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
         let mut key = [0; 32];
         seed.stream("key", 0).fill(&mut key);
-        let host = Address::of(&config.members[usize::from(key[0]) % config.members.len()]).node;
-        let member = node_id(lock(&self.0).ids[to_usize(host - 1)]);
-        let member = self.client(Caller::Node(member), Duration::from_secs(2), seed);
-        Box::pin(async move { config.enroll_simulated(&member, key).await })
+        // The random key also chooses the member that is asked.
+        let member_index = usize::from(key[0]) % config.members.len();
+        let host = Address::of(&config.members[member_index]).node;
+        let member_id = node_id(lock(&self.0).ids[to_usize(host - 1)]);
+        let member_client = self.client(Caller::Node(member_id), Duration::from_secs(2), seed);
+        Box::pin(async move { config.enroll_simulated(&member_client, key).await })
     }
 }
 
 impl Running {
-    /// Records the ticket of a request. Returns a command in flight whose result it lets the cluster discard.
+    /// Records the ticket of a request.
+    ///
+    /// Returns the number of a command that is still awaited, if the ticket lets the cluster discard its result.
     pub(super) fn discarded_by(&mut self, request: u64, ticket: Ticket, is_renewal: bool) -> Option<u64> {
         if !is_renewal {
             self.tickets.insert(request, ticket);
         }
         self.tickets
             .retain(|request, _| self.waiting.get(request).is_some_and(|program| !program.is_closed()));
-        let earlier = self.tickets.values().filter(|other| other.session == ticket.session);
-        earlier
-            .map(|other| other.number)
-            .find(|number| *number < ticket.oldest && ticket.number != Ticket::END)
+        if ticket.number == Ticket::END {
+            return None;
+        }
+        let same_session = self.tickets.values().filter(|other| other.session == ticket.session);
+        same_session.map(|other| other.number).find(|number| *number < ticket.oldest)
     }
 
     /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
-    pub(super) fn take_turn(&mut self, now: u64) -> bool {
+    pub(super) fn take_turn(&mut self, now_millis: u64) -> bool {
         let Running { runtime, origin, task, waiting, arrived, .. } = self;
-        let now = *origin + Duration::from_millis(now);
+        let now = *origin + Duration::from_millis(now_millis);
         runtime.block_on(async {
             // The clock jumps, so that no task sees a time that is long past.
             advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;

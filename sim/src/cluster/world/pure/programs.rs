@@ -61,7 +61,7 @@ impl<A: Application> World<A> {
     /// Passes the outcome of a request to its program, at the next turn.
     pub(super) fn on_program_outcome(&mut self, attempt: Attempt, outcome: Outcome) {
         let Some(programs) = &mut self.programs else { return };
-        programs.arrived.push((attempt.request, outcome));
+        programs.arrived.push((attempt.request_number, outcome));
         let next = self.now / MILLISECOND + 1;
         if next < programs.due {
             programs.due = next;
@@ -72,6 +72,7 @@ impl<A: Application> World<A> {
     /// Lets the programs take a turn, and carries out what they want.
     pub(super) fn run_programs(&mut self) {
         let now = self.now / MILLISECOND;
+        // An event whose turn was moved to another time does nothing.
         let Some(mut programs) = self.programs.take_if(|programs| programs.due == now) else { return };
         self.workload.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
         let have_ended = programs.take_turn(now);
@@ -90,11 +91,12 @@ impl<A: Application> World<A> {
         }
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
         for UnsentRequest { attempt, request, connected_by, reply_to } in unsent {
-            programs.waiting.insert(attempt.request, reply_to);
+            programs.waiting.insert(attempt.request_number, reply_to);
             // Tenants send raw requests, for each other's sessions, too.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
                 && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS)
-                && let Some(number) = programs.discarded_by(attempt.request, *ticket, command.is_empty())
+                && let Some(number) =
+                    programs.discarded_by(attempt.request_number, *ticket, command.is_empty())
             {
                 let what =
                     format!("{ticket:?} discards the result of command {number}, which is still awaited");

@@ -7,7 +7,7 @@ use rivven_cluster::id::RequestId;
 use rivven_cluster::node::{Input, Reply, Request};
 use rivven_cluster::primitives::to_usize;
 
-use super::event::{Attempt, CLIENT_HOST, Event};
+use super::event::{Attempt, CLIENT_HOST, Event, Path};
 use super::links::LinkMessage;
 use super::{World, client_key};
 use crate::cluster::app::Application;
@@ -34,39 +34,45 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
         } else {
-            self.transmit((CLIENT_HOST, node), LinkMessage::Request(attempt, request, connected_by));
+            let message = LinkMessage::Request { attempt, request, connect_deadline: connected_by };
+            self.transmit(Path { from: CLIENT_HOST, to: node }, message);
         }
     }
 
     /// Decides the fate of a request or a reply whose last byte leaves at a time.
-    pub(super) fn deliver_client_message(&mut self, path: (u64, u64), at: u64, message: LinkMessage) {
+    pub(super) fn deliver_client_message(&mut self, path: Path, leaves_at: u64, message: LinkMessage) {
         let length = || to_usize(message.length());
-        let arrival = RETRANSMISSION_DELAYS
-            .iter()
-            .find_map(|delay| Some(self.arrival_time(path, at, length)? + delay * MILLISECOND));
+        let mut arrival = None;
+        for delay_millis in RETRANSMISSION_DELAYS {
+            if let Some(at) = self.arrival_time(path, leaves_at, length) {
+                arrival = Some(at + delay_millis * MILLISECOND);
+                break;
+            }
+        }
         // A connection does not outlast a lasting fault of its host, and a paused process accepts no other.
         let is_lasting_fault = self.now >= self.scenario.shape.faults_until * MILLISECOND;
-        let (_, to) = path;
-        let arrival = if to != CLIENT_HOST && self.stays_paused(to) { None } else { arrival };
+        if path.to != CLIENT_HOST && self.stays_paused(path.to) {
+            arrival = None;
+        }
         let stall = self.stall_time(&message);
         match (message, arrival) {
             (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.break_connection(attempt, stall),
-            (LinkMessage::Request(attempt, request, _), Some(at)) => {
+            (LinkMessage::Request { attempt, request, .. }, Some(at)) => {
                 self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
             }
             (LinkMessage::Reply(attempt, reply), Some(at)) => {
                 self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
             }
-            (LinkMessage::Request(attempt, _, deadline), None)
+            (LinkMessage::Request { attempt, connect_deadline, .. }, None)
                 if is_lasting_fault || !self.connected.contains(&(attempt.client, attempt.node)) =>
             {
                 let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
                 self.queue.push(
-                    deadline.clamp(self.now, self.now + IDLE_TIMEOUT),
+                    connect_deadline.clamp(self.now, self.now + IDLE_TIMEOUT),
                     Event::Answer { attempt, outcome },
                 );
             }
-            (LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _), None) => {
+            (LinkMessage::Request { attempt, .. } | LinkMessage::Reply(attempt, _), None) => {
                 self.break_connection(attempt, IDLE_TIMEOUT)
             }
             (LinkMessage::Message(..), _) => unreachable!("messages between nodes are not sent again"),
@@ -82,7 +88,7 @@ impl<A: Application> World<A> {
     /// such a stream is lost.
     fn stall_time(&mut self, message: &LinkMessage) -> u64 {
         let attempt = match message {
-            LinkMessage::Request(attempt, request, _)
+            LinkMessage::Request { attempt, request, .. }
                 if matches!(request, Request::Propose(_)) || request.is_of_records() =>
             {
                 attempt
@@ -92,7 +98,7 @@ impl<A: Application> World<A> {
             {
                 attempt
             }
-            LinkMessage::Request(..) | LinkMessage::Reply(..) | LinkMessage::Message(..) => return 0,
+            LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::Message(..) => return 0,
         };
         let key = client_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
@@ -139,10 +145,9 @@ impl<A: Application> World<A> {
             process.announced = Some(attempt.sender);
         }
         self.connected.insert((attempt.client, node));
-        if !self.armed_faults.is_empty()
-            && request.is_export()
-            && self.trigger_targeted_faults(node, Transition::Backup, None)
-        {
+        let may_trigger_fault = !self.armed_faults.is_empty() && request.is_export();
+        let is_reply_lost = may_trigger_fault && self.trigger_targeted_faults(node, Transition::Backup, None);
+        if is_reply_lost {
             if let Some(process) = &mut self.host(node).process {
                 process.requests.remove(&id);
             }
@@ -168,7 +173,7 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
         } else {
-            self.transmit((attempt.node, CLIENT_HOST), LinkMessage::Reply(attempt, reply));
+            self.transmit(Path { from: attempt.node, to: CLIENT_HOST }, LinkMessage::Reply(attempt, reply));
         }
     }
 }

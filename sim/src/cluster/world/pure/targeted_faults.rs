@@ -20,7 +20,7 @@ fn transition_of(output: &Output) -> Option<Transition> {
         Output::Send { message, .. } => match message {
             Message::Announce { .. } | Message::Notice { .. } => Some(Transition::Join),
             Message::Raft(message) if message.body == Body::TimeoutNow => Some(Transition::HandOver),
-            // The messages about a state on disk are at index 0, and have their kind as the length.
+            // The messages about a state on disk are at index 0, and have their kind as the length. Kind 1 is a fetch.
             Message::Transfer(SnapshotMessage::Part { parcel, .. }) if parcel.at.index.value() == 0 => {
                 (parcel.length == 1).then_some(Transition::Fetch)
             }
@@ -44,7 +44,8 @@ impl<A: Application> World<A> {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
             // A step without a message has only its node to lose.
-            if self.trigger_targeted_faults(host, transition, None) {
+            let is_step_lost = self.trigger_targeted_faults(host, transition, None);
+            if is_step_lost {
                 self.cut_power_soon(host);
             }
             return false;
@@ -72,10 +73,12 @@ impl<A: Application> World<A> {
         for mut armed in core::mem::take(&mut self.armed_faults) {
             let window = &self.scenario.faults[armed.fault_index];
             let Fault::Strike { transition: awaited, step, victim } = window.fault else { continue };
-            if awaited != transition || armed.steps_passed < step {
-                if awaited == transition {
-                    armed.steps_passed += 1;
-                }
+            if awaited != transition {
+                self.armed_faults.push(armed);
+                continue;
+            }
+            if armed.steps_passed < step {
+                armed.steps_passed += 1;
                 self.armed_faults.push(armed);
                 continue;
             }
@@ -96,7 +99,7 @@ impl<A: Application> World<A> {
 
     fn cut_power_soon(&mut self, node: u64) {
         let at = self.now + self.random_delay(node, 0, 3);
-        let process = self.host(node).started;
-        self.queue.push(at, Event::Outage { node, process });
+        let process_number = self.host(node).started;
+        self.queue.push(at, Event::Outage { node, process_number });
     }
 }

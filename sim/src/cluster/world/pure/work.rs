@@ -55,15 +55,15 @@ impl<A: Application> World<A> {
         }
         let until = self.now + cost;
         let host = self.host(node);
-        let Some(process) = host.process.as_ref().map(|process| process.number) else { return };
+        let Some(process_number) = host.process_number() else { return };
         host.busy_until = until;
         host.waiting.get_or_insert_default();
-        self.queue.push(until, Event::WorkDone { node, process });
+        self.queue.push(until, Event::WorkDone { node, process_number });
     }
 
     /// Resumes a node after its work, unless it has started more work since.
-    pub(super) fn on_work_done(&mut self, node: u64, process: u64) {
-        if self.host(node).runs(process) {
+    pub(super) fn on_work_done(&mut self, node: u64, process_number: u64) {
+        if self.host(node).runs(process_number) {
             self.resume(node);
         }
     }

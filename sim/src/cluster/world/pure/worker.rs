@@ -1,6 +1,6 @@
-//! Programs of the pure world that send the calls of the application, one after the other.
+//! Workers of the pure world that send the calls of the application, one after the other.
 //!
-//! Every other program sends its commands in a session. Some sessions expire while it waits for a leader, or between two
+//! Every other worker sends its commands in a session. Some sessions expire while it waits for a leader, or between two
 //! attempts of one command. Without a session, a command whose answer is lost has an unknown outcome.
 
 use core::time::Duration;
@@ -13,7 +13,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 
 use super::World;
-use super::client_state::{PendingCall, Worker};
+use super::client_state::{NEVER, PendingCall, Worker};
 use crate::cluster::app::history::Outcome;
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::scenario::conditions::Traffic;
@@ -26,6 +26,9 @@ const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Longest time for which a program waits for an answer.
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+
+/// Set in the ID of a request that opens or renews a session.
+const OPENS_SESSION_BIT: u64 = 1;
 
 impl<M: Default> Worker<M> {
     pub(super) fn new(number: u64, rng: Stream, lifetime: Duration) -> Worker<M> {
@@ -40,10 +43,11 @@ impl<M> Worker<M> {
         self.pending_call.is_none()
     }
 
-    /// Returns the ID of the pending request. Its lowest bit is set if it opens or renews the session.
+    /// Returns the ID of the pending request: the number of its call, followed by [`OPENS_SESSION_BIT`].
     fn request(&self) -> u64 {
         let is_opening = self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening);
-        self.ticket.operation << 1 | u64::from(is_opening)
+        let call_bits = self.ticket.operation << 1;
+        if is_opening { call_bits | OPENS_SESSION_BIT } else { call_bits }
     }
 
     fn uses_sessions(&self) -> bool {
@@ -56,21 +60,23 @@ impl<M> Worker<M> {
     }
 
     /// Returns the request that sends a command, or opens or renews a session for it.
-    fn command(&mut self, has_session: bool, has_faults: bool) -> ClientInput {
+    fn command(&mut self, may_reuse_session: bool, has_faults: bool) -> ClientInput {
         let renews = has_faults && self.rng.chance(1, 8);
         let uses_sessions = self.uses_sessions();
-        let Some(PendingCall { call, is_opening, until, .. }) = &mut self.pending_call else {
+        let Some(PendingCall { call, is_opening, deadline, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
         };
         let command = self.ticket.wrap(call.bytes());
-        let until = *until;
-        let session = if has_session { self.session } else { None };
+        let until = *deadline;
+        let session = if may_reuse_session { self.session } else { None };
         *is_opening = uses_sessions && (session.is_none() || renews);
         let id = self.request();
         match session {
+            // An empty command only renews the session.
             Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
             Some(session) => ClientInput::Execute { id, session, command, until },
             None if uses_sessions => {
+                // Half of the workers with sessions use brief ones during the faults.
                 let is_brief = has_faults && self.ticket.client.is_multiple_of(4);
                 let lifetime = if is_brief { BRIEF_LIFETIME } else { self.lifetime };
                 ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
@@ -81,7 +87,7 @@ impl<M> Worker<M> {
 }
 
 impl<A: Application> World<A> {
-    /// Lets a program send its next call, or cancel the present one. Returns when it wants to be woken.
+    /// Lets a worker send its next call, or cancel the present one. Returns the time of its next timer.
     pub(super) fn run_worker(&mut self, index: usize, has_faults: bool, is_over: bool) -> u64 {
         let now = self.now;
         let at = self.instant();
@@ -93,8 +99,8 @@ impl<A: Application> World<A> {
             }
             client.machine.handle(at, ClientInput::Cancel { id: worker.request() });
             client.attempts.abandon(at);
-            let is_command = matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening;
-            let outcome = if is_command {
+            let may_be_executed = matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening;
+            let outcome = if may_be_executed {
                 Outcome::Unknown
             } else {
                 Outcome::Failed { reason: "the program did not want to wait".to_owned() }
@@ -102,11 +108,11 @@ impl<A: Application> World<A> {
             self.finish_call(index, outcome);
             return self.run_worker(index, has_faults, is_over);
         }
-        if let Some(until) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
-            worker.next_call_at = until * MILLISECOND;
+        if let Some(idle_until_millis) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
+            worker.next_call_at = idle_until_millis * MILLISECOND;
         }
         if is_over {
-            return u64::MAX;
+            return NEVER;
         }
         if now < worker.next_call_at {
             return worker.next_call_at;
@@ -123,9 +129,10 @@ impl<A: Application> World<A> {
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
         let cancels = has_faults && worker.rng.chance(1, 50);
-        let cancels_at = if cancels { now + worker.rng.between(1, 300) * MILLISECOND } else { u64::MAX };
+        let cancels_at = if cancels { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
         let until = at + Duration::from_millis(timeout_millis);
-        worker.pending_call = Some(PendingCall { call: call.clone(), is_opening: false, until, cancels_at });
+        worker.pending_call =
+            Some(PendingCall { call: call.clone(), is_opening: false, deadline: until, cancels_at });
         let input = match call {
             Call::Query(query) => {
                 ClientInput::Ask { id: worker.request(), request: Request::Query { query }, until }
@@ -133,8 +140,8 @@ impl<A: Application> World<A> {
             Call::Command(_) => {
                 // After the faults, the program does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
-                let until = session_state.and_then(|session_state| session_state.time().until());
-                let outlasts_call = until.is_some_and(|until| at + CALL_TIMEOUT_MAX < until);
+                let session_expiry = session_state.and_then(|session_state| session_state.time().until());
+                let outlasts_call = session_expiry.is_some_and(|expiry| at + CALL_TIMEOUT_MAX < expiry);
                 worker.command(outlasts_call || has_faults, has_faults)
             }
         };
@@ -150,13 +157,16 @@ impl<A: Application> World<A> {
         if worker.is_idle() || id != worker.request() {
             return;
         }
-        let is_opening = id & 1 == 1;
+        let is_opening = id & OPENS_SESSION_BIT != 0;
         let outcome = match result {
             Ok(reply) if is_opening => {
                 if let Reply::Opened { session } = reply {
                     worker.session = Some(session);
                 }
-                let input = worker.command(true, false);
+                // The command follows at once in this session, without a further renewal.
+                let may_reuse_session = true;
+                let has_faults = false;
+                let input = worker.command(may_reuse_session, has_faults);
                 return client.machine.handle(at, input);
             }
             Ok(Reply::Done { at, answer }) => Outcome::Done { index: at.index, answer },
@@ -167,7 +177,8 @@ impl<A: Application> World<A> {
                 if is_expired {
                     worker.session = None;
                 }
-                if !is_opening && (is_expired || matches!(error, ClientError::Unknown(_))) {
+                let is_outcome_unknown = is_expired || matches!(error, ClientError::Unknown(_));
+                if !is_opening && is_outcome_unknown {
                     Outcome::Unknown
                 } else {
                     Outcome::Failed { reason: error.to_string() }

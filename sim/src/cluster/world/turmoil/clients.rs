@@ -40,7 +40,10 @@ impl WorkloadEnvironment for ClientHost {
         let environment =
             self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default()).expect("a port is free");
         let config = ClientConfig {
-            addresses: only.map_or_else(|| self.addresses.clone(), |only| vec![only]),
+            addresses: match only {
+                Some(address) => vec![address],
+                None => self.addresses.clone(),
+            },
             timeout,
         };
         let client = Client::open(&environment, &self.renewals.credentials(holder), config)

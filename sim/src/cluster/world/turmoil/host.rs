@@ -64,7 +64,8 @@ pub(super) async fn run_node(
         let exit = hardware.pause_gate.guard(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
         let has_disk_fault = disk_faults.causes_errors();
-        match exit.unwrap_or_else(|exit| exit) {
+        let (Ok(exit) | Err(exit)) = exit;
+        match exit {
             Exit::ShutDown => reachable!(lock(&shared.site.marks), LeftGracefully),
             Exit::Removed => lock(&shared.roster).retire(host),
             Exit::Refused(refusal) if !has_disk_fault => {
@@ -79,8 +80,8 @@ pub(super) async fn run_node(
         if disk_faults.is_unreadable {
             lock(&shared.site.node_faults).count_effect(host, FaultKind::ReadErrors);
         }
-        hardware
-            .cut(Cut::Killed, shared.site.seed.stream("halt", process_key(host, *lock(&hardware.started))));
+        let stream_key = process_key(host, *lock(&hardware.started));
+        hardware.cut(Cut::Killed, shared.site.seed.stream("halt", stream_key));
         tokio::time::sleep(Duration::from_millis(rng.between(100, 1000))).await;
     }
     core::future::pending().await
@@ -153,7 +154,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let stop = Arc::new(Notify::new());
     *lock(&stop_signal) = Arc::downgrade(&stop);
     let renewal = shared.renewals.follow(holder, node.certificate_reloader().clone(), seed);
-    let embedder = (shared.site.shape.has_embedder && shared.app.coordinates())
+    let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
+    let embedder = has_embedder
         .then(|| Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, past));
     let drops_node =
         shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
@@ -210,7 +212,11 @@ fn open_machine(
     if opened.is_err() && database.image().is_empty() {
         checkers.on_database_replaced(node);
     }
-    let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
+    let machine = match opened {
+        Ok(machine) => machine,
+        Err(error) if database.may_fail => return Err(Exit::Failed(error)),
+        Err(error) => return Err(Exit::Refused(error)),
+    };
     // The survivor of a forced recovery has yet to repeat its calls.
     match Contents::of(&machine) {
         Some(_) if checkers.has_recovered_by_force() => checkers.exempt(Exemption::UncheckedCopy),
@@ -257,6 +263,7 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
             _ => return Exit::Refused(text),
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
+        // A halt is expected, unless the state machine or the database has failed without a fault.
         RaftNodeError::Driver(DriverError::Halted(halt))
             if database_may_fail
                 || !matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. }) => {}

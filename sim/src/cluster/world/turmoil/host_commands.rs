@@ -12,7 +12,7 @@ use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
 impl Run {
-    /// Takes what the programs have reported in the last tick, and shows them the next one.
+    /// Handles the events that the programs have reported in the last tick, and publishes the current state to them.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
         lock(&self.shared.site.checkers).set_time_without_ages(self.now * MILLISECOND);
         for event in self.shared.workload.take_events() {
@@ -55,6 +55,7 @@ impl Run {
         }
     }
 
+    /// Checks whether the process of a host runs. It holds its stop signal for as long as it does.
     fn is_running(&self, host: u64) -> bool {
         lock(&self.installation(host).stop).strong_count() > 0
     }

@@ -48,6 +48,7 @@ impl Neighbor {
             let is_calm = actor.phase() == Phase::Healed;
             let share = LIMITS.client_connections_max / 2;
             match actor.below(4) {
+                // More connections than one host may have.
                 0 => {
                     let served = self.burst(&valid, share + 5, &[Request::Status]).await;
                     if is_calm && served > share {
@@ -55,10 +56,14 @@ impl Neighbor {
                         actor.report(WorkloadEvent::Violated(Rule::Resources, what));
                     }
                 }
+                // Too many requests.
                 1 => _ = self.burst(&valid, 1, &vec![query(1); LIMITS.requests_max]).await,
+                // Too many bytes.
                 2 => _ = self.burst(&valid, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)]).await,
+                // The wrong certificates.
                 _ => {
-                    if self.burst(&self.invalid_credentials(&valid), 30, &[Request::Status]).await > 0 {
+                    let served = self.burst(&self.invalid_credentials(&valid), 30, &[Request::Status]).await;
+                    if served > 0 {
                         let what = "a node has answered a client of another CA or cluster".to_owned();
                         actor.report(WorkloadEvent::Violated(Rule::Access, what));
                     }
@@ -80,7 +85,7 @@ impl Neighbor {
         if self.actor.one_in(3) { issued } else { issued.trusting(valid) }
     }
 
-    /// Lets so many new clients each send all these requests to one node at once. Returns the number of replies.
+    /// Lets `client_count` new clients each send all these requests to one node at once. Returns the number of replies.
     async fn burst(&self, credentials: &Credentials, count: usize, requests: &[Request]) -> usize {
         let node = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
         let config = ClientConfig { addresses: vec![node.clone()], timeout: self.actor.millis(20, 1000) };
@@ -97,6 +102,6 @@ impl Neighbor {
                 calls.spawn(async move { client.request(&node, request).await.map(|_| client) });
             }
         }
-        calls.join_all().await.iter().flatten().count()
+        calls.join_all().await.iter().filter(|result| result.is_ok()).count()
     }
 }

@@ -100,11 +100,8 @@ impl Run {
 
     /// Replaces the disk of the initial member once all nodes are voters, so that a majority remains without it.
     pub(super) fn continue_operation(&mut self, sim: &mut Sim<'_>) {
-        let Some(window) =
-            self.operation.initial_member_fault.map(|fault_index| self.scenario.faults[fault_index].clone())
-        else {
-            return;
-        };
+        let Some(fault_index) = self.operation.initial_member_fault else { return };
+        let window = self.scenario.faults[fault_index].clone();
         let all = to_usize(self.scenario.shape.nodes);
         let can_spare = {
             let checkers = lock(&self.shared.site.checkers);
@@ -151,7 +148,9 @@ impl Run {
         let read = held.and_then(|held| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
-            Ok((disk.rows_not_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
+            let rows = disk.rows_not_from_log(binary, &held)?;
+            let durable = disk.read_all(&owner(node))?;
+            Ok((rows, held, durable))
         });
         match read {
             Ok((rows, held, durable)) => {

@@ -32,9 +32,11 @@ impl Run {
     /// Checks whether the run is over: a rule is broken, or the workload has ended and every node has caught up.
     pub(super) fn is_over(&mut self, sim: &mut Sim<'_>) -> bool {
         let has_failed = lock(&self.shared.site.checkers).has_failed();
-        if has_failed || self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL)
-        {
-            return has_failed;
+        if has_failed {
+            return true;
+        }
+        if self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL) {
+            return false;
         }
         let present = self.present();
         let is_idle = !sim.is_host_running("clients");

@@ -1,6 +1,6 @@
 //! Keeps what a run compares after its end: the flight recording of each process, and the final state of each node.
 //!
-//! A recording replays on a bare node, which shows that both worlds run the same one.
+//! A recording replays on a bare node, which shows that both worlds run the same state machine.
 
 use rivven_cluster::driver::Observer;
 use rivven_cluster::flight::{Reason, Ring};
@@ -27,7 +27,11 @@ impl Recorder {
     }
 
     fn end_recording(&mut self) {
-        lock(&self.shared.tapes).extend(self.ring.take().and_then(|mut ring| ring.take(Reason::Asked)));
+        if let Some(mut ring) = self.ring.take()
+            && let Some(tape) = ring.take(Reason::Asked)
+        {
+            lock(&self.shared.tapes).push(tape);
+        }
     }
 }
 
@@ -63,7 +67,8 @@ impl<S: StateMachine> Observer<S> for Recorder {
             && let Some(indexes) = node.indexes()
         {
             let mut states = lock(&self.shared.states);
-            if states.get(&self.node).is_none_or(|(applied, _)| *applied != indexes.applied) {
+            let is_recorded = states.get(&self.node).is_some_and(|(applied, _)| *applied == indexes.applied);
+            if !is_recorded {
                 states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));
             }
         }

@@ -18,10 +18,15 @@ use crate::cluster::world::identities::{Holder, authority, cluster, credentials}
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
 const RENEWAL_DELAY_MAX: u64 = 300;
 
+/// Numbers of the first [`authority`] of the cluster, and of the one that replaces it.
+const OLD_AUTHORITY: usize = 0;
+const NEW_AUTHORITY: usize = 1;
+
 /// The renewals of one run. Times are in milliseconds.
 #[derive(Clone, Copy)]
 pub(super) struct Renewals {
-    /// First all nodes and clients trust both authorities, then all get new certificates, and then none trusts the old one.
+    /// Times of the three steps that replace the authority: all holders trust both authorities, then all get
+    /// certificates of the new one, and then none trusts the old one.
     steps: Option<[u64; 3]>,
     /// Time between two certificates of a holder, each of which lasts twice as long.
     period: Option<u64>,
@@ -40,6 +45,7 @@ impl Renewals {
         // Among faults, connections break before and after each step. Without any, each call is checked.
         let begins = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
         let interval = (shape.faults_until / 4).max(if begins > 0 { 2000 } else { 0 });
+        // Holders renew their certificates after half of the lifetime.
         let period = u64::from(shape.certificate_seconds) / 2 * 1000;
         Renewals {
             steps: shape.renews_certificates.then(|| [1, 2, 3].map(|step| begins + step * interval)),
@@ -60,22 +66,24 @@ impl Renewals {
         let now = sim_millis();
         let issued_by = |issuer| match self.expiry(holder, now) {
             None => credentials(holder, issuer),
-            Some(expiry) => {
-                let expiry = UNIX_EPOCH
-                    + Duration::from_secs(
-                        WALL_ORIGIN_UNIX + WALL_START_SECONDS + expiry / 1000 + holder.certificate,
-                    );
+            Some(expiry_millis) => {
+                // The certificates of one principal differ in their expiry.
+                let unix_seconds =
+                    WALL_ORIGIN_UNIX + WALL_START_SECONDS + expiry_millis / 1000 + holder.certificate;
+                let expiry = UNIX_EPOCH + Duration::from_secs(unix_seconds);
                 authority(issuer).issue_named(holder.principal, cluster(), expiry).expect("a valid identity")
             }
         };
-        match self.steps.into_iter().flatten().filter(|at| *at <= now).count() {
-            0 => issued_by(0),
-            1 => issued_by(0).trusting(&credentials(holder, 1)),
-            2 => issued_by(1).trusting(&credentials(holder, 0)),
-            _ => issued_by(1),
+        let steps_done = self.steps.map_or(0, |times| times.iter().filter(|at| **at <= now).count());
+        match steps_done {
+            0 => issued_by(OLD_AUTHORITY),
+            1 => issued_by(OLD_AUTHORITY).trusting(&credentials(holder, NEW_AUTHORITY)),
+            2 => issued_by(NEW_AUTHORITY).trusting(&credentials(holder, OLD_AUTHORITY)),
+            _ => issued_by(NEW_AUTHORITY),
         }
     }
 
+    /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
         let period = self.period?;
         let regular = (now / period + 2) * period;
@@ -88,14 +96,26 @@ impl Renewals {
         Some(regular)
     }
 
+    /// Returns the first time after `now` at which any credentials change.
+    fn next_change_after(self, now: u64) -> Option<u64> {
+        let mut times = Vec::new();
+        if let Some(step_times) = self.steps {
+            times.extend(step_times);
+        }
+        if let Some(lapse) = self.lapse {
+            times.extend([lapse.expires_at, lapse.renews_at]);
+        }
+        if let Some(period) = self.period {
+            times.push((now / period + 1) * period);
+        }
+        times.into_iter().filter(|at| *at > now).min()
+    }
+
     /// Replaces the credentials a little after each time at which they change. Never returns.
     pub(super) async fn follow(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
         let delay = seed.stream("new certificates", 0).below(RENEWAL_DELAY_MAX);
         loop {
-            let regular = self.period.map(|period| (sim_millis() / period + 1) * period);
-            let lapse = self.lapse.into_iter().flat_map(|lapse| [lapse.expires_at, lapse.renews_at]);
-            let times = self.steps.into_iter().flatten().chain(lapse).chain(regular);
-            let Some(next) = times.filter(|at| *at > sim_millis()).min() else {
+            let Some(next) = self.next_change_after(sim_millis()) else {
                 return core::future::pending().await;
             };
             tokio::time::sleep(Duration::from_millis(next + delay - sim_millis())).await;

@@ -62,6 +62,7 @@ enum Change {
 /// A power loss that waits for a write.
 struct PendingCrash {
     fault_index: usize,
+    /// Time since which it waits, in milliseconds.
     since: u64,
 }
 
@@ -75,6 +76,7 @@ pub(super) struct Operation {
     pub(super) initial_member_fault: Option<usize>,
 }
 
+/// The state of a run. Times are in milliseconds.
 pub(super) struct Run {
     pub(super) scenario: Scenario,
     pub(super) shared: Shared,
@@ -85,6 +87,7 @@ pub(super) struct Run {
     pending_crash: SortedMap<u64, PendingCrash>,
     /// Nodes that restart soon, with the time of the restart.
     pub(super) pending_restarts: SortedMap<u64, u64>,
+    /// Old copies of disks, by the index of the fault that will put them back.
     images: SortedMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
@@ -93,6 +96,7 @@ pub(super) struct Run {
     /// Host whose node is shutting down on an operator's command.
     pub(super) stopping: Option<u64>,
     pub(super) now: u64,
+    /// Whether the linearizability search reached its step limit without a result.
     undecided: bool,
 }
 
@@ -106,7 +110,8 @@ impl Run {
         let renewals = Renewals::of(&shape);
         // A disk of atomic batches would not test the production store.
         let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
-        let hosts = (0..=shape.nodes).map(|_| Installation {
+        // The last one is the spare host.
+        let hosts = (1..=shape.nodes + 1).map(|_| Installation {
             hardware: Hardware::new(store),
             certificate: Arc::default(),
             stop: Arc::default(),
@@ -201,7 +206,7 @@ impl Run {
         checkers.compare_states(&lock(&self.shared.states));
     }
 
-    /// Ends the faults now that only a minority still has. They were planned to end at `until`.
+    /// Ends the faults that only a minority still has. They were planned to end at `until`.
     pub(super) fn heal_minority(&mut self, until: u64) {
         for window in self.scenario.faults.iter_mut().filter(|window| window.ends == until) {
             window.ends = self.now;
@@ -263,7 +268,8 @@ impl Run {
             Fault::OldDisk { node, .. } => {
                 self.crash(sim, *node, Cut::Killed);
                 let Some(image) = self.images.remove(&fault_index) else { return };
-                if lock(&self.hardware(*node).disk).replace(image) {
+                let has_changed = lock(&self.hardware(*node).disk).replace(image);
+                if has_changed {
                     lock(&self.shared.site.checkers).on_disk_reverted(*node);
                     self.count_effect(*node, kind);
                 }
@@ -271,7 +277,8 @@ impl Run {
             Fault::BitRot { node } => {
                 self.crash(sim, *node, Cut::Killed);
                 let mut random = self.shared.site.seed.stream("bit rot", window.id);
-                if lock(&self.hardware(*node).disk).rot(&mut random) > 0 {
+                let flip_count = lock(&self.hardware(*node).disk).rot(&mut random);
+                if flip_count > 0 {
                     lock(&self.shared.site.checkers).on_damage(*node);
                     self.count_effect(*node, kind);
                 }
@@ -286,7 +293,8 @@ impl Run {
             }
             Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * MILLISECOND, *ppm),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
-                self.hardware(*node).switch_disk_fault(&window.fault, true, self.scenario.seed);
+                let begins = true;
+                self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
                 let shift = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
@@ -316,7 +324,8 @@ impl Run {
             Fault::Pause { node } => self.hardware(*node).pause_gate.open(),
             Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * MILLISECOND, 0),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
-                self.hardware(*node).switch_disk_fault(&window.fault, false, self.scenario.seed);
+                let begins = false;
+                self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
                 lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = None);

@@ -17,6 +17,9 @@ use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::kit::trace::{Record, Trace};
 
+/// A timeout that no run reaches, in milliseconds: about 50 days.
+const NO_TIMEOUT_MILLIS: u64 = (1 << 32) - 1;
+
 /// One client.
 pub(super) struct Worker {
     pub(super) number: u64,
@@ -50,7 +53,7 @@ impl Worker {
             let call = self.app.call(&mut memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
             let cancels = self.actor.fails_one_in(50);
-            let timeout_millis = if cancels { rng.between(1, 300) } else { u64::from(u32::MAX) };
+            let timeout_millis = if cancels { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
             let called = carry_out(client, ticket, &call, &mut session, lifetime);
             let outcome = match (timeout(Duration::from_millis(timeout_millis), called).await, &call) {
                 (Ok(outcome), _) => outcome,
@@ -109,6 +112,7 @@ async fn carry_out(
     }
 }
 
+/// Proposes a command in a session, which it opens if necessary, so that the command is executed at most once.
 async fn propose_once(
     client: &Client,
     command: Bytes,
