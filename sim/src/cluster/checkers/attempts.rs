@@ -1,4 +1,4 @@
-//! (Ours, client) A client learns from each attempt: it avoids nodes that fail, and counts its lease from the last one.
+//! (Ours, client) A client learns from each attempt: it avoids nodes that fail, and counts its lease from the last attempt.
 //!
 //! A client that does not is still correct, but it overloads a troubled cluster, or gives up its locks too early.
 
@@ -13,8 +13,9 @@ use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
 
-/// Time for which a client avoids a node that has failed, and for which it ignores redirects to that node.
+/// Time for which a client avoids a node that has failed.
 const AVOID_FAILED_NODE: Duration = Duration::from_secs(5);
+/// Time for which it ignores redirects to that node.
 const IGNORE_REDIRECTS: Duration = Duration::from_secs(1);
 
 /// Follows the attempts of a client that has one request at a time.
@@ -25,22 +26,25 @@ pub struct Attempts {
     last_attempt: Option<Attempt>,
     /// Time at which each attempt of the present request was sent.
     sent_at: SortedMap<AttemptId, Instant>,
-    /// That time for the attempt that was answered last. After a silence, it can be an earlier one.
+    /// Time at which the last answered attempt was sent. A late response can belong to an earlier attempt than the last.
     answered_attempt_sent_at: Instant,
-    /// The redirect that the last attempt got: its time, and the node that it names.
-    redirect: Option<(Instant, PeerName)>,
+    /// The redirect that the last attempt got.
+    redirect: Option<Redirect>,
     /// Number of redirects in a row that were followed without a backoff.
     redirects_in_a_row: u64,
-    /// Time at which each node has certainly failed, and at which it may have.
+    /// Time at which each remote node last failed an attempt.
     failed_at: SortedMap<PeerName, Instant>,
+    /// Time at which an attempt on each node last failed or was abandoned.
     suspected_at: SortedMap<PeerName, Instant>,
     /// Whether the client prefers another node to its own.
     prefers_another: bool,
+    /// Time at which the local node last failed a query that it got only because it is local.
     local_failed_at: Option<Instant>,
     /// The session of the last command.
     session: Option<LogIndex>,
-    /// The lifetime of each session, and that of the last one that was requested.
+    /// The lifetime of each session.
     lifetimes: SortedMap<LogIndex, Duration>,
+    /// The lifetime in the last request to open a session.
     requested_lifetime: Duration,
 }
 
@@ -54,9 +58,15 @@ struct AttemptId {
 struct Attempt {
     id: AttemptId,
     to: PeerName,
+    /// Whether the client still waits for the response.
     is_open: bool,
     /// Whether it is a query that goes to the own node only because that is local.
     is_local_query: bool,
+}
+
+struct Redirect {
+    received_at: Instant,
+    target: PeerName,
 }
 
 impl From<(u64, u64)> for AttemptId {
@@ -75,10 +85,15 @@ impl Attempts {
     pub fn on_send(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
         let id = AttemptId::from(id);
         self.abandon(now);
-        let is_recent = |at: Option<&Instant>, time| at.is_some_and(|at| now < *at + time);
-        let hint = self.redirect.take().filter(|(at, _)| *at == now && id.attempt > 1).map(|(_, hint)| hint);
-        self.redirects_in_a_row = if hint.is_some() { self.redirects_in_a_row + 1 } else { 0 };
-        let has_choice = self
+        let is_recent = |at: Option<&Instant>, window| at.is_some_and(|at| now < *at + window);
+        let is_retry = id.attempt > 1;
+        // The target of the redirect that this attempt follows without a backoff.
+        let redirect_target = match self.redirect.take() {
+            Some(Redirect { received_at, target }) if is_retry && received_at == now => Some(target),
+            Some(_) | None => None,
+        };
+        self.redirects_in_a_row = if redirect_target.is_some() { self.redirects_in_a_row + 1 } else { 0 };
+        let is_last_node_healthy = self
             .last_attempt
             .as_ref()
             .is_some_and(|last| !is_recent(self.suspected_at.get(&last.to), AVOID_FAILED_NODE));
@@ -101,8 +116,8 @@ impl Attempts {
         }
         let description = if self.redirects_in_a_row > 1 {
             "follows one redirect after another without a pause"
-        } else if hint.as_ref() == Some(to)
-            && has_choice
+        } else if redirect_target.as_ref() == Some(to)
+            && is_last_node_healthy
             && is_recent(self.failed_at.get(to), IGNORE_REDIRECTS)
         {
             "follows a redirect to a node that has just failed"
@@ -116,7 +131,9 @@ impl Attempts {
 
     /// Records that the client no longer waits for its last attempt, if that is still open.
     pub fn abandon(&mut self, now: Instant) {
-        if let Some(last) = self.last_attempt.as_mut().filter(|last| last.is_open) {
+        if let Some(last) = &mut self.last_attempt
+            && last.is_open
+        {
             last.is_open = false;
             self.prefers_another = false;
             self.suspected_at.insert(last.to.clone(), now);
@@ -126,11 +143,13 @@ impl Attempts {
     /// Records the outcome of an attempt, before the client handles it.
     pub fn on_response(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
         let id = AttemptId::from(id);
-        self.answered_attempt_sent_at =
-            self.sent_at.get(&id).copied().unwrap_or(self.answered_attempt_sent_at);
-        let Some(last) = self.last_attempt.as_mut().filter(|last| last.is_open && last.id == id) else {
+        if let Some(sent_at) = self.sent_at.get(&id) {
+            self.answered_attempt_sent_at = *sent_at;
+        }
+        let Some(last) = &mut self.last_attempt else { return };
+        if !last.is_open || last.id != id {
             return;
-        };
+        }
         last.is_open = false;
         let has_failed = matches!(outcome, Err(_) | Ok(Reply::Unknown));
         let is_local = self.local_node.as_ref() == Some(&last.to);
@@ -142,8 +161,8 @@ impl Attempts {
         } else {
             self.failed_at.remove(&last.to);
         }
-        if let Ok(Reply::Rejected(Rejection::NotLeader { address: Some(hint), .. })) = outcome {
-            self.redirect = Some((now, hint.clone()));
+        if let Ok(Reply::Rejected(Rejection::NotLeader { address: Some(leader), .. })) = outcome {
+            self.redirect = Some(Redirect { received_at: now, target: leader.clone() });
         }
         let is_served = !has_failed && !matches!(outcome, Ok(Reply::Rejected(_)));
         if !last.is_local_query {

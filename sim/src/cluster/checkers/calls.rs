@@ -7,7 +7,7 @@ use rivven_cluster::primitives::{saturating_u64, to_u64};
 
 use super::liveness::{Liveness, lacks_session, required_calls};
 use super::service::{CallReport, Needs, Service};
-use super::{Checkers, Exemption, Rule, broken};
+use super::{Checkers, Exemption, Leadership, Rule, broken};
 use crate::cluster::app::history::History;
 use crate::cluster::scenario::shape::Shape;
 
@@ -46,10 +46,12 @@ impl Checkers {
         if let Some(exemption) = self.service.exemption(&report.needs, began) {
             return self.exempt(exemption);
         }
-        let Service { faulty: sick, stopped, .. } = &self.service;
-        let faulty: Vec<u64> = sick.iter().chain(stopped).copied().collect();
-        let mut description =
-            format!("from {began:?} to {:?}, with only the nodes {faulty:?} out, {failure}", self.now);
+        let Service { faulty, stopped, .. } = &self.service;
+        let unavailable_nodes: Vec<u64> = faulty.iter().chain(stopped).copied().collect();
+        let mut description = format!(
+            "from {began:?} to {:?}, with only the nodes {unavailable_nodes:?} out, {failure}",
+            self.now
+        );
         if let Needs::Topic(name) | Needs::Commit(name) | Needs::SteadyLeaders(name) = &report.needs
             && let Some((id, topic)) = self.copies.metadata().and_then(|metadata| metadata.topic_named(name))
         {
@@ -114,9 +116,10 @@ impl Checkers {
     /// refusal advises to empty the data directory.
     pub fn stuck_initial_members(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
-        let exists =
-            self.latest_leader.node != 0 || (1..=shape.initial_members()).any(|node| self.is_member(node));
-        if now < shape.faults_until + BOOTSTRAP_MILLIS || exists {
+        let has_had_leader = self.latest_leader != Leadership::default();
+        let cluster_exists = has_had_leader || (1..=shape.initial_members()).any(|node| self.is_member(node));
+        let is_overdue = now >= shape.faults_until + BOOTSTRAP_MILLIS;
+        if !is_overdue || cluster_exists {
             return Vec::new();
         }
         let stuck: Vec<u64> =

@@ -29,7 +29,8 @@ impl Checkers {
         let description = format!("a backup has {topics:?}");
         let Some(current) = self.copies.metadata().map(Topics::of) else { return };
         let holds = Arc::new(move |state: &State| {
-            let mut ids = topics.ids().chain(state.topics.ids().filter(|id| current.get(*id).is_some()));
+            let undeleted_ids = state.topics.ids().filter(|id| current.get(*id).is_some());
+            let mut ids = topics.ids().chain(undeleted_ids);
             Some(ids.all(|id| topics.get(id) == state.topics.get(id)))
         });
         self.on_claim(Claim { when: When::At(restored.last), description, holds });

@@ -46,40 +46,60 @@ struct LeaderIdlePeriod {
     until: Duration,
 }
 
+impl LeaderIdlePeriod {
+    fn duration(self) -> Duration {
+        self.until - self.since
+    }
+}
+
 /// The time in which a follower has had a leader, but no new entry.
 #[derive(Clone, Copy, Default)]
 struct FollowerIdlePeriod {
     /// Index of the last entry with a time, and when the follower wrote it.
     since: Option<EntryTime>,
-    /// Arrival of the heartbeat that it has not answered yet, and of the last one that it has.
+    /// Arrival of the heartbeat that it has not answered yet.
     heartbeat_at: Option<Duration>,
+    /// Arrival of the last heartbeat that it has answered.
     answered_heartbeat_at: Duration,
     until: Duration,
     /// Index of its last snapshot.
     snapshot_index: LogIndex,
 }
 
+/// The time that a new leader must add to the cluster time of an entry, because it has had a leader since.
+struct OwedTime {
+    after_index: LogIndex,
+    duration: Duration,
+}
+
+/// How far the cluster time of an entry is behind real time.
+#[derive(Clone, Copy)]
+struct EntryLag {
+    index: LogIndex,
+    lag: Duration,
+}
+
 /// Remembers when the leaders appended their entries.
 #[derive(Default)]
 pub struct ClusterTime {
-    /// The same interval as [`HEARTBEAT_GAP_MAX`], for the timeouts of this cluster.
+    /// Longest interval between two heartbeats within which no follower of this cluster gives up its leader.
     heartbeat_gap_max: Duration,
     /// Simulated time at which the log of the leader of a term first reached an index.
     appended_at: SortedMap<(Term, LogIndex), Duration>,
     /// Cluster time after the last committed entry.
     time: Duration,
-    /// The entry whose cluster time is furthest behind real time, and by how much.
-    most_lagging: Option<(LogIndex, Duration)>,
+    /// The entry whose cluster time is furthest behind real time.
+    most_lagging: Option<EntryLag>,
     followers: SortedMap<u64, FollowerIdlePeriod>,
-    /// Time that the leader of each term must add to that of the last entry, whose index is given, too.
-    owed_time: SortedMap<Term, (LogIndex, Duration)>,
+    /// Time that the leader of each term must add to that of the last entry.
+    owed_time: SortedMap<Term, OwedTime>,
     /// Index and time of the last committed entry that has a time.
     last: EntryTime,
     /// Simulated time at which that entry was appended.
     last_appended_at: Duration,
-    /// Time at which the slowest entry was appended.
+    /// Simulated time at which the `most_lagging` entry was appended.
     most_lagging_appended_at: Duration,
-    /// Simulated time since which the clocks of the nodes have measured what the last verdict is about.
+    /// Start of the period of simulated time that the last verdict covers. A clock fault in it excuses a violation.
     pub(super) measured_since: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
@@ -102,12 +122,12 @@ impl ClusterTime {
     /// Records the last index of a leader after a step.
     pub fn on_leader_step(&mut self, term: Term, last: LogIndex, now: Duration) {
         self.appended_at.entry((term, last)).or_insert(now);
-        let LeaderIdlePeriod { since, until, .. } = self.leader_idle;
-        let continues =
-            (self.leader_idle.term, self.leader_idle.last) == (term, last) && now <= until + STEP_GAP_MAX;
-        self.leader_idle =
-            LeaderIdlePeriod { term, last, since: if continues { since } else { now }, until: now };
-        if now - self.leader_idle.since > self.longest_leader_idle.until - self.longest_leader_idle.since {
+        let previous = self.leader_idle;
+        let is_still_idle =
+            previous.term == term && previous.last == last && now <= previous.until + STEP_GAP_MAX;
+        let since = if is_still_idle { previous.since } else { now };
+        self.leader_idle = LeaderIdlePeriod { term, last, since, until: now };
+        if self.leader_idle.duration() > self.longest_leader_idle.duration() {
             self.longest_leader_idle = self.leader_idle;
         }
     }
@@ -133,11 +153,13 @@ impl ClusterTime {
         let idle = self.followers.entry(node).or_default();
         match output {
             Output::Write(batch) if !batch.entries.is_empty() => {
-                let last = batch
-                    .entries
-                    .last()
-                    .filter(|last| last.command().and_then(|entry| time_in(entry)).is_some());
-                idle.since = last.map(|last| EntryTime { index: last.at.index, time: now });
+                idle.since = None;
+                if let Some(last_entry) = batch.entries.last()
+                    && let Some(command) = last_entry.command()
+                    && time_in(command).is_some()
+                {
+                    idle.since = Some(EntryTime { index: last_entry.at.index, time: now });
+                }
             }
             Output::SaveSnapshot(snapshot) => idle.snapshot_index = snapshot.at.index,
             Output::Send {
@@ -145,17 +167,17 @@ impl ClusterTime {
                 ..
             } => {
                 let Some(heartbeat_at) = idle.heartbeat_at.take() else { return };
-                let before = core::mem::replace(&mut idle.answered_heartbeat_at, heartbeat_at);
-                if heartbeat_at <= before + self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX) {
-                    idle.until = before;
+                let previous_heartbeat_at = core::mem::replace(&mut idle.answered_heartbeat_at, heartbeat_at);
+                if heartbeat_at <= previous_heartbeat_at + self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX) {
+                    idle.until = previous_heartbeat_at;
                 }
             }
             Output::Event(Event::Standing(soft_state)) if soft_state.role == Role::Leader => {
                 if let Some(since) = idle.since.take()
                     && since.index > idle.snapshot_index
                 {
-                    self.owed_time
-                        .insert(soft_state.term, (since.index, idle.until.saturating_sub(since.time)));
+                    let duration = idle.until.saturating_sub(since.time);
+                    self.owed_time.insert(soft_state.term, OwedTime { after_index: since.index, duration });
                 } else {
                     self.owed_time.remove(&soft_state.term);
                 }
@@ -173,54 +195,68 @@ impl ClusterTime {
     pub fn on_commit(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
-        self.time = self.time.max(time.elapsed());
-        let EntryTime { index, time: before } = self.last;
-        self.last = EntryTime { index: at.index, time: time.elapsed() };
-        let appended = self.appended_at.range((at.term, at.index)..).next();
-        let appended = appended.filter(|((term, _), _)| *term == at.term).map(|(_, appended)| *appended);
+        let entry_time = time.elapsed();
+        self.time = self.time.max(entry_time);
+        let previous = core::mem::replace(&mut self.last, EntryTime { index: at.index, time: entry_time });
+        let appended_at = self.append_time(at);
         self.measured_since = self.last_appended_at;
-        self.last_appended_at = appended.unwrap_or(self.last_appended_at);
-        let lag = appended.map(|appended| appended.saturating_sub(self.time));
-        let LeaderIdlePeriod { last, since, until, .. } = core::mem::take(&mut self.longest_leader_idle);
-        if self.has_deadline
-            && (index..at.index).contains(&last)
-            && time.elapsed() + LOST_MAX < before + (until - since)
+        self.last_appended_at = appended_at.unwrap_or(self.last_appended_at);
+
+        let idle = core::mem::take(&mut self.longest_leader_idle);
+        let was_idle_in_between = (previous.index..at.index).contains(&idle.last);
+        if self.has_deadline && was_idle_in_between && entry_time + LOST_MAX < previous.time + idle.duration()
         {
             let description = format!(
-                "cluster time has lost the {:?} in which a leader was idle at index {last}",
-                until - since
+                "cluster time has lost the {:?} in which a leader was idle at index {}",
+                idle.duration(),
+                idle.last
             );
             return broken(Rule::Leases, description);
         }
-        self.has_deadline |= level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION);
-        let owed = self.owed_time.remove(&at.term);
-        if let Some((after, owed)) = owed
-            && after == index
-            && time.elapsed() + ROUNDING < before + owed
+        if level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION) {
+            self.has_deadline = true;
+        }
+
+        if let Some(owed) = self.owed_time.remove(&at.term)
+            && owed.after_index == previous.index
+            && entry_time + ROUNDING < previous.time + owed.duration
         {
             let description = format!(
-                "the leader of term {} drops {owed:?} of cluster time in which there was a leader",
-                at.term
+                "the leader of term {} drops {:?} of cluster time in which there was a leader",
+                at.term, owed.duration
             );
             return broken(Rule::Leases, description);
         }
-        let Some(lag) = lag else { return Ok(()) };
+
+        let Some(appended_at) = appended_at else { return Ok(()) };
+        self.check_no_gain(EntryLag { index: at.index, lag: appended_at.saturating_sub(self.time) })
+    }
+
+    /// Returns the simulated time at which the leader appended an entry, if that was observed.
+    fn append_time(&self, at: Position) -> Option<Duration> {
+        let ((term, _), appended_at) = self.appended_at.range((at.term, at.index)..).next()?;
+        (*term == at.term).then_some(*appended_at)
+    }
+
+    /// Checks that the entry that was just committed lags behind real time at least as much as any earlier entry.
+    fn check_no_gain(&mut self, entry: EntryLag) -> Verdict {
         match self.most_lagging {
-            Some((index, lag_max)) if lag + ROUNDING < lag_max => {
+            Some(earlier) if entry.lag + ROUNDING < earlier.lag => {
                 let description = format!(
-                    "from index {index} to {}, cluster time has gained {:?} on real time",
-                    at.index,
-                    lag_max - lag
+                    "from index {} to {}, cluster time has gained {:?} on real time",
+                    earlier.index,
+                    entry.index,
+                    earlier.lag - entry.lag
                 );
                 self.measured_since = self.most_lagging_appended_at;
                 // If a wrong clock excuses this gain, the later entries count from here.
-                self.most_lagging = Some((at.index, lag));
+                self.most_lagging = Some(entry);
                 self.most_lagging_appended_at = self.last_appended_at;
                 return broken(Rule::Leases, description);
             }
-            Some((_, lag_max)) if lag <= lag_max => {}
+            Some(earlier) if entry.lag <= earlier.lag => {}
             Some(_) | None => {
-                self.most_lagging = Some((at.index, lag));
+                self.most_lagging = Some(entry);
                 self.most_lagging_appended_at = self.last_appended_at;
             }
         }

@@ -25,7 +25,7 @@ pub struct Committed {
     log: SortedMap<LogIndex, (Prefix, Term)>,
     /// Index up to which the commits of each node were checked.
     checked_until: SortedMap<u64, LogIndex>,
-    /// Learners that were demoted from voters, and whether each was suspended since.
+    /// Learners that were demoted from voters. The value is whether the learner was suspended since.
     demoted: SortedMap<NodeId, bool>,
     /// Entries that were committed since the last call of [`Committed::take_new_commits`].
     new_commits: Vec<Position>,
@@ -34,22 +34,22 @@ pub struct Committed {
 impl Committed {
     /// Creates the checker of a cluster with this number of initial members, in which nothing is committed.
     pub fn new(founders: u64) -> Committed {
-        let founders = (1..=founders).filter_map(NodeId::new);
-        let members = SortedMap::from([(BIRTH.index, Membership::of_voters(founders))]);
+        let initial_voters = (1..=founders).filter_map(NodeId::new);
+        let members = SortedMap::from([(BIRTH.index, Membership::of_voters(initial_voters))]);
         Committed { members, ..Committed::default() }
     }
 
     /// Records that the cluster continues with one node, whose disk holds this state.
     pub fn on_recovery(&mut self, durable: &Durable) {
-        let members = durable.snapshot.as_ref().map(|snapshot| snapshot.membership.clone());
-        let members = SortedMap::from([(BIRTH.index, members.unwrap_or_default())]);
+        let membership = durable.snapshot.as_ref().map(|snapshot| snapshot.membership.clone());
+        let members = SortedMap::from([(BIRTH.index, membership.unwrap_or_default())]);
         *self = Committed { members, ..Committed::default() };
     }
 
     /// Returns the last index up to which a log, given by its prefixes, equals the committed log.
     pub fn common_prefix_end(&self, log: &[(LogIndex, Prefix)]) -> LogIndex {
-        let mut shared = log.iter().rev().filter(|(index, prefix)| self.prefix(*index) == Some(*prefix));
-        shared.next().map(|(index, _)| *index).unwrap_or_default()
+        let last_common = log.iter().rfind(|(index, prefix)| self.prefix(*index) == Some(*prefix));
+        last_common.map(|(index, _)| *index).unwrap_or_default()
     }
 
     /// Returns the entries that were committed since the last call, in order.
@@ -130,6 +130,7 @@ impl Committed {
         Ok(())
     }
 
+    /// Checks that a quorum of a membership that may commit the entry has it on disk.
     fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, promises: &DurablePromise) -> bool {
         // Other entries may also be committed by the previous membership, until the leader has applied the change.
         let memberships = if logs.change(at).is_some() { 1 } else { 2 };
@@ -156,11 +157,10 @@ impl Committed {
 
     /// Checks that `node`, which has rewritten its log from `first` on, still has all entries that it committed.
     pub fn check_rewrite(&self, node: u64, first: LogIndex, logs: &LogMatching) -> Verdict {
-        let Some(checked_until) =
-            self.checked_until.get(&node).filter(|checked_until| first <= **checked_until)
-        else {
+        let Some(checked_until) = self.checked_until.get(&node) else { return Ok(()) };
+        if first > *checked_until {
             return Ok(());
-        };
+        }
         for (index, (expected, _)) in self.log.range(first..=*checked_until) {
             if logs.prefix(node, *index) != Some(*expected) {
                 let description = format!("node {node} has committed index {index}, and replaces it");
@@ -177,8 +177,7 @@ impl Committed {
 
     /// Returns the last index that was certainly committed in a term before `term`.
     pub fn last_before(&self, term: Term) -> Option<LogIndex> {
-        let mut newest = self.log.iter().rev();
-        newest.find(|(_, (_, committed_in))| *committed_in < term).map(|(index, _)| *index)
+        self.log.iter().rfind(|(_, (_, committed_in))| *committed_in < term).map(|(index, _)| *index)
     }
 }
 

@@ -22,8 +22,9 @@ const ENTRY_OVERHEAD: u64 = 200;
 /// Remembers the lengths of the committed entries, and the snapshots of each node.
 #[derive(Default)]
 pub struct Compaction {
-    /// Bytes of entries that may stay behind a smaller snapshot; `None` if that is not known.
+    /// Bytes of entries that a node may keep behind a snapshot that is smaller than this; `None` if that is not known.
     retained_bytes: Option<u64>,
+    /// Length of the command in each committed entry.
     lengths: SortedMap<LogIndex, u64>,
     nodes: SortedMap<u64, Log>,
 }
@@ -131,8 +132,8 @@ impl Compaction {
         let end = log.snapshot_index;
         let bytes_max = retained_bytes.max(log.snapshot_bytes);
         let bytes = |range: RangeInclusive<LogIndex>| {
-            let known = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
-            known.map(|(_, length)| length).sum::<u64>()
+            let lengths = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
+            lengths.map(|(_, length)| length).sum::<u64>()
         };
         let kept_bytes = bytes(first..=end);
         if kept_bytes > bytes_max {
@@ -143,7 +144,8 @@ impl Compaction {
         let is_known = self.lengths.last_key_value().is_some_and(|(last, _)| *last >= end);
         for (follower, Transfer { snapshot_index: at, acknowledged_at }) in &log.transfers {
             let is_active = acknowledged_at.is_some_and(|acknowledged| now <= acknowledged + PROGRESS_WINDOW);
-            let needed = bytes(at.next()..=end) + end.value().saturating_sub(at.value()) * ENTRY_OVERHEAD;
+            let needed_entry_count = end.value().saturating_sub(at.value());
+            let needed = bytes(at.next()..=end) + needed_entry_count * ENTRY_OVERHEAD;
             let drops_needed_entries = (before..first).contains(&at.next()) && needed <= bytes_max;
             if is_known && is_active && drops_needed_entries {
                 let description = format!(

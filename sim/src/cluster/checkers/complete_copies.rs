@@ -74,7 +74,7 @@ impl CompleteCopies {
         }
     }
 
-    /// Records a snapshot that is on some disk. Continues there if an entry is missing.
+    /// Records a snapshot that is on some disk. The checker continues from it if an entry is missing.
     pub fn on_snapshot_saved(&mut self, snapshot: &Snapshot) {
         if !self.is_behind || snapshot.at.index <= self.applied {
             return;
@@ -118,7 +118,7 @@ impl CompleteCopies {
 
     /// Returns the metadata after all committed entries, unless the checker has missed one.
     pub fn metadata(&self) -> Option<&Metadata> {
-        (!self.is_behind).then(|| self.state.metadata())
+        if self.is_behind { None } else { Some(self.state.metadata()) }
     }
 
     /// Returns the feature level of the cluster after the last entry that was applied here.
@@ -171,11 +171,11 @@ impl CompleteCopies {
                 self.record_partition(id);
             }
             let (Delta::Topic(topic) | Delta::TopicGone(topic)) = delta else { continue };
-            let count = self.state.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
-            let before = self.partitions.range(PartitionId { topic, number: 0 }..);
-            let before = before.take_while(|(id, _)| id.topic == topic).count();
-            let numbers = (0..).take(count.max(before));
-            for number in numbers {
+            let partition_count =
+                self.state.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
+            let tracked_partitions = self.partitions.range(PartitionId { topic, number: 0 }..);
+            let previous_count = tracked_partitions.take_while(|(id, _)| id.topic == topic).count();
+            for number in (0..).take(partition_count.max(previous_count)) {
                 self.record_partition(PartitionId { topic, number });
             }
         }
@@ -186,6 +186,7 @@ impl CompleteCopies {
         self.active.drain(..excess);
     }
 
+    /// Updates the history of a partition from the current metadata.
     fn record_partition(&mut self, id: PartitionId) {
         let metadata = self.state.metadata();
         let Some(record) = metadata.partition(id) else {
@@ -193,9 +194,9 @@ impl CompleteCopies {
             return;
         };
         let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
-        match self.partitions.get_mut(&id).filter(|known| known.record == *record) {
-            Some(known) => known.min_in_sync = known.min_in_sync.min(min_in_sync),
-            None => {
+        match self.partitions.get_mut(&id) {
+            Some(known) if known.record == *record => known.min_in_sync = known.min_in_sync.min(min_in_sync),
+            Some(_) | None => {
                 let known = PartitionHistory { record: record.clone(), since: self.commands, min_in_sync };
                 self.partitions.insert(id, known);
             }
@@ -206,11 +207,13 @@ impl CompleteCopies {
     fn check_reassignment(&self, at: Position, command: &Command) -> Verdict {
         let Some((id, epoch)) = reassigned_partition(command) else { return Ok(()) };
         let Some(after) = self.state.metadata().partition(id) else { return Ok(()) };
-        let Some(before) = self.partitions.get(&id).filter(|known| known.record.epoch == epoch) else {
+        let Some(before) = self.partitions.get(&id) else { return Ok(()) };
+        if before.record.epoch != epoch {
             return Ok(());
-        };
-        let states = to_usize(self.commands - before.since + 1);
-        if self.active.iter().rev().take(states).any(|active| before.keeps_enough(active, &after.replicas)) {
+        }
+        let commands_since_change = to_usize(self.commands - before.since + 1);
+        let mut active_sets = self.active.iter().rev().take(commands_since_change);
+        if active_sets.any(|active| before.keeps_enough(active, &after.replicas)) {
             return Ok(());
         }
         let record = &before.record;
@@ -226,7 +229,8 @@ impl PartitionHistory {
         let Partition { in_sync, eligible, .. } = &self.record;
         let complete = || in_sync.iter().chain(eligible).filter(|node| active.contains(node));
         let remaining = complete().filter(|node| replicas.contains(node)).count();
-        remaining >= self.min_in_sync.min(self.record.replicas.len()).min(complete().count())
+        let required_count = self.min_in_sync.min(self.record.replicas.len()).min(complete().count());
+        remaining >= required_count
     }
 }
 

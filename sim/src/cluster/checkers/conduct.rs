@@ -12,7 +12,7 @@ use super::{Checkers, Exemption, Rule};
 use crate::cluster::app::recorded::Recorded;
 
 impl Checkers {
-    /// Checks an output of `node`, unless it runs an earlier release.
+    /// Checks an output of `node`. Most of these checks skip a node that runs an earlier release.
     pub(super) fn check_conduct(&mut self, node: u64, output: &Output) {
         if self.service.is_slow(node) && self.access.denies_records_by_suspension(node, output) {
             self.service.on_slow_denial(self.now);
@@ -72,17 +72,18 @@ impl Checkers {
         self.is_full.insert(node, machine.accepts_only_deletions());
         let lease = machine.read_lease(local).zip(machine.membership());
         self.count_if(Rule::ReadLeases, lease.is_some());
-        let leadership =
-            machine.standing().filter(|soft_state| soft_state.role == Role::Leader).zip(machine.membership());
         let is_following = || {
-            let mut replicas = machine.replicas().into_iter().flat_map(|replicas| replicas.iter());
-            machine.accepts_only_deletions() && replicas.any(|(_, replica)| replica.fetch().is_some())
+            let Some(replicas) = machine.replicas() else { return false };
+            machine.accepts_only_deletions() && replicas.iter().any(|(_, replica)| replica.fetch().is_some())
         };
         let verdicts = [
             self.links.check_fetching(node, is_following),
-            leadership.map_or(Ok(()), |(soft_state, members)| {
-                self.disruption.check_leader(node, soft_state.term, members)
-            }),
+            match (machine.standing(), machine.membership()) {
+                (Some(soft_state), Some(members)) if soft_state.role == Role::Leader => {
+                    self.disruption.check_leader(node, soft_state.term, members)
+                }
+                (_, _) => Ok(()),
+            },
             self.read_leases.check_lease(node, lease, self.now.saturating_sub(self.vote_promise)),
             self.steps.on_step_end(node, machine, local),
             self.machines.on_step_end(node, machine, local),
@@ -96,6 +97,7 @@ impl Checkers {
             self.record_verdict(verdict);
         }
         let applied = machine.indexes().map(|indexes| indexes.applied).unwrap_or_default();
-        self.links.on_step_end(node, applied, machine.deadline().is_some_and(|deadline| deadline <= local));
+        let has_more_work = machine.deadline().is_some_and(|deadline| deadline <= local);
+        self.links.on_step_end(node, applied, has_more_work);
     }
 }

@@ -29,17 +29,24 @@ pub struct Controller {
     disks: SortedMap<NodeId, Token>,
     /// Epoch in which each node was last unfenced.
     epochs: SortedMap<NodeId, NodeEpoch>,
+    /// The last committed commands that the controller has proposed.
     recent: VecDeque<(Position, Command)>,
-    /// Changes of the active plan whose partitions nothing has touched yet, and in whose way no node has been.
+    /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node has blocked.
     untouched: SortedMap<PartitionId, Change>,
-    /// The source and the target of each copy in progress.
-    copies: SortedMap<PartitionId, Vec<(Option<NodeId>, NodeId)>>,
+    /// The copies that reassignments are making.
+    copies: SortedMap<PartitionId, Vec<ReplicaCopy>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
     /// Nodes that were removed, or whose disks were ever short of space. A plan leaves out the copies to them.
     pub(super) unsuitable: BTreeSet<u64>,
-    /// Members that are suspended now. The same holds for them.
+    /// Members that are suspended now. A plan leaves out the copies to them, too.
     pub(super) suspended: BTreeSet<NodeId>,
+}
+
+/// A new replica that is being copied from the leader of its partition, if there is one.
+struct ReplicaCopy {
+    source: Option<NodeId>,
+    target: NodeId,
 }
 
 impl Controller {
@@ -59,14 +66,18 @@ impl Controller {
 
     /// Checks that a node that returns with another disk is not eligible to lead (KIP-966).
     fn check_registration(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
-        let (Command::RegisterNode(new), Ok(_)) = (&ordered.command, &ordered.answer) else { return Ok(()) };
-        let node = new.node;
-        let before = self.disks.insert(new.node, new.token);
+        let Command::RegisterNode(registration) = &ordered.command else { return Ok(()) };
+        if ordered.answer.is_err() {
+            return Ok(());
+        }
+        let node = registration.node;
+        let previous_token = self.disks.insert(node, registration.token);
+        let has_new_disk = previous_token.is_some_and(|token| token != registration.token);
         let is_eligible = |id: &PartitionId| {
             metadata.partition(*id).is_some_and(|partition| partition.eligible.contains(&node))
         };
         if let Some(id) = metadata.partitions_of(node).find(is_eligible)
-            && before.is_some_and(|disk| disk != new.token)
+            && has_new_disk
         {
             return broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"));
         }
@@ -76,7 +87,7 @@ impl Controller {
     /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
     /// restarted (KIP-903). The proposal is applied to a copy of the metadata, since a run rarely delays one for so long.
     fn check_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
-        let stale_epoch = match (&ordered.command, &ordered.answer) {
+        let stale_registration = match (&ordered.command, &ordered.answer) {
             (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
             (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
                 match self.epochs.insert(*node, *epoch) {
@@ -86,51 +97,41 @@ impl Controller {
             }
             (_, _) => None,
         };
-        let Some((node, epoch)) = stale_epoch else { return Ok(()) };
-        let proposal = metadata.partitions_of(node).find_map(|partition| {
-            let record = metadata.partition(partition).filter(|record| !record.in_sync.contains(&node))?;
-            let leader = record.leader?;
-            let node_epoch = metadata.node(leader)?.epoch;
-            let in_sync = vec![(leader, node_epoch), (node, epoch)];
-            let leader_epoch = record.leader_epoch;
-            let epoch = record.epoch;
-            Some(Alteration {
-                partition,
-                leader,
-                node_epoch,
-                leader_epoch,
-                epoch,
-                in_sync,
-                is_recovered: true,
-                voids_earlier: false,
-            })
-        });
-        let is_accepted =
-            |command: &Command| metadata.clone().apply(ordered.at.index.next(), command).0.is_ok();
-        match proposal.map(Command::AlterPartition).filter(is_accepted) {
-            None => Ok(()),
-            Some(late) => {
-                broken(Rule::Metadata, format!("after {:?}, {late:?} is accepted", ordered.command))
-            }
+        let Some((node, stale_epoch)) = stale_registration else { return Ok(()) };
+        let alteration = metadata
+            .partitions_of(node)
+            .find_map(|partition| isr_expansion(metadata, partition, node, stale_epoch));
+        let Some(alteration) = alteration else { return Ok(()) };
+        let late_proposal = Command::AlterPartition(alteration);
+        let (answer, _) = metadata.clone().apply(ordered.at.index.next(), &late_proposal);
+        if answer.is_ok() {
+            return broken(
+                Rule::Metadata,
+                format!("after {:?}, {late_proposal:?} is accepted", ordered.command),
+            );
         }
+        Ok(())
     }
 
+    /// Checks that the controller has not appended a command too often while its earlier copies were not applied.
     fn check_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
         let is_from_controller = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
         if !is_from_controller {
             return Ok(());
         }
-        let mut later = self.appended.range((at.term, at.index)..);
-        let Some((_, applied)) = later.next().filter(|((term, _), _)| *term == at.term) else {
+        let Some(((term, _), leader_applied)) = self.appended.range((at.term, at.index)..).next() else {
             return Ok(());
         };
+        if *term != at.term {
+            return Ok(());
+        }
         self.recent.push_back((*at, command.clone()));
         self.recent.drain(..self.recent.len().saturating_sub(RECENT_COMMANDS_MAX));
-        let waits = |(other, same): &&(Position, Command)| {
-            other.term == at.term && other.index > *applied && same == command
+        let is_unapplied_copy = |(recent_at, recent_command): &&(Position, Command)| {
+            recent_at.term == at.term && recent_at.index > *leader_applied && recent_command == command
         };
-        match self.recent.iter().filter(waits).count() {
+        match self.recent.iter().filter(is_unapplied_copy).count() {
             ..=DUPLICATES_MAX => Ok(()),
             duplicates => {
                 broken(Rule::Efficiency, format!("{duplicates} copies of {command:?} wait in the log"))
@@ -138,10 +139,12 @@ impl Controller {
         }
     }
 
-    /// Handles a command that may have ended copies of a partition. No copy starts for a while between the same nodes.
+    /// Handles a command that may have abandoned copies of a partition. The controller then backs off between the same nodes.
     fn on_copies_ended(&mut self, id: PartitionId, metadata: &Metadata) {
-        for (source, target) in self.copies.remove(&id).unwrap_or_default() {
-            if metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target)) {
+        for ReplicaCopy { source, target } in self.copies.remove(&id).unwrap_or_default() {
+            let was_abandoned =
+                metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target));
+            if was_abandoned {
                 self.untouched.retain(|other, change| {
                     leader_of(*other, metadata) != source || added_replicas(change).all(|node| node != target)
                 });
@@ -149,6 +152,8 @@ impl Controller {
         }
     }
 
+    /// Checks that a plan does not finish while one of its changes could still start.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no plan")]
     fn check_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {
@@ -156,17 +161,19 @@ impl Controller {
             }
         }
         let has_changed = ordered.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
-        match (&ordered.command, has_changed) {
-            (Command::StartReassignment { partition, .. }, false) => _ = self.rejected.insert(*partition),
-            (Command::SubmitPlan { changes, .. }, true) => {
+        match &ordered.command {
+            Command::StartReassignment { partition, .. } if !has_changed => {
+                _ = self.rejected.insert(*partition)
+            }
+            _ if !has_changed => {}
+            Command::SubmitPlan { changes, .. } => {
                 self.untouched.extend(changes.iter().map(|change| (change.partition, change.clone())));
             }
-            (Command::CancelPlan { .. }, true) => self.untouched.clear(),
-            (
-                Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. },
-                true,
-            ) => self.on_copies_ended(*partition, metadata),
-            (Command::FinishPlan { plan }, true) => {
+            Command::CancelPlan { .. } => self.untouched.clear(),
+            Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. } => {
+                self.on_copies_ended(*partition, metadata)
+            }
+            Command::FinishPlan { plan } => {
                 let mut remaining = core::mem::take(&mut self.untouched).into_values();
                 let is_due = |change: &Change| {
                     !self.rejected.contains(&change.partition)
@@ -178,13 +185,13 @@ impl Controller {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
                 }
             }
-            (_, _) => {}
+            _ => {}
         }
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {
                 let source = leader_of(*id, metadata);
                 let targets = metadata.partition(*id).into_iter().flat_map(Partition::adding);
-                self.copies.insert(*id, targets.map(|target| (source, target)).collect());
+                self.copies.insert(*id, targets.map(|target| ReplicaCopy { source, target }).collect());
             }
         }
         self.untouched.retain(|_, change| !added_replicas(change).any(|node| self.suspended.contains(&node)));
@@ -206,6 +213,31 @@ fn check_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
             broken(Rule::Features, format!("the level is raised before node {node} has registered"))
         }
     }
+}
+
+/// Returns the proposal with which the leader of a partition would add `node` to the in-sync replicas, if it is not one of them.
+fn isr_expansion(
+    metadata: &Metadata,
+    partition: PartitionId,
+    node: NodeId,
+    node_epoch: NodeEpoch,
+) -> Option<Alteration> {
+    let record = metadata.partition(partition)?;
+    if record.in_sync.contains(&node) {
+        return None;
+    }
+    let leader = record.leader?;
+    let leader_node_epoch = metadata.node(leader)?.epoch;
+    Some(Alteration {
+        partition,
+        leader,
+        node_epoch: leader_node_epoch,
+        leader_epoch: record.leader_epoch,
+        epoch: record.epoch,
+        in_sync: vec![(leader, leader_node_epoch), (node, node_epoch)],
+        is_recovered: true,
+        voids_earlier: false,
+    })
 }
 
 fn added_replicas(change: &Change) -> impl Iterator<Item = NodeId> {

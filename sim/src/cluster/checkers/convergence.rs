@@ -51,12 +51,9 @@ impl Checkers {
         }
         let members = self.committed.members();
         let has_its_role = |node: u64| {
-            let votes = |id| {
-                members.voters().contains(&id)
-                    || !shape.votes(node)
-                    || self.committed.is_demoted(id, self.feature_level())
-            };
-            NodeId::new(node).is_some_and(|id| members.contains(id) && votes(id))
+            let Some(id) = NodeId::new(node) else { return false };
+            let may_be_learner = !shape.votes(node) || self.committed.is_demoted(id, self.feature_level());
+            members.contains(id) && (members.voters().contains(&id) || may_be_learner)
         };
         if members.is_joint() {
             return Err("a change of the members is half done".to_owned());
@@ -70,10 +67,10 @@ impl Checkers {
         if let Some(node) = running.iter().find(|node| !has_its_role(**node)) {
             return Err(format!("node {node} has not got its place among the members"));
         }
-        if let Some((node, index)) =
-            running.iter().find_map(|node| Some((node, self.commands.first_gap(*node)?)))
-        {
-            return Err(format!("node {node} has not executed what others have, from {index} on"));
+        for node in running {
+            if let Some(index) = self.commands.first_gap(*node) {
+                return Err(format!("node {node} has not executed what others have, from {index} on"));
+            }
         }
         if let Some(node) = running.iter().find(|node| self.is_full.get(node) == Some(&true)) {
             return Err(format!("node {node} still accepts only deletions"));
@@ -81,12 +78,12 @@ impl Checkers {
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::unexpired_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));
         }
-        if shape.gossip_period > 0
-            && let Some((observer, member)) = self.gossip.missing_live_view(running)
-        {
+        let has_gossip = shape.gossip_period > 0;
+        if has_gossip && let Some((observer, member)) = self.gossip.missing_live_view(running) {
             return Err(format!("node {observer} does not hold node {member} live"));
         }
-        if shape.beat_interval == 0 {
+        let has_partitions = shape.beat_interval > 0;
+        if !has_partitions {
             return Ok(());
         }
         if let Some(id) = self.survivor.leaderless_partition() {
@@ -100,9 +97,11 @@ impl Checkers {
         if let Some(problem) = self.metadata.unsettled(running, self.removed()) {
             return Some(problem);
         }
-        if shape.relieve_after > 0
+        let moves_replicas_by_itself = shape.relieve_after > 0;
+        let always_has_space = |_, _| true;
+        if moves_replicas_by_itself
             && let Some(metadata) = self.metadata.newest()
-            && let Some(problem) = super::placement::misplacement(metadata, &|_, _| true)
+            && let Some(problem) = super::placement::misplacement(metadata, &always_has_space)
         {
             return Some(problem);
         }
@@ -148,9 +147,10 @@ impl Checkers {
     pub fn on_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) {
         self.count(Rule::Liveness);
         let absent: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !running.contains(node)).collect();
-        if absent.iter().any(|node| {
+        let is_stranded_joiner = |node: &u64| {
             *node > shape.initial_members() && shape.peers(*node).iter().all(|peer| absent.contains(peer))
-        }) {
+        };
+        if absent.iter().any(is_stranded_joiner) {
             self.exempt(Exemption::StrandedNewcomer);
         }
     }

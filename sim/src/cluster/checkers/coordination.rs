@@ -31,6 +31,7 @@ use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in}
 use crate::cluster::app::{Executed, SessionEnd, Ticket};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Shape;
+use crate::kit::runtime::MILLISECOND;
 
 /// Longest time for which the end of a session may be late in a healthy cluster, beside two election timeouts: a slow
 /// disk holds back the entry before it.
@@ -47,7 +48,7 @@ pub enum Observation {
     Compacted {
         /// The keys.
         range: Range,
-        /// Its position.
+        /// Index after which the watch wanted to continue.
         after: LogIndex,
         /// Last index of the longest log by then.
         until: LogIndex,
@@ -63,10 +64,10 @@ pub enum Observation {
     Relies {
         /// ID of the session.
         session: LogIndex,
-        /// That time.
+        /// End of the time in which the client may rely on it.
         until: u64,
     },
-    /// A place in a queue was held until now.
+    /// A participant has held a lock, or another place in a queue, until now.
     Held(Tenure),
 }
 
@@ -91,16 +92,29 @@ pub struct Coordination {
     locks: MutualExclusion,
     /// Session of each transaction that has one.
     sessions: SortedMap<LogIndex, LogIndex>,
-    /// The entries that were read, each with its index and the feature level before it.
-    log: Vec<(LogIndex, Bytes, u16)>,
-    /// The branch that ended with a loss, and the last index of its longest log.
-    lost_branch: Option<(Box<Coordination>, LogIndex)>,
+    /// The entries that were read.
+    log: Vec<ReadEntry>,
+    lost_branch: Option<LostBranch>,
     /// Index at which this branch began. What the state machines report up to there belongs to no branch.
     base: LogIndex,
 }
 
+struct ReadEntry {
+    index: LogIndex,
+    content: Bytes,
+    /// Feature level before the entry.
+    level: u16,
+}
+
+/// The branch of the log that ended with a forced recovery.
+struct LostBranch {
+    checker: Box<Coordination>,
+    /// Last index of its longest log.
+    last_index: LogIndex,
+}
+
 impl Observation {
-    /// Returns the index that it refers to.
+    /// Returns the log index that decides to which branch the observation belongs.
     fn index(&self) -> LogIndex {
         match self {
             Observation::Transacted(done) => done.at,
@@ -118,17 +132,20 @@ impl Coordination {
         Coordination { read_index: BIRTH.index, ..Coordination::default() }
     }
 
-    /// Begins the branch of a survivor whose disk `durable` this log, and whose log continues at `base`.
+    /// Begins the branch of a survivor with the state `durable`, whose log continues at `base`. The lost branch ends at `last`.
     pub fn on_recovery(&mut self, durable: &Durable, last: LogIndex, base: LogIndex) {
         let lost = core::mem::replace(self, Coordination::new());
         let saved = durable.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
-        for (index, entry, level) in lost.log.iter().filter(|(index, ..)| *index <= saved) {
-            self.level = *level;
-            self.read_entry(*index, entry);
+        for entry in lost.log.iter().filter(|entry| entry.index <= saved) {
+            self.level = entry.level;
+            self.read_entry(entry.index, &entry.content);
         }
         let restored =
             durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
-        self.is_incomplete |= lost.is_incomplete || lost.read_index < saved || restored.is_none();
+        let has_read_up_to_snapshot = !lost.is_incomplete && lost.read_index >= saved;
+        if !has_read_up_to_snapshot || restored.is_none() {
+            self.is_incomplete = true;
+        }
         let mut state = restored.map(|(state, _)| state).unwrap_or_default();
         for entry in &durable.entries {
             let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
@@ -143,7 +160,7 @@ impl Coordination {
         self.read_index = base;
         self.base = base;
         self.now = lost.now;
-        self.lost_branch = Some((Box::new(lost), last));
+        self.lost_branch = Some(LostBranch { checker: Box::new(lost), last_index: last });
     }
 
     /// Sets the simulated time, in nanoseconds since the run began.
@@ -156,7 +173,9 @@ impl Coordination {
         if index <= self.read_index {
             return;
         }
-        self.is_incomplete |= content.is_none() || index != self.read_index.next();
+        if content.is_none() || index != self.read_index.next() {
+            self.is_incomplete = true;
+        }
         self.read_index = index;
         self.level = level;
         // A new leader begins its term with an empty entry.
@@ -168,8 +187,9 @@ impl Coordination {
         }
     }
 
+    /// Applies an entry to the models of the sessions, the keys and the locks.
     fn read_entry(&mut self, index: LogIndex, entry: &Bytes) {
-        self.log.push((index, entry.clone(), self.level));
+        self.log.push(ReadEntry { index, content: entry.clone(), level: self.level });
         for session in self.leases.advance_time(index, entry, self.level, self.now) {
             self.transactions.on_session_end(index, session);
         }
@@ -187,7 +207,9 @@ impl Coordination {
                 Renewed::Nothing => return,
             }
         }
-        if Ticket::unwrap(command).is_some() {
+        // The commands of the application's clients have tickets of the simulator, and other rules check them.
+        let is_of_application = Ticket::unwrap(command).is_some();
+        if is_of_application {
             return;
         }
         let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
@@ -220,8 +242,10 @@ impl Coordination {
 
     /// Records what a client has learned.
     pub fn on_observation(&mut self, observation: Observation) {
-        if let Some((lost, _)) = self.lost_branch.as_mut().filter(|(_, last)| observation.index() <= *last) {
-            return lost.on_observation(observation);
+        if let Some(branch) = &mut self.lost_branch
+            && observation.index() <= branch.last_index
+        {
+            return branch.checker.on_observation(observation);
         }
         let rule = match observation {
             Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
@@ -273,7 +297,7 @@ impl Coordination {
     /// Returns the number of observations that each rule checks, or `None` if an entry is missing.
     pub fn checked_counts(&self) -> Option<BTreeMap<Rule, u64>> {
         let mut counts =
-            self.lost_branch.as_ref().and_then(|(lost, _)| lost.checked_counts()).unwrap_or_default();
+            self.lost_branch.as_ref().and_then(|branch| branch.checker.checked_counts()).unwrap_or_default();
         for (rule, count) in &self.observations {
             *counts.entry(*rule).or_default() += count;
         }
@@ -288,14 +312,17 @@ impl Coordination {
         shape: &Shape,
         is_excused: &mut dyn FnMut(Duration, Duration) -> bool,
     ) -> Vec<Verdict> {
-        let mut verdicts =
-            self.lost_branch.as_ref().map(|(lost, _)| lost.check(shape, is_excused)).unwrap_or_default();
+        let mut verdicts = self
+            .lost_branch
+            .as_ref()
+            .map(|branch| branch.checker.check(shape, is_excused))
+            .unwrap_or_default();
         if self.is_incomplete {
             return verdicts;
         }
         let changes = self.transactions.changes();
         let healed = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
-        let healthy_since = (healed + shape.service_bound()) * 1_000_000;
+        let healthy_since = (healed + shape.service_bound()) * MILLISECOND;
         let lifetime_max = Duration::from_secs(LIFETIME_MAX).max(Duration::from_millis(shape.timeout()));
         let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
         // Otherwise the store cannot tell which keys the compacted changes had.

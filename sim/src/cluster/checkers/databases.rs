@@ -18,6 +18,7 @@ use crate::cluster::storage::block_device::Device;
 /// What a database holds.
 #[derive(Debug, PartialEq)]
 pub struct Contents {
+    /// Number of calls that have reached the database.
     calls: u64,
     /// Index of the last call.
     pub(super) index: LogIndex,
@@ -96,11 +97,15 @@ impl Databases {
         let mut last_entry_calls = 0;
         for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
-            let is_raised = version < context.version;
+            let is_raised_by_survivor = version < context.version && context.index == self.adopted_until;
             version = context.version;
-            let raise = (is_raised && context.index == self.adopted_until).then_some(&Change::Raise);
-            for change in raise.into_iter().chain([change]) {
-                if context.index < found.index || Contents::of(&oracle)?.calls < found.calls {
+            let changes: &[&Change] =
+                if is_raised_by_survivor { &[&Change::Raise, change] } else { &[change] };
+            for change in changes {
+                // The database may have only the first calls of its last entry.
+                let is_in_database =
+                    context.index < found.index || Contents::of(&oracle)?.calls < found.calls;
+                if is_in_database {
                     change.make(context, &mut oracle);
                     if context.index == found.index {
                         last_entry_calls += 1;
@@ -113,9 +118,10 @@ impl Databases {
 
     /// Checks what a node has found in its database when it started.
     pub fn check(&self, app: &impl Application, node: u64, found: &Contents) -> Verdict {
-        let Some((expected, _)) = self.replay(app, found).filter(|(expected, _)| expected != found) else {
+        let Some((expected, _)) = self.replay(app, found) else { return Ok(()) };
+        if expected == *found {
             return Ok(());
-        };
+        }
         let claim = format!(
             "after a crash, the journal of node {node} says that its database is at index {}, after {} calls",
             found.index, found.calls
@@ -130,12 +136,12 @@ impl Databases {
         let show = |contents: &Contents| {
             contents.rows.get(key).map_or("missing".to_owned(), |value| format!("{value:?}"))
         };
-        let found = show(found);
-        let expected = show(&expected);
+        let found_value = show(found);
+        let expected_value = show(&expected);
         broken(
             Rule::Database,
             format!(
-                "{claim}; but row {key:?} is {found}, and at that index it should be {expected}. `Database::commit` must \
+                "{claim}; but row {key:?} is {found_value}, and at that index it should be {expected_value}. `Database::commit` must \
                  write the rows and the journal in one atomic transaction"
             ),
         )

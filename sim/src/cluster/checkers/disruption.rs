@@ -22,10 +22,11 @@ pub struct Disruption {
     granted_pre_votes: BTreeSet<(u64, Term)>,
     /// By leader and follower.
     unanswered: SortedMap<(u64, u64), Unanswered>,
+    /// By leader and follower.
     rounds: SortedMap<(u64, u64), CatchUpRound>,
     /// Position of the latest membership change that a leader has proposed.
     last_change: Option<Position>,
-    /// That change, until it is checked.
+    /// The latest proposed membership change, until it is checked.
     proposed: Option<ProposedChange>,
 }
 
@@ -54,6 +55,7 @@ impl Disruption {
     /// Creates the checker for nodes with the timing of a shape.
     pub fn new(shape: &Shape) -> Disruption {
         Disruption {
+            // Four election timeouts, and a margin.
             heartbeats_max: Some(4 * shape.election_max / shape.heartbeat + 10),
             ..Disruption::default()
         }
@@ -69,8 +71,8 @@ impl Disruption {
         }
         if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
             // raft-rs also counts a late pre-vote for the next election.
-            self.granted_pre_votes
-                .extend([(node, message.term), (node, Term::new(message.term.value().saturating_add(1)))]);
+            let next_term = Term::new(message.term.value().saturating_add(1));
+            self.granted_pre_votes.extend([(node, message.term), (node, next_term)]);
         }
     }
 
@@ -89,7 +91,10 @@ impl Disruption {
     /// Checks a message that `node` sends.
     pub fn on_send(&mut self, node: u64, message: &Message) -> Verdict {
         let term = message.term;
-        if matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty()) {
+        // A heartbeat with a context confirms a read.
+        let is_periodic_heartbeat =
+            matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty());
+        if is_periodic_heartbeat {
             let unanswered = self.unanswered.entry((node, message.to.value())).or_default();
             if unanswered.term != term {
                 *unanswered = Unanswered { term, heartbeats: 0 };
@@ -128,7 +133,9 @@ impl Disruption {
                 .get(&(node, learner.value()))
                 .is_some_and(|round| round.term == term && round.heartbeats > heartbeats_max)
         };
-        if let Some(learner) = proposed.iter().flat_map(|proposed| proposed.change.promoted()).find(lags) {
+        if let Some(proposed) = &proposed
+            && let Some(learner) = proposed.change.promoted().find(lags)
+        {
             return broken(
                 Rule::Disruption,
                 format!(
@@ -138,23 +145,27 @@ impl Disruption {
         }
         let is_silent =
             |unanswered: &Unanswered| unanswered.term == term && unanswered.heartbeats > heartbeats_max;
-        if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, unanswered)| is_silent(unanswered)) {
+        let mut followers = self.unanswered.range((node, u64::MIN)..=(node, u64::MAX));
+        if !followers.any(|(_, unanswered)| is_silent(unanswered)) {
             return Ok(());
         }
         let responds = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
         let active = members.members().filter(responds).collect();
-        if members.is_quorum(&active) {
-            return match proposed.and_then(|proposed| members.after(&proposed.change, term).ok()) {
-                Some(next) if !next.is_quorum(&active) => broken(
-                    Rule::Disruption,
-                    format!("node {node} proposes {next:?}, although only {active:?} answer"),
-                ),
-                Some(_) | None => Ok(()),
-            };
+        if !members.is_quorum(&active) {
+            return broken(
+                Rule::Disruption,
+                format!("node {node} leads term {term} after {heartbeats_max} heartbeats without a quorum"),
+            );
         }
-        broken(
-            Rule::Disruption,
-            format!("node {node} leads term {term} after {heartbeats_max} heartbeats without a quorum"),
-        )
+        if let Some(proposed) = proposed
+            && let Ok(next_members) = members.after(&proposed.change, term)
+            && !next_members.is_quorum(&active)
+        {
+            return broken(
+                Rule::Disruption,
+                format!("node {node} proposes {next_members:?}, although only {active:?} answer"),
+            );
+        }
+        Ok(())
     }
 }

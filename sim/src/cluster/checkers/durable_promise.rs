@@ -24,8 +24,9 @@ pub struct DurablePromise {
 struct Disk {
     durable: Durable,
     in_flight: Option<WriteBatch>,
-    /// Snapshot that is being saved. `saved` is the last one that is durable.
+    /// Snapshot that is being saved.
     saving: Option<Position>,
+    /// Last snapshot that this process has saved.
     saved: Option<Position>,
     /// Whether the node is the only survivor of a recovery or a restore. Its first snapshot is saved together with
     /// the batch that refers to it.
@@ -67,14 +68,18 @@ impl DurablePromise {
     /// Records that the snapshot of `node` is durable.
     pub fn on_snapshot_saved(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
-        disk.saved = disk.saving.take().or(disk.saved);
+        if let Some(at) = disk.saving.take() {
+            disk.saved = Some(at);
+        }
     }
 
     /// Records that a batch of `node` is durable. Returns the batch.
     pub fn on_written(&mut self, node: u64, id: WriteId) -> Option<WriteBatch> {
         let disk = self.disks.entry(node).or_default();
         let batch = disk.in_flight.take_if(|batch| batch.id == id)?;
-        disk.is_recovering &= batch.snapshot.is_none();
+        if batch.snapshot.is_some() {
+            disk.is_recovering = false;
+        }
         disk.durable.apply(&batch);
         Some(batch)
     }
@@ -143,7 +148,7 @@ impl DurablePromise {
             let snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved);
             durable.hard_state.commit.max(snapshot.unwrap_or_default().index)
         });
-        if known >= Some(removal) {
+        if known.is_some_and(|commit| commit >= removal) {
             return Ok(());
         }
         let description =
@@ -187,46 +192,48 @@ impl DurablePromise {
 
 /// Names the parts of a disk that are neither as before nor as after the last batch.
 fn difference(found: &Durable, before: &Durable, after: &Durable) -> String {
-    let mut parts = Vec::new();
-    let mut compare = |part: &str, as_expected: bool, values: [String; 3]| {
-        if !as_expected {
-            let [found, before, after] = values;
-            parts.push(format!("{part}: found {found}, durable {before}, with the last batch {after}"));
-        }
+    let disks = [found, before, after];
+    let describe_snapshot = |snapshot: &&Option<Snapshot>| match snapshot {
+        Some(snapshot) => format!("{:?}, {} bytes", snapshot.at, snapshot.state.len()),
+        None => "none".to_owned(),
     };
-    let all = [found, before, after];
-    let boots = all.map(|durable| durable.boot);
-    compare("boot", boots[1..].contains(&boots[0]), boots.map(|boot| boot.to_string()));
-    let formation_states = all.map(|durable| &durable.standing);
-    compare(
-        "formation",
-        formation_states[1..].contains(&formation_states[0]),
-        formation_states.map(|formation_state| format!("{formation_state:?}")),
-    );
-    let snapshots = all.map(|durable| &durable.snapshot);
-    let describe = |snapshot: &Option<Snapshot>| {
-        let describe = |snapshot: &Snapshot| format!("{:?}, {} bytes", snapshot.at, snapshot.state.len());
-        snapshot.as_ref().map_or("none".to_owned(), describe)
+    let describe_entries =
+        |entries: &&Vec<Entry>| format!("{} up to {:?}", entries.len(), entries.last().map(|last| last.at));
+    let describe_logs = |logs: &&Logs<()>| {
+        let ranges = logs.iter().map(|(id, log)| format!("{id} {}..{}", log.start(), log.end()));
+        ranges.collect::<Vec<_>>().join(", ")
     };
-    compare("snapshot", snapshots[1..].contains(&snapshots[0]), snapshots.map(describe));
-    let hard_states = all.map(|durable| durable.hard_state);
-    let is_same = hard_states[1..].contains(&hard_states[0]);
-    compare("hard state", is_same, hard_states.map(|state| format!("{state:?}")));
-    let entries = all.map(|durable| &durable.entries);
-    let ends =
-        |entries: &Vec<Entry>| format!("{} up to {:?}", entries.len(), entries.last().map(|last| last.at));
-    compare("entries", entries[1..].contains(&entries[0]), entries.map(ends));
-    let logs = all.map(|durable| &durable.logs);
-    let ends = |logs: &Logs<()>| {
-        let ends = logs.iter().map(|(id, log)| format!("{id} {}..{}", log.start(), log.end()));
-        ends.collect::<Vec<_>>().join(", ")
-    };
-    compare("logs", logs[1..].contains(&logs[0]), logs.map(ends));
+    let differences = [
+        part_difference("boot", disks.map(|disk| disk.boot), |boot| boot.to_string()),
+        part_difference("formation", disks.map(|disk| &disk.standing), |state| format!("{state:?}")),
+        part_difference("snapshot", disks.map(|disk| &disk.snapshot), describe_snapshot),
+        part_difference("hard state", disks.map(|disk| disk.hard_state), |state| format!("{state:?}")),
+        part_difference("entries", disks.map(|disk| &disk.entries), describe_entries),
+        part_difference("logs", disks.map(|disk| &disk.logs), describe_logs),
+    ];
+    let parts: Vec<String> = differences.into_iter().flatten().collect();
     if parts.is_empty() {
         "each part is one of the two, but not all the same".to_owned()
     } else {
         parts.join("; ")
     }
+}
+
+/// Describes one part of a disk, if it is neither as before nor as after the last batch.
+fn part_difference<T: PartialEq>(
+    name: &str,
+    [found, before, after]: [T; 3],
+    describe: impl Fn(&T) -> String,
+) -> Option<String> {
+    if found == before || found == after {
+        return None;
+    }
+    Some(format!(
+        "{name}: found {}, durable {}, with the last batch {}",
+        describe(&found),
+        describe(&before),
+        describe(&after)
+    ))
 }
 
 /// Checks that a batch does not take back a term, a vote (Raft §5.2: one per term, across restarts) or a boot number.
@@ -261,6 +268,7 @@ fn has_term(durable: &Durable, term: Term) -> bool {
     durable.hard_state.term >= term
 }
 
+/// Checks that the vote for `candidate` in `term` is durable, or that the disk has a later term.
 fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
     let recorded = durable.hard_state;
     let voted = recorded.term == term && recorded.vote.map(NodeId::value) == Some(candidate);

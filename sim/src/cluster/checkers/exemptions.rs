@@ -175,6 +175,7 @@ impl Exemption {
         let shape = &scenario.shape;
         let has =
             |is_it: fn(FaultKind) -> bool| scenario.faults.iter().any(|window| is_it(window.fault.kind()));
+        // Faults for which the world first provides all nodes, or a period without other faults.
         let is_prepared = |kind: FaultKind| {
             kind.is_procedure()
                 || matches!(kind, WrongFounder | WrongDatabase | Ailment)
@@ -183,6 +184,7 @@ impl Exemption {
         let wipes_founder = has(|kind| matches!(kind, FounderEmptied | FounderDamaged));
         let is_turmoil = scenario.world == WorldKind::Turmoil;
         let has_records = shape.beat_interval > 0;
+        // Each exemption, and whether it applies to this run.
         let all = [
             (Exemption::SteadyClocks, shape.lease_reads),
             (Exemption::WrongWallClock, has(|kind| kind == WallClock)),

@@ -17,7 +17,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
 
-/// Time in which no initial member restarts. One that has does not know that its cluster is new.
+/// Start of a run in which no initial member may restart, because it would then not know that its cluster is new.
 const UNDISTURBED: Duration = Duration::from_millis(1500);
 
 /// Remembers the feature levels of the nodes.
@@ -69,11 +69,16 @@ impl Features {
     /// Creates the checker for a scenario.
     pub fn of(Scenario { shape, faults, .. }: &Scenario, app: &impl Application) -> Features {
         // Upgrades of the application begin after a third of the time with faults.
-        let upgraded_at = if app.releases() > 1 { shape.faults_until / 3 } else { u64::MAX };
-        let disturbed_at =
-            faults.iter().map(|window| window.begins).filter(|at| *at > 0).fold(upgraded_at, u64::min);
-        let is_checked = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
-        let first_level_until = Duration::from_millis(if is_checked { shape.election_min } else { 0 });
+        let is_upgraded_early =
+            app.releases() > 1 && Duration::from_millis(shape.faults_until / 3) < UNDISTURBED;
+        // A fault that is there from the start restarts no node.
+        let has_early_fault = faults
+            .iter()
+            .any(|window| window.begins > 0 && Duration::from_millis(window.begins) < UNDISTURBED);
+        let starts_on_earlier_release = shape.upgrade_at > 0;
+        let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
+        let first_level_until =
+            if is_checked { Duration::from_millis(shape.election_min) } else { Duration::ZERO };
         let version = *app.machine_of(1).rules().versions().end();
         Features { first_level_until, version, ..Features::default() }
     }
@@ -83,7 +88,7 @@ impl Features {
         !self.first_level_until.is_zero()
     }
 
-    /// Checks that a new cluster executes its first commands at its own level and version, which are those before the entry.
+    /// Checks that a new cluster runs its first commands at the latest level and version. The arguments hold before the entry.
     pub fn on_commit(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
         let is_low = level < FEATURE_LEVEL || version < self.version;
         if !is_low || now >= UNDISTURBED {
@@ -119,13 +124,12 @@ impl Features {
 
     /// Checks that `node`, which has not halted, supports the feature level of its state.
     pub fn check_level(&self, node: u64, level: u16) -> Verdict {
-        match self.nodes.get(&node).filter(|levels| levels.current < level) {
-            None => Ok(()),
-            Some(SupportedLevels { current: supported, .. }) => broken(
-                Rule::Features,
-                format!("node {node} supports level {supported}, and runs at level {level}"),
-            ),
+        let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
+        let supported = levels.current;
+        if supported >= level {
+            return Ok(());
         }
+        broken(Rule::Features, format!("node {node} supports level {supported}, and runs at level {level}"))
     }
 
     /// Records that `node` has become a member.

@@ -10,12 +10,19 @@ use super::{Rule, Verdict, broken};
 /// Remembers which process has used each token.
 #[derive(Default)]
 pub struct FencingTokens {
-    /// Node and process that used each token.
-    holders: SortedMap<Term, (u64, u64)>,
+    /// The first process that used each token.
+    holders: SortedMap<Term, Process>,
     /// Number of processes that each node has started.
     processes: SortedMap<u64, u64>,
     /// Highest token that was used before the cluster continued with one node.
     highest_before_recovery: Term,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+struct Process {
+    node: u64,
+    /// Counts the starts of that node.
+    incarnation: u64,
 }
 
 impl FencingTokens {
@@ -26,13 +33,13 @@ impl FencingTokens {
 
     /// Checks the token that the leader `node` uses.
     pub fn check_token(&mut self, node: u64, token: Term) -> Verdict {
-        let process = (node, self.processes.get(&node).copied().unwrap_or_default());
+        let process = Process { node, incarnation: self.processes.get(&node).copied().unwrap_or_default() };
         let first = *self.holders.entry(token).or_insert(process);
         if token > self.highest_before_recovery && first == process {
             return Ok(());
         }
         let former = self.highest_before_recovery;
-        let (first_node, _) = first;
+        let first_node = first.node;
         let description = format!(
             "node {node} shows the token {token}, which node {first_node} has shown, or which is not above {former}"
         );

@@ -24,9 +24,11 @@ impl Forwards {
         if let Output::Send { to: Peer::Node(to), message: Message::Forwarded { call, reply } } = output
             && call.node == *to
             && **reply != Reply::Unknown
-            && !self.answered.entry(node).or_default().insert(*call)
         {
-            return broken(Rule::Acknowledged, format!("node {node} answers {call:?} twice"));
+            let is_first_answer = self.answered.entry(node).or_default().insert(*call);
+            if !is_first_answer {
+                return broken(Rule::Acknowledged, format!("node {node} answers {call:?} twice"));
+            }
         }
         Ok(())
     }

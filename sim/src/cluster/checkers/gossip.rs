@@ -84,10 +84,14 @@ impl Gossip {
             let view = NodeId::new(member).and_then(|member| self.views.get(&(observer, member)));
             view.is_some_and(|(_, state)| state.is_live())
         };
-        let mut pairs = nodes.iter().flat_map(|observer| {
-            nodes.iter().filter(move |member| *member != observer).map(|member| (*observer, *member))
-        });
-        pairs.find(|(observer, member)| !is_live(*observer, *member))
+        for &observer in nodes {
+            for &member in nodes {
+                if member != observer && !is_live(observer, member) {
+                    return Some((observer, member));
+                }
+            }
+        }
+        None
     }
 }
 

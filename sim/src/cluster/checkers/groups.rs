@@ -71,8 +71,9 @@ pub struct Groups {
     may_have_lost_commits: bool,
     /// The processed records, each with whether its position was committed.
     processed: SortedMap<PartitionId, SortedMap<Offset, bool>>,
+    /// Values of the records that the group has processed, or may have.
     values: BTreeSet<Bytes>,
-    /// The positions that each member has finished in each partition, by the last index of the log at that time.
+    /// The finished positions by member name and partition number, and then by the last index of the log at that time.
     finished: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
 }
 
@@ -126,16 +127,17 @@ impl Groups {
         let positions = keys.positions();
         let mut stored = SortedMap::new();
         let mut assigned = SortedMap::new();
-        let member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
+        let decode_member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
             if positions.contains(key) {
-                stored.insert(key, after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok()?));
+                let position = after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok());
+                stored.insert(key, position.flatten());
             }
             if !members.contains(key) {
                 continue;
             }
-            let Some(current) = member(after) else { continue };
-            let earlier = member(before).unwrap_or_default().partitions;
+            let Some(current) = decode_member(after) else { continue };
+            let earlier = decode_member(before).unwrap_or_default().partitions;
             assigned.extend(current.partitions.difference(&earlier).map(|number| (*number, *at)));
             for number in earlier.difference(&current.partitions) {
                 let Some(finished) = self.finished.get(&(current.name.clone(), *number)) else { continue };
@@ -161,38 +163,49 @@ impl Groups {
     pub fn backlog(&self, metadata: &Metadata, members: &BTreeSet<u64>, records: &Records) -> Option<String> {
         let begins_at_end = self.begins_at_end?;
         let (topic, record) = metadata.topic_named(FIRST_TOPIC)?;
-        let empty = SortedMap::new();
         (0..).take(record.partitions.len()).find_map(|number| {
-            let id = PartitionId { topic, number };
-            if let Some(remaining) = records.records_after_loss(metadata, members, id)
-                && !begins_at_end
-            {
-                let (missing, _) = remaining.into_iter().find(|(_, value)| !self.values.contains(value))?;
-                return Some(format!(
-                    "the group has not processed the record at {missing} of {id}, which has lost others"
-                ));
-            }
-            let expected = records.readable(metadata, members, id)?;
-            let processed = self.processed.get(&id).unwrap_or(&empty);
-            let is_newer = self
-                .initial_partitions
-                .get(&topic)
-                .is_some_and(|initial| !initial.contains(&number) && !self.may_have_lost_commits);
-            let start = if begins_at_end && !is_newer {
-                if self.may_have_lost_commits {
-                    return None;
-                }
-                expected.start.max(*processed.keys().next()?)
-            } else {
-                expected.start
-            };
-            let missing = (start.value()..expected.end.value())
-                .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
-            Some(format!(
-                "the group has not processed the record at {missing} of {id}, which ends at {}",
-                expected.end
-            ))
+            self.partition_backlog(PartitionId { topic, number }, begins_at_end, metadata, members, records)
         })
+    }
+
+    /// Describes the first record of a partition that the group has yet to process.
+    fn partition_backlog(
+        &self,
+        id: PartitionId,
+        begins_at_end: bool,
+        metadata: &Metadata,
+        members: &BTreeSet<u64>,
+        records: &Records,
+    ) -> Option<String> {
+        if let Some(remaining) = records.records_after_loss(metadata, members, id)
+            && !begins_at_end
+        {
+            let (missing, _) = remaining.into_iter().find(|(_, value)| !self.values.contains(value))?;
+            return Some(format!(
+                "the group has not processed the record at {missing} of {id}, which has lost others"
+            ));
+        }
+        let readable = records.readable(metadata, members, id)?;
+        if begins_at_end && self.may_have_lost_commits {
+            // The group may have begun at the end a second time.
+            return None;
+        }
+        let empty = SortedMap::new();
+        let processed = self.processed.get(&id).unwrap_or(&empty);
+        let is_newer_than_group =
+            self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
+        let start = if begins_at_end && !is_newer_than_group {
+            let first_processed = *processed.keys().next()?;
+            readable.start.max(first_processed)
+        } else {
+            readable.start
+        };
+        let missing = (start.value()..readable.end.value())
+            .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
+        Some(format!(
+            "the group has not processed the record at {missing} of {id}, which ends at {}",
+            readable.end
+        ))
     }
 }
 

@@ -15,14 +15,15 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::readiness::CATCH_UP_VALIDITY;
 use super::{Rule, Verdict, broken};
 
-/// Remembers when each node was last seen at work, and the last answer.
+/// Remembers when each node was last active, and the last health report.
 #[derive(Default)]
 pub struct Health {
     last_step_at: SortedMap<u64, Duration>,
     /// Time at which each node last led, or received a message of Raft.
     last_contact_at: SortedMap<u64, Duration>,
-    /// Times of the last committed change of the metadata, and of the members.
+    /// Time of the last committed change of the metadata.
     pub(super) placement_changed_at: Duration,
+    /// Time of the last committed change of the members.
     pub(super) members_changed: Duration,
     /// Replication factor of each topic. It changes without a metadata command.
     factors: Vec<u16>,
@@ -52,11 +53,13 @@ impl Health {
 
     /// Returns the members that may rightly count as ready in a call that began at this time.
     pub(super) fn active_members(&self, members: &Membership, began: Duration) -> BTreeSet<NodeId> {
-        let works = |node: &NodeId| {
-            self.last_step_at.get(&node.value()).is_some_and(|at| *at >= began)
-                && self.last_contact_at.get(&node.value()).is_some_and(|at| *at + CATCH_UP_VALIDITY >= began)
+        let is_active = |node: &NodeId| {
+            let is_running = self.last_step_at.get(&node.value()).is_some_and(|at| *at >= began);
+            let is_in_contact =
+                self.last_contact_at.get(&node.value()).is_some_and(|at| *at + CATCH_UP_VALIDITY >= began);
+            is_running && is_in_contact
         };
-        members.members().filter(works).collect()
+        members.members().filter(is_active).collect()
     }
 }
 
@@ -67,9 +70,11 @@ pub(super) fn check(
     members: &Membership,
     metadata: Option<&Metadata>,
 ) -> Verdict {
-    let missing =
-        members.members().find(|node| !active.contains(node)).map(|node| format!("node {node} is out"));
-    if let Some(reason) = missing.or_else(|| under_replicated_partition(metadata?))
+    let problem = match members.members().find(|node| !active.contains(node)) {
+        Some(node) => Some(format!("node {node} is out")),
+        None => metadata.and_then(under_replicated_partition),
+    };
+    if let Some(reason) = problem
         && health.is_healthy()
     {
         return broken(Rule::Health, format!("the cluster is healthy, although {reason}"));
@@ -109,8 +114,10 @@ fn stop_obstacle(
         let record = metadata.partition(id)?;
         let topic = metadata.topic(id.topic)?;
         let remaining = record.in_sync.iter().filter(|other| others.contains(other)).count();
-        (remaining < record.min_in_sync(topic.spec.min_in_sync))
-            .then(|| format!("too few other replicas are in sync for {id}: {record:?}"))
+        if remaining >= record.min_in_sync(topic.spec.min_in_sync) {
+            return None;
+        }
+        Some(format!("too few other replicas are in sync for {id}: {record:?}"))
     })
 }
 

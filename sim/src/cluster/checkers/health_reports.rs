@@ -30,8 +30,9 @@ impl Checkers {
 
     /// Describes what the cluster has reported since this time, unless it is that the nodes in `running` have recovered.
     pub fn health_complaint(&self, since: Duration, running: &BTreeSet<u64>) -> Option<String> {
-        let Some((_, health)) = self.health.last.as_ref().filter(|(began, _)| *began >= since) else {
-            return Some("`health` has not answered".to_owned());
+        let health = match &self.health.last {
+            Some((began, health)) if *began >= since => health,
+            Some(_) | None => return Some("`health` has not answered".to_owned()),
         };
         if health.leader.is_none() {
             return Some("`health` finds no leader".to_owned());

@@ -15,7 +15,7 @@ pub(super) fn check(node: u64, term: Term, logs: &LogMatching, committed: &Commi
         return Ok(());
     }
     match logs.prefix(node, index) {
-        Some(own) if committed.prefix(index) != Some(own) => {
+        Some(leader_prefix) if committed.prefix(index) != Some(leader_prefix) => {
             let description =
                 format!("node {node} leads, but has another log than was committed up to {index}");
             broken(Rule::LeaderCompleteness, description)

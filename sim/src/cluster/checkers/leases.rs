@@ -26,6 +26,9 @@ const OPEN_SESSION_KIND: u32 = 2;
 /// First byte of an entry that begins with its caller.
 const CALLER_TAG: u8 = 7;
 
+/// Stands for the time of an end that is no expiry, because the client has asked for it.
+const ENDED_BY_CLIENT: u64 = 0;
+
 /// The sessions, as the committed log describes them.
 #[derive(Default)]
 pub struct Leases {
@@ -60,9 +63,11 @@ struct OpenSession {
     /// Whether an operator has ended it.
     is_ended: bool,
     lifetime: Duration,
+    /// Cluster time at which it expires.
     ends: Duration,
     /// Lowest number of a command that may still be executed.
     oldest: u64,
+    /// Numbers of the commands that were executed, from the lowest one that may still be repeated.
     executed: BTreeSet<u64>,
 }
 
@@ -70,7 +75,7 @@ struct EndedSession {
     lifetime: Duration,
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
-    /// Simulated time when the entry was committed, in nanoseconds, or 0 if the client has ended the session.
+    /// Simulated time when the entry was committed, in nanoseconds, or [`ENDED_BY_CLIENT`].
     committed: u64,
 }
 
@@ -109,7 +114,7 @@ impl Leases {
             && lifetime_in(entry).is_some()
     }
 
-    /// Opens a session if the entry at `index` does so, and the session table is not full. Or ends those that it names.
+    /// Applies an entry without a command: it opens a session unless the table is full, or it terminates sessions.
     pub fn open(&mut self, index: LogIndex, entry: &[u8], level: u16) {
         if let Some(Termination { sessions, release, .. }) = Termination::in_entry(entry) {
             for (_, open) in self.open.iter_mut().filter(|(id, _)| sessions.contains(id)) {
@@ -121,11 +126,12 @@ impl Leases {
         }
         let Some(lifetime) = lifetime_in(entry) else { return };
         let (caller, _) = split_caller(entry);
-        let (owner, is_restricted) = caller.unzip();
+        let owner = caller.map(|(principal, _)| principal);
+        let is_restricted = caller.is_some_and(|(_, is_restricted)| is_restricted);
         let capacity = Knob::Sessions.or(LEASES_MAX);
         let counted = self.open.values().filter(|open| !open.is_ended);
         let mut used = counted.clone().count();
-        if is_restricted == Some(true) && level >= ACCESS_CHANGES {
+        if is_restricted && level >= ACCESS_CHANGES {
             // The sessions of a restricted client count twice, and a sixteenth of the table is reserved for others.
             used += counted.filter(|open| open.owner == owner).count() + capacity / 16;
         }
@@ -139,22 +145,22 @@ impl Leases {
         }
     }
 
-    /// Checks whether the caller of an entry may use a session. Otherwise the entry at most extends it.
+    /// Returns whether the caller of an entry may use its session, which it may claim. A refused entry can still renew it.
     pub fn admits(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
-        let Some(open) =
-            self.open.get_mut(&ticket.session).filter(|open| open.ends > self.time && !open.is_ended)
-        else {
+        let Some(open) = self.open.get_mut(&ticket.session) else { return false };
+        if open.ends <= self.time || open.is_ended {
             return false;
-        };
+        }
         let (caller, _) = split_caller(entry);
         let Some((caller, is_restricted)) = caller else { return true };
         match open.owner {
             Some(owner) => {
-                return owner == caller
-                    || !(is_restricted || owner.name().is_some() || caller.name().is_some());
+                let are_both_unnamed = owner.name().is_none() && caller.name().is_none();
+                return owner == caller || (are_both_unnamed && !is_restricted);
             }
             None if level < ACCESS_CHANGES => return !is_restricted,
             None if !is_restricted => open.owner = Some(caller),
+            // In the remaining cases, a restricted client uses a session without an owner. It may renew it, but not end it.
             None if command.is_empty() && ticket.number == Ticket::END => return false,
             None if command.is_empty() => {
                 open.ends = self.time + open.lifetime;
@@ -172,16 +178,20 @@ impl Leases {
     /// Renews the session of the command at an index, or ends it.
     pub fn renew(&mut self, index: LogIndex, ticket: &Ticket, command: &[u8], level: u16) -> Renewed {
         let time = self.time;
-        let Some(open) = self.open.get_mut(&ticket.session).filter(|open| open.ends > time) else {
+        let Some(open) = self.open.get_mut(&ticket.session) else { return Renewed::Nothing };
+        if open.ends <= time {
             return Renewed::Nothing;
-        };
+        }
         open.ends = time + open.lifetime;
         if !command.is_empty() || level >= SESSIONS_END {
             open.oldest = open.oldest.max(ticket.oldest);
             open.executed = open.executed.split_off(&open.oldest);
         }
         if !command.is_empty() {
-            let is_new = ticket.number >= open.oldest && open.executed.insert(ticket.number);
+            let is_new = ticket.number >= open.oldest && !open.executed.contains(&ticket.number);
+            if is_new {
+                open.executed.insert(ticket.number);
+            }
             if open.executed.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
                 open.oldest = open.executed.pop_first().map_or(open.oldest, |oldest| oldest + 1);
             }
@@ -190,8 +200,10 @@ impl Leases {
         if level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
-            self.ended
-                .insert(end, EndedSession { lifetime: Duration::ZERO, delay: Duration::ZERO, committed: 0 });
+            self.ended.insert(
+                end,
+                EndedSession { lifetime: Duration::ZERO, delay: Duration::ZERO, committed: ENDED_BY_CLIENT },
+            );
             return Renewed::Ends;
         }
         self.renewals += 1;
@@ -217,29 +229,29 @@ impl Leases {
 
     /// Checks that no session has expired before the time that its client was promised.
     pub fn check_promises(&self, is_excused: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
-        let expired = self.ended.iter().filter(|(_, ended)| ended.committed > 0);
-        let mut early = expired.filter_map(|(end, ended)| {
-            let early = self.relied_on.get(&end.session)?.checked_sub(ended.committed)?;
-            (!is_excused(ended.lifetime, Duration::from_nanos(ended.committed))).then_some((end, early))
-        });
-        match early.next() {
-            None => Ok(()),
-            Some((SessionEnd { session, index }, early)) => {
-                let early = Duration::from_nanos(early);
-                broken(
-                    Rule::Leases,
-                    format!(
-                        "session {session} expired at index {index}, {early:?} before its client expected that"
-                    ),
-                )
+        for (SessionEnd { session, index }, ended) in &self.ended {
+            if ended.committed == ENDED_BY_CLIENT {
+                continue;
             }
+            let Some(&relied_until_ns) = self.relied_on.get(session) else { continue };
+            if relied_until_ns < ended.committed {
+                continue;
+            }
+            if is_excused(ended.lifetime, Duration::from_nanos(ended.committed)) {
+                continue;
+            }
+            let early_by = Duration::from_nanos(relied_until_ns - ended.committed);
+            let description = format!(
+                "session {session} expired at index {index}, {early_by:?} before its client expected that"
+            );
+            return broken(Rule::Leases, description);
         }
+        Ok(())
     }
 
     /// Returns an open session whose lifetime is not longer than `lifetime_max`.
     pub fn short_lived_session(&self, lifetime_max: Duration) -> Option<LogIndex> {
-        let mut short = self.open.iter().filter(|(_, open)| open.lifetime <= lifetime_max);
-        short.next().map(|(session, _)| *session)
+        self.open.iter().find(|(_, open)| open.lifetime <= lifetime_max).map(|(session, _)| *session)
     }
 
     /// Returns the indexes at which sessions have ended.

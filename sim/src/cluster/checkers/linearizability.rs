@@ -7,6 +7,9 @@ use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::kit::linearizability::{RegisterCall, Undecided, linearizable_calls};
 use crate::kit::rule::Verdict;
 
+/// Return time of a call whose outcome is unknown: it may take effect at any later time.
+const NEVER_RETURNED: u64 = u64::MAX;
+
 /// Checks each register of a history. The application defines which calls are operations on a register.
 ///
 /// # Errors
@@ -18,7 +21,7 @@ pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdic
 
 /// Checks both branches of a history that has lost writes at this time, in nanoseconds.
 ///
-/// The first ends with the loss. The second has the commands that `survives` accepts, and the queries after the loss.
+/// The first branch ends with the loss. The second branch has the commands that `survives` accepts, and the queries after the loss.
 pub(super) fn linearizable_around<A: Application>(
     app: &A,
     history: &History,
@@ -30,13 +33,14 @@ pub(super) fn linearizable_around<A: Application>(
             if operation.returned.is_some_and(|returned| returned < loss) {
                 as_call(app, operation)
             } else {
-                Some((operation.called..u64::MAX, app.register(&operation.call, None)?))
+                Some((operation.called..NEVER_RETURNED, app.register(&operation.call, None)?))
             }
         });
     let after =
         history.operations().iter().filter(|operation| operation.called >= loss || survives(operation));
-    Ok(linearizable_calls(before)?
-        .and(linearizable_calls(after.filter_map(|operation| as_call(app, operation)))?))
+    let verdict_before = linearizable_calls(before)?;
+    let verdict_after = linearizable_calls(after.filter_map(|operation| as_call(app, operation)))?;
+    Ok(verdict_before.and(verdict_after))
 }
 
 /// Returns the call of an operation, with its times. There is none for a failed operation.
@@ -44,7 +48,7 @@ fn as_call<A: Application>(app: &A, operation: &Operation) -> Option<(Range<u64>
     let (answer, returned) = match &operation.outcome {
         Outcome::Done { answer, .. } => (Some(&answer[..]), operation.returned?),
         Outcome::Failed { .. } => return None,
-        Outcome::Unknown => (None, u64::MAX),
+        Outcome::Unknown => (None, NEVER_RETURNED),
     };
     Some((operation.called..returned, app.register(&operation.call, answer)?))
 }

@@ -27,8 +27,7 @@ pub struct Links {
 
 #[derive(Default)]
 struct NodeLinks {
-    /// The node that last answered at each address, and whether the link is up.
-    links: SortedMap<PeerName, (NodeId, bool)>,
+    links: SortedMap<PeerName, Link>,
     /// Addresses that were sent no hello yet, with the number of writes since their links came up.
     awaiting_hello: SortedMap<PeerName, u64>,
     /// Requests of this step that no change of a link has followed.
@@ -36,11 +35,19 @@ struct NodeLinks {
     /// All requests of this step.
     arrived: BTreeSet<RequestId>,
     is_leaderless: bool,
-    /// Whether the last step has applied an entry, up to `applied`. Its watchers get an answer, even an empty one.
+    /// Whether the last step has applied an entry. The node's watchers then get an answer, even an empty one.
     has_applied: bool,
+    /// Applied index at the end of the last step.
     applied: LogIndex,
     /// Number of heartbeats to the controller since the last fetch, while a fetch was due.
     heartbeats: u64,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+struct Link {
+    /// The node that last answered at the address.
+    peer: NodeId,
+    is_up: bool,
 }
 
 impl NodeLinks {
@@ -49,9 +56,10 @@ impl NodeLinks {
         applied == self.applied && !self.has_applied && !self.arrived.contains(&id)
     }
 
+    /// Checks whether there have been links to `node`, and all of them are down.
     fn has_lost(&self, node: NodeId) -> bool {
-        let links = || self.links.values().filter(|(other, _)| *other == node);
-        links().next().is_some() && links().all(|(_, is_up)| !is_up)
+        let links = || self.links.values().filter(|link| link.peer == node);
+        links().next().is_some() && links().all(|link| !link.is_up)
     }
 }
 
@@ -68,15 +76,16 @@ impl Links {
         match input {
             Input::Link { name, state: LinkState::Up { node: peer } } => {
                 state.requests.clear();
-                let previous = state.links.insert(name.clone(), (*peer, true));
-                let is_new = previous != Some((*peer, true));
+                let link = Link { peer: *peer, is_up: true };
+                let previous = state.links.insert(name.clone(), link);
+                let is_new = previous != Some(link);
                 if is_new && peer.value() != node && is_member() {
                     state.awaiting_hello.insert(name.clone(), 0);
                 }
             }
             Input::Link { name, .. } => {
                 state.requests.clear();
-                state.links.entry(name.clone()).and_modify(|(_, is_up)| *is_up = false);
+                state.links.entry(name.clone()).and_modify(|link| link.is_up = false);
                 state.awaiting_hello.remove(name);
             }
             Input::Request { id, .. } => {

@@ -52,12 +52,14 @@ impl Liveness {
 /// Iterates over the calls that must succeed. The healing of the last nodes may disturb those that are in flight.
 pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
     let recovered = |healed: u64| (healed + shape.service_bound()) * MILLISECOND;
-    let quorum = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
-    // In liveness mode, `availability` checks the calls of that phase.
-    let quorum = if shape.trial == Some(Trial::Lasting) { 0..0 } else { quorum };
+    let quorum_phase = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
+    // In liveness mode, `Rule::Availability` covers the calls of that phase.
+    let checks_quorum_phase = shape.trial != Some(Trial::Lasting);
     let all_healed_at = recovered(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called, returned, .. }| {
-        *called >= all_healed_at || (quorum.contains(called) && returned.is_some_and(|at| at < quorum.end))
+        let is_in_quorum_phase =
+            quorum_phase.contains(called) && returned.is_some_and(|at| at < quorum_phase.end);
+        *called >= all_healed_at || (checks_quorum_phase && is_in_quorum_phase)
     })
 }
 

@@ -42,7 +42,7 @@ struct Process {
     appended: Option<LogIndex>,
     /// The last timers that the node has written to its log.
     burst: Option<Burst>,
-    /// The burst before them, if they were written in this step.
+    /// The burst before `burst`, if that one began in this step.
     previous_burst: Option<Burst>,
     /// The last command that the node has written in this step, with its cluster time.
     written: Option<WrittenCommand>,
@@ -64,6 +64,7 @@ struct Burst {
 #[derive(Clone, Copy)]
 struct Overdue {
     deadline: Duration,
+    /// Number of commands that have overtaken the timer.
     commands: u64,
     last: WrittenCommand,
 }
@@ -166,7 +167,9 @@ impl Process {
         let fires_timers = machine.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
             && machine.metadata().feature_level() >= TIMERS;
         let deadline = if fires_timers { machine.state_machine().reported_deadline() } else { None };
-        self.overdue.take_if(|overdue| Some(overdue.deadline) != deadline);
+        if self.overdue.is_some_and(|overdue| Some(overdue.deadline) != deadline) {
+            self.overdue = None;
+        }
         let Some(deadline) = deadline else { return Ok(()) };
         let Some(written) = written else { return Ok(()) };
         let Some(indexes) = machine.indexes() else { return Ok(()) };
@@ -187,9 +190,11 @@ impl Process {
     }
 
     fn record_timer(&mut self, last: Position, time: Option<ClusterTime>) {
-        match self.burst.as_mut().filter(|burst| (burst.last.term, burst.time) == (last.term, time)) {
-            Some(burst) => *burst = Burst { last, time, entries: burst.entries + 1 },
-            None => self.previous_burst = self.burst.replace(Burst { last, time, entries: 1 }),
+        match &mut self.burst {
+            Some(burst) if burst.last.term == last.term && burst.time == time => {
+                *burst = Burst { last, time, entries: burst.entries + 1 }
+            }
+            Some(_) | None => self.previous_burst = self.burst.replace(Burst { last, time, entries: 1 }),
         }
     }
 
@@ -201,7 +206,9 @@ impl Process {
         if soft_state.role != Role::Leader || previous.last.term != soft_state.term {
             return Ok(());
         }
-        if let Some(burst) = self.burst.filter(|burst| burst.entries > 2 * previous.entries) {
+        if let Some(burst) = self.burst
+            && burst.entries > 2 * previous.entries
+        {
             let description =
                 format!("node {node} appends {} timers after a burst of {}", burst.entries, previous.entries);
             return broken(Rule::Resources, description);

@@ -15,8 +15,8 @@ use super::{Rule, Verdict, broken};
 /// Remembers the metadata of each node.
 #[derive(Default)]
 pub struct MetadataRules {
-    /// Hash of the metadata after the command at each index, and the first node that had it.
-    states: SortedMap<LogIndex, (u64, u64)>,
+    /// The metadata after the command at each index.
+    states: SortedMap<LogIndex, FirstState>,
     /// Leader in each leader epoch.
     leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
     /// Last epochs of each partition that each node had.
@@ -29,6 +29,13 @@ pub struct MetadataRules {
     hashes: SortedMap<u64, u64>,
     /// Whether the cluster continues with one node whose metadata was not checked yet.
     is_recovering: bool,
+}
+
+/// The hash of the metadata at an index, and the first node that had it.
+#[derive(Clone, Copy)]
+struct FirstState {
+    hash: u64,
+    node: u64,
 }
 
 impl MetadataRules {
@@ -74,9 +81,9 @@ impl MetadataRules {
     fn check(&mut self, node: u64, at: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
         let violation =
             |description: String| broken(Rule::Metadata, format!("node {node} at {at}: {description}"));
-        let (expected, first) = *self.states.entry(at).or_insert((hash, node));
-        if expected != hash {
-            return violation(format!("its metadata is not that of node {first} at the same index"));
+        let first = *self.states.entry(at).or_insert(FirstState { hash, node });
+        if first.hash != hash {
+            return violation(format!("its metadata is not that of node {} at the same index", first.node));
         }
         for (topic, record) in metadata.topics() {
             for (number, partition) in (0..).zip(&record.partitions) {
@@ -113,15 +120,18 @@ impl MetadataRules {
 
     /// Checks whether a plan is active, or needed, while a node or the leader of a move is lost.
     pub(crate) fn awaits_plan(&self, removed: &BTreeSet<u64>) -> bool {
-        let Some(metadata) = self.newest().filter(|metadata| metadata.last_plan().is_some()) else {
+        let Some(metadata) = self.newest() else { return false };
+        if metadata.last_plan().is_none() {
             return false;
-        };
+        }
         let lacks_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
         let mut partitions = metadata.topics().flat_map(|(_, topic)| &topic.partitions);
         let lacks_leader =
             partitions.any(|partition| partition.reassignment.is_some() && partition.leader.is_none());
-        (lacks_node || lacks_leader)
-            && (metadata.plan().is_some() || undrained_partition(metadata, removed).is_some())
+        if !lacks_node && !lacks_leader {
+            return false;
+        }
+        metadata.plan().is_some() || undrained_partition(metadata, removed).is_some()
     }
 
     /// Returns a description of what is missing at the end of the run. `members` are the running nodes.
@@ -171,9 +181,10 @@ impl MetadataRules {
                 {
                     return Some(format!("node {node} is there, and not in sync in partition {id}"));
                 }
-                let moves = partition.reassignment.as_deref();
-                let can_end = partition.leader.is_some();
-                if can_end && moves.is_some_and(|moves| moves.target.iter().all(is_active)) {
+                if partition.leader.is_some()
+                    && let Some(reassignment) = &partition.reassignment
+                    && reassignment.target.iter().all(is_active)
+                {
                     return Some(format!("partition {id} has not come where it should be"));
                 }
             }

@@ -4,6 +4,9 @@
 //! as "Ours". A checker observes the inputs, outputs and states of the nodes as they occur, and returns a
 //! [`Violation`] if its invariant fails. It keeps its own records and never trusts a node's conclusions.
 //!
+//! In a *step*, a node handles some inputs and is then *drained*: it returns all its outputs. A *forced recovery* continues
+//! a cluster with one node, the *survivor*. A restore from a backup counts as one, too.
+//!
 //! # Faults that Raft does not tolerate
 //!
 //! Raft tolerates crashes and the loss of unsynced data, but not the loss of synced data. A node that loses synced
@@ -152,6 +155,7 @@ pub struct Checkers {
     logs: LogMatching,
     committed: Committed,
     monotone: Monotone,
+    /// The commands that the state machines have applied, with their results.
     commands: StateMachineSafety,
     promises: DurablePromise,
     formation: Formation,
@@ -163,6 +167,7 @@ pub struct Checkers {
     clusters: OneCluster,
     sessions: SessionIds,
     tokens: FencingTokens,
+    /// The checkers' own replica of the cluster state, built from the committed log.
     copies: CompleteCopies,
     survivor: Survivor,
     /// `None` without the coordination workload, and after events that its rules do not cover.
@@ -170,7 +175,7 @@ pub struct Checkers {
     /// `None` if the workload is unknown, and among thousands of partitions.
     model: Option<model::Model>,
     after_loss: AfterLoss,
-    /// Time of a recovery or a restore.
+    /// Time of a forced recovery or a restore.
     lost_at: Option<Duration>,
     /// The IDs that joining nodes were given.
     enrolled: BTreeSet<NodeId>,
@@ -181,7 +186,7 @@ pub struct Checkers {
     readiness: Readiness,
     procedures: Procedures,
     vote_promises: Promises,
-    /// Whether leaders use read leases, so that no clock is too uneven for the promises of the voters.
+    /// Whether leaders use read leases. Then an uneven clock does not excuse a voter that breaks its promise.
     has_read_leases: bool,
     disruption: Disruption,
     steps: Steps,
@@ -227,7 +232,7 @@ pub struct Checkers {
     unrepaired: Option<String>,
     /// Nodes whose disks were emptied at least once.
     wiped: BTreeSet<u64>,
-    /// The value of `last` when that last happened.
+    /// The value of `last_index` when the last disk was emptied.
     last_index_at_wipe: LogIndex,
     /// Nodes whose stores were quarantined and that have made nothing durable since.
     awaiting_first_write: BTreeSet<u64>,
@@ -235,7 +240,7 @@ pub struct Checkers {
     quarantined: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
     forgers: BTreeSet<u64>,
-    /// Difference that a node has reported in this step. It counts after the commands of the step, which explain it better.
+    /// Divergence that a node has reported in this step. It is recorded after the commands of the step, which explain it better.
     pending_divergence: Option<String>,
     has_stopped_checking: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
@@ -244,7 +249,7 @@ pub struct Checkers {
     vote_promise: Duration,
 }
 
-/// A term and its leader. The node is 0 before the first election.
+/// A term and its leader. The default stands for the time before the first election.
 #[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
 struct Leadership {
     term: Term,
@@ -350,7 +355,7 @@ impl Checkers {
 
 /// Returns the metadata at the commit index.
 ///
-/// Nodes of earlier releases show no metadata, and one that replays its log shows an outdated one. So that of the nodes counts
+/// Nodes of earlier releases show no metadata, and one that replays its log shows an outdated one. So the nodes' metadata counts
 /// only while the checker's own copy lacks an entry, as after a recovery.
 fn newest_metadata<'a>(copies: &'a CompleteCopies, of_nodes: &'a MetadataRules) -> Option<&'a Metadata> {
     copies.metadata().or_else(|| of_nodes.newest())

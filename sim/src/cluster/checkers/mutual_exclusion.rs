@@ -33,12 +33,17 @@ pub struct Tenure {
     pub until: u64,
 }
 
-/// Remembers who has proceeded.
+/// Remembers the participants that have proceeded, and those that have left their queues.
 #[derive(Default)]
 pub struct MutualExclusion {
     tenures: Vec<Tenure>,
-    /// Keys that their participants have removed, or tried to, each with the index of the attempt.
-    departures: Vec<(Range, LogIndex)>,
+    departures: Vec<Departure>,
+}
+
+/// An attempt of a participant to remove its keys.
+struct Departure {
+    keys: Range,
+    index: LogIndex,
 }
 
 /// An entry of a queue.
@@ -69,8 +74,43 @@ fn admits(turn: Turn, others: usize, exclusive: usize) -> bool {
         Turn::First => others == 0,
         Turn::Shared => exclusive == 0,
         Turn::Permits(permits) => others < permits,
+        // The enum is not exhaustive. Barriers are checked in `check_log_order`.
         Turn::Participants(_) | Turn::Always | _ => true,
     }
+}
+
+/// Checks a holder against the entries that its queue had in the log when it proceeded.
+fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>>) -> Verdict {
+    let queue = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
+    let queue_at = |index: LogIndex| {
+        queue().filter(move |(token, entry)| {
+            **token <= index && entry.deleted_at.is_none_or(|deleted_at| index < deleted_at)
+        })
+    };
+    // It may have proceeded only while its own entry was there.
+    let own_entry = entries.get(&tenure.token);
+    let proceeded_by = match own_entry.and_then(|entry| entry.deleted_at) {
+        Some(deleted_at) => LogIndex::new(deleted_at.value() - 1).min(tenure.since),
+        None => tenure.since,
+    };
+    let entries_ahead = || queue_at(proceeded_by).filter(|(token, _)| **token < tenure.token);
+    let exclusive_count = entries_ahead().filter(|(_, entry)| !entry.key.ends_with(b"shared")).count();
+    if own_entry.is_none() || !admits(tenure.turn, entries_ahead().count(), exclusive_count) {
+        let tokens_ahead: Vec<&LogIndex> = entries_ahead().map(|(token, _)| token).collect();
+        return broken(
+            Rule::MutualExclusion,
+            format!("by the log, {tenure:?} began behind the entries {tokens_ahead:?}"),
+        );
+    }
+    if let Turn::Participants(required_count) = tenure.turn {
+        let mut arrivals =
+            queue().map(|(token, _)| *token).filter(|token| (tenure.token..=tenure.since).contains(token));
+        let was_full = arrivals.any(|index| queue_at(index).count() >= required_count);
+        if !was_full {
+            return broken(Rule::MutualExclusion, format!("{tenure:?} passed a barrier that was never full"));
+        }
+    }
+    Ok(())
 }
 
 impl MutualExclusion {
@@ -82,7 +122,7 @@ impl MutualExclusion {
     /// Reads a transaction of a session. It may be the one with which a participant leaves its queue.
     pub fn on_transaction(&mut self, at: LogIndex, transaction: &Transaction) {
         if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
-            self.departures.push((range.clone(), at));
+            self.departures.push(Departure { keys: range.clone(), index: at });
         }
     }
 
@@ -111,35 +151,7 @@ impl MutualExclusion {
             return broken(Rule::MutualExclusion, description);
         }
         for tenure in self.tenures.iter().filter(|tenure| tenure.since <= read_index) {
-            let queue = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
-            let at = |index: LogIndex| {
-                queue().filter(move |(token, entry)| {
-                    **token <= index && entry.deleted_at.is_none_or(|deleted_at| index < deleted_at)
-                })
-            };
-            // It may have proceeded only while its own entry was there.
-            let deleted_at = entries.get(&tenure.token).and_then(|entry| entry.deleted_at);
-            let latest = deleted_at
-                .map_or(tenure.since, |deleted_at| LogIndex::new(deleted_at.value() - 1).min(tenure.since));
-            let earlier = || at(latest).filter(|(token, _)| **token < tenure.token);
-            let exclusive = earlier().filter(|(_, entry)| !entry.key.ends_with(b"shared")).count();
-            if !entries.contains_key(&tenure.token) || !admits(tenure.turn, earlier().count(), exclusive) {
-                let earlier: Vec<&LogIndex> = earlier().map(|(token, _)| token).collect();
-                return broken(
-                    Rule::MutualExclusion,
-                    format!("by the log, {tenure:?} began behind the entries {earlier:?}"),
-                );
-            }
-            let mut arrivals = queue()
-                .map(|(token, _)| *token)
-                .filter(|token| (tenure.token..=tenure.since).contains(token));
-            if matches!(tenure.turn, Turn::Participants(count) if !arrivals.any(|index| at(index).count() >= count))
-            {
-                return broken(
-                    Rule::MutualExclusion,
-                    format!("{tenure:?} passed a barrier that was never full"),
-                );
-            }
+            check_log_order(tenure, &entries)?;
             if let Err(overlap) = self.check_time(tenure)
                 && !is_excused(Duration::from_nanos(tenure.from))
             {
@@ -149,8 +161,9 @@ impl MutualExclusion {
         Ok(())
     }
 
+    /// Checks whether the participant with this key had left its queue before its entry was created.
     fn has_left(&self, key: &Bytes, token: LogIndex) -> bool {
-        self.departures.iter().any(|(range, left_at)| *left_at < token && range.contains(key))
+        self.departures.iter().any(|departure| departure.index < token && departure.keys.contains(key))
     }
 
     /// Checks a holder against those that still relied on their places when it began.
@@ -162,7 +175,8 @@ impl MutualExclusion {
         };
         let others: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
         let exclusive = others.iter().filter(|other| other.turn != Turn::Shared).count();
-        if tenure.from == tenure.until || admits(tenure.turn, others.len(), exclusive) {
+        let has_never_relied = tenure.from == tenure.until;
+        if has_never_relied || admits(tenure.turn, others.len(), exclusive) {
             return Ok(());
         }
         broken(

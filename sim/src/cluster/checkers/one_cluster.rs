@@ -19,9 +19,9 @@ use crate::cluster::observe::questions::answers;
 pub struct OneCluster {
     /// Initial members of the first cluster.
     founders: Option<VoterSet>,
-    /// Nodes whose bootstrap is durable. Those in `bootstrapping` are still writing it. If that write is lost, the node
-    /// bootstraps the same cluster again.
+    /// Nodes whose bootstrap is durable.
     bootstrapped: BTreeSet<u64>,
+    /// Nodes that are still writing their bootstrap. If that write is lost, the node bootstraps the same cluster again.
     bootstrapping: BTreeSet<u64>,
     /// Nodes of another cluster.
     foreign: BTreeSet<u64>,
@@ -38,8 +38,9 @@ impl OneCluster {
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let Some(FormationState::Formed(founders)) = &batch.standing else { return };
         let first = self.founders.get_or_insert_with(|| founders.clone());
-        let is_alone = founders.voters().len() == 1;
-        if first != founders || (is_alone && self.bootstrapped.contains(&node)) {
+        let is_sole_voter = founders.voters().len() == 1;
+        let bootstraps_again = is_sole_voter && self.bootstrapped.contains(&node);
+        if first != founders || bootstraps_again {
             self.foreign.insert(node);
         }
         self.bootstrapping.insert(node);

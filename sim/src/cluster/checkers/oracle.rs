@@ -39,23 +39,12 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
     let mut seen = BTreeSet::new();
     let mut queries = queries(history);
     queries.retain(|index, _| !commands.may_be_lost(*index));
-    let lacks = |index| commands.adopted.as_ref().is_some_and(|rows| rows.lacks(index));
-    for (_, queries) in queries.iter_mut().filter(|(index, _)| lacks(**index)) {
-        queries.retain(|query| app.coordinates() && !query.call.bytes().starts_with(&own_query(&[])));
+    for (_, queries) in queries.iter_mut().filter(|(index, _)| is_missing_in_database(commands, **index)) {
+        queries.retain(|query| !reads_database(app, query));
     }
+    // Precedes every real call.
     let mut latest = LatestCall { called: 0, ticket: Ticket { client: 0, operation: 0 } };
-    let until = commands.adopted.as_ref().map_or(LogIndex::default(), |rows| rows.until);
-    let ahead = commands
-        .adopted
-        .iter()
-        .flat_map(|rows| &rows.ahead)
-        .filter(|executed| is_for_database(app, executed));
-    let before = commands.in_order().filter(|executed| {
-        executed.index < until && !(lacks(executed.index) && is_for_database(app, executed))
-    });
-    let after = commands.in_order().filter(|executed| executed.index >= until);
-    for Executed { index, command: ticketed, version: entry_version, .. } in before.chain(ahead).chain(after)
-    {
+    for Executed { index, command: ticketed, version: entry_version, .. } in replay_order(app, commands) {
         let index = *index;
         let later = queries.split_off(&index);
         check_queries(&machine, &queries, &mut latest)?;
@@ -75,16 +64,19 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
             machine.apply_in(&context, ticketed);
             continue;
         }
-        let sent = Ticket::unwrap(ticketed).and_then(|(ticket, command)| {
-            let is_same_command = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
-            let operation = history.find(ticket).filter(|operation| is_same_command(&operation.call))?;
-            seen.insert(ticket).then_some((command, operation))
-        });
-        let Some((command, operation)) = sent else {
-            let description =
-                format!("index {index} holds what no client sent, or what stands elsewhere, too");
-            return broken(Rule::Oracle, description);
+        let unexplained = || {
+            broken(
+                Rule::Oracle,
+                format!("index {index} holds what no client sent, or what stands elsewhere, too"),
+            )
         };
+        let Some((ticket, command)) = Ticket::unwrap(ticketed) else { return unexplained() };
+        let Some(operation) = history.find(ticket) else { return unexplained() };
+        let was_sent = matches!(&operation.call, Call::Command(sent) if sent == command);
+        let is_first_execution = seen.insert(ticket);
+        if !was_sent || !is_first_execution {
+            return unexplained();
+        }
         let answer = machine.apply_in(&context, command);
         if !is_answer_to_lost_execution(operation, index, commands) {
             check_answer(index, operation, &answer, latest)?;
@@ -94,6 +86,36 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
     check_queries(&machine, &queries, &mut latest)
 }
 
+/// Returns the commands that have led to the final state. That is the log, unless the cluster has continued with the
+/// database of a survivor that was ahead of its log or behind it.
+fn replay_order<'a>(
+    app: &'a impl Application,
+    commands: &'a StateMachineSafety,
+) -> impl Iterator<Item = &'a Executed> {
+    let (log_continues_at, ahead_of_log) = match &commands.adopted {
+        Some(rows) => (rows.until, &rows.ahead[..]),
+        None => (LogIndex::default(), &[][..]),
+    };
+    let before_recovery = commands.in_order().filter(move |executed| {
+        let is_lost = || is_missing_in_database(commands, executed.index) && is_for_database(app, executed);
+        executed.index < log_continues_at && !is_lost()
+    });
+    let only_in_database = ahead_of_log.iter().filter(move |executed| is_for_database(app, executed));
+    let after_recovery = commands.in_order().filter(move |executed| executed.index >= log_continues_at);
+    before_recovery.chain(only_in_database).chain(after_recovery)
+}
+
+/// Checks whether the cluster has continued with a database that lacks the command at this index.
+fn is_missing_in_database(commands: &StateMachineSafety, index: LogIndex) -> bool {
+    commands.adopted.as_ref().is_some_and(|rows| rows.lacks(index))
+}
+
+/// Checks whether a query is for the application's own state machine, and not for the key-value store beside it.
+fn reads_database(app: &impl Application, query: &Operation) -> bool {
+    !app.coordinates() || query.call.bytes().starts_with(&own_query(&[]))
+}
+
+/// Checks the same for a command.
 fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
     let bare = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, bare)| bare);
     !app.coordinates() || bare.starts_with(&own_command(&[]))

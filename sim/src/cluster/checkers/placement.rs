@@ -5,7 +5,7 @@
 use rivven_cluster::id::{NodeId, PartitionId};
 use rivven_cluster::partition::metadata::{Metadata, NodeState};
 
-/// Describes a partition that a move could bring closer to its topic. `has_space` says whether it fits on a node.
+/// Describes a partition that a move could bring closer to its replication factor or its best spread. `has_space` says whether it fits on a node.
 ///
 /// Only partitions whose replicas are all in sync count, because no other move can complete.
 pub(crate) fn misplacement(
@@ -22,9 +22,10 @@ pub(crate) fn misplacement(
             free_nodes(metadata, &record.replicas).filter(|node| has_space(id, *node)).collect();
         let count = record.replicas.len();
         let factor = usize::from(spec.replicas);
+        let can_grow = !free.is_empty() && count + free.len() >= usize::from(spec.min_in_sync);
         let description = if count > factor {
             "has too many replicas"
-        } else if count < factor && !free.is_empty() && count + free.len() >= usize::from(spec.min_in_sync) {
+        } else if count < factor && can_grow {
             "lacks a replica"
         } else if count == factor
             && free.iter().any(|node| improves_spread(metadata, &record.replicas, *node))
@@ -42,6 +43,7 @@ pub(super) fn could_span_more_racks(metadata: &Metadata, replicas: &[NodeId]) ->
     free_nodes(metadata, replicas).any(|node| improves_spread(metadata, replicas, node))
 }
 
+/// Returns the nodes that could take another replica of a partition with these replicas.
 fn free_nodes(metadata: &Metadata, replicas: &[NodeId]) -> impl Iterator<Item = NodeId> {
     let nodes = metadata.nodes().map(|(node, _)| node);
     nodes.filter(|node| takes_replicas(metadata, *node) && !replicas.contains(node))
@@ -56,7 +58,8 @@ fn improves_spread(metadata: &Metadata, replicas: &[NodeId], node: NodeId) -> bo
     let pairs = |replicas: &[NodeId]| {
         let racks: Vec<&String> =
             replicas.iter().filter_map(|node| metadata.node(*node)?.rack.as_ref()).collect();
-        racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count() - 1).sum::<usize>()
+        let others_in_rack = |rack: &&String| racks.iter().filter(|other| *other == rack).count() - 1;
+        racks.iter().map(others_in_rack).sum::<usize>()
     };
     (0..replicas.len()).any(|position| {
         let mut exchanged = replicas.to_vec();

@@ -14,8 +14,11 @@ use super::{Rule, Verdict, broken};
 /// Longest time between the leader's last contact with a ready node and the end of that node.
 const LAST_CONTACT: Duration = Duration::from_secs(1);
 
-/// Number of leadership transfers among nodes that are being removed which is a violation.
+/// It is a violation if nodes that are being removed transfer the leadership among themselves this often.
 const FUTILE_TRANSFERS_LIMIT: usize = 3;
+
+/// Default time for which a member must be silent before its replacement takes its vote, in milliseconds.
+const REPLACEMENT_SILENCE_MILLIS: usize = 30_000;
 
 /// Remembers which nodes replace which.
 #[derive(Default)]
@@ -73,7 +76,7 @@ impl Procedures {
                 format!("node {node} votes next to one of its predecessors {predecessors:?}"),
             );
         }
-        let silence = Duration::from_millis(to_u64(Knob::ReplacementMillis.or(30_000)));
+        let silence = Duration::from_millis(to_u64(Knob::ReplacementMillis.or(REPLACEMENT_SILENCE_MILLIS)));
         let mut demoted = self.stopped_at.extract_if(.., |node, _| !votes(node));
         match demoted.find(|(_, at)| now + LAST_CONTACT < *at + silence) {
             None => Ok(()),

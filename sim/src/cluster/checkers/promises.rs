@@ -25,11 +25,12 @@ pub struct Promises {
 #[derive(Default)]
 struct Voter {
     promised_at: Option<Duration>,
-    /// Context of the last read that the leader has asked it to confirm, and the time of that.
+    /// Context of the last read that the leader has asked it to confirm.
     read_context: Bytes,
     read_received_at: Duration,
     /// Time of the first vote request of each term.
     requests: SortedMap<Term, Duration>,
+    /// Terms in which the candidate was chosen by a leadership transfer.
     transfers: BTreeSet<Term>,
 }
 

@@ -12,13 +12,10 @@ use super::{Rule, Verdict, broken};
 /// Remembers the commit index of the cluster at the start of each read.
 #[derive(Default)]
 pub struct ReadIndexes {
+    /// Commit index at the arrival of each read, by node and request.
     reads: SortedMap<(u64, RequestId), LogIndex>,
-    /// Requests for a read index, by the node that sent them, its boot number, and their number.
-    calls: SortedMap<(u64, u64, u64), LogIndex>,
-}
-
-fn key(call: CallId) -> (u64, u64, u64) {
-    (call.node.value(), call.boot.value(), call.number)
+    /// The same for the requests for a read index that followers send.
+    calls: SortedMap<CallId, LogIndex>,
 }
 
 impl ReadIndexes {
@@ -39,24 +36,27 @@ impl ReadIndexes {
     pub fn on_output(&mut self, node: u64, output: &Output, committed: LogIndex) -> Verdict {
         let (expected, found, action) = match output {
             Output::Send { message: message @ Message::ReadIndex(call), .. } if !message.is_probe() => {
-                self.calls.entry(key(*call)).or_insert(committed);
+                self.calls.entry(*call).or_insert(committed);
                 return Ok(());
             }
             Output::Send { message: Message::ReadIndexAt { call, index }, .. } => {
-                (self.calls.get(&key(*call)).copied(), *index, "grants the read index")
+                (self.calls.get(call).copied(), *index, "grants the read index")
             }
             Output::Reply { id, reply: Reply::Answer { applied, .. } | Reply::Metadata { applied, .. } } => {
                 (self.reads.remove(&(node, *id)), Some(*applied), "answers a read at index")
             }
             _ => return Ok(()),
         };
-        match expected.zip(found).filter(|(expected, found)| found < expected) {
-            None => Ok(()),
-            Some((expected, found)) => broken(
+        if let Some(expected) = expected
+            && let Some(found) = found
+            && found < expected
+        {
+            return broken(
                 Rule::ReadIndexes,
                 format!("node {node} {action} {found}, but {expected} was committed before the read began"),
-            ),
+            );
         }
+        Ok(())
     }
 }
 

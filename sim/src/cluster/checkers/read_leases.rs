@@ -22,7 +22,7 @@ pub struct ReadLeases {
     voted_term: SortedMap<u64, Term>,
     /// Terms whose leaders have asked a successor to campaign.
     transferred: BTreeSet<Term>,
-    /// Members of each leader that held a lease at the end of its last step.
+    /// Term and membership of each leader that held a lease at the end of its last step.
     leases: SortedMap<u64, (Term, Membership)>,
 }
 

@@ -53,18 +53,23 @@ impl Readiness {
 
     /// Checks that a node which reports that it is ready has caught up.
     pub fn check_log(&self, node: NodeId, applied: LogIndex, now: Duration) -> Verdict {
-        let earlier =
-            self.commits.front().filter(|(at, _)| *at + CATCH_UP_VALIDITY <= now).map(|(_, index)| index);
-        match earlier.max(self.commit_at_start.get(&node.value())).filter(|expected| applied < **expected) {
-            None => Ok(()),
-            Some(expected) => unready(
-                node,
-                &format!("it has applied only {applied}, and {expected} was committed before its last check"),
-            ),
+        let commit_at_start = self.commit_at_start.get(&node.value()).copied().unwrap_or_default();
+        let expected = match self.commits.front() {
+            Some((committed_at, index)) if *committed_at + CATCH_UP_VALIDITY <= now => {
+                commit_at_start.max(*index)
+            }
+            Some(_) | None => commit_at_start,
+        };
+        if applied >= expected {
+            return Ok(());
         }
+        unready(
+            node,
+            &format!("it has applied only {applied}, and {expected} was committed before its last check"),
+        )
     }
 
-    /// Checks the role and the replicas of such a node. It replaces the nodes in `predecessors`.
+    /// Checks the role and the replicas of a node that reports that it is ready. It replaces the nodes in `predecessors`.
     pub fn check_duties(
         node: NodeId,
         members: &Membership,
@@ -84,7 +89,8 @@ impl Readiness {
         }
         let candidates =
             metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
-        if candidates.map(|(other, _)| other).max() == Some(node)
+        let is_newest_member = candidates.map(|(candidate, _)| candidate).max() == Some(node);
+        if is_newest_member
             && let Some(id) = members.removed().iter().find_map(|former| find(metadata, *former, lacks))
         {
             return violation(format!("a removed member still has a replica of {id}"));

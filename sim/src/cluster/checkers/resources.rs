@@ -1,6 +1,6 @@
 //! (Ours, resources) Queues, batches, steps and disks stay within their limits.
 //!
-//! Those of disks are the documented formulas. The others are generous, and separate unbounded growth from a short
+//! The limits of disks are the documented formulas. The others are generous, and separate unbounded growth from a short
 //! peak.
 
 use rivven_cluster::effort;
@@ -18,13 +18,21 @@ const BATCH_BYTES_MAX: usize = 33 * 1024 * 1024;
 /// Maximum work of one step, in units of [`effort::UNIT`]: about 20 ms.
 const EFFORT_MAX: u64 = 200_000;
 
+/// Default for the bytes of a journal that its readers may retain.
+const READER_BYTES: usize = 16 << 20;
+
 /// The size of a data directory, and what the documented formula for it depends on, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogUsage {
+    /// Size of the directory.
     pub(crate) used: u64,
+    /// Size of the records in all partitions.
     pub(crate) records: u64,
+    /// Size of a snapshot.
     pub(crate) state: u64,
+    /// Size of the entries after which a snapshot is due.
     pub(crate) snapshot_bytes: u64,
+    /// Size of a segment.
     pub(crate) segment: u64,
     /// The most segments that the log has used between two snapshots.
     pub(crate) segments_per_snapshot: u64,
@@ -58,7 +66,7 @@ pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
 /// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
 /// the row after each chunk.
 pub(super) fn check_journal(node: u64, excess: u64, sent: u64) -> Verdict {
-    let limit = to_u64(Knob::ReaderBytes.or(16 << 20)) + 2 * sent;
+    let limit = to_u64(Knob::ReaderBytes.or(READER_BYTES)) + 2 * sent;
     if excess <= limit {
         return Ok(());
     }
@@ -74,7 +82,8 @@ pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
     // A simulated segment holds only a few writes, so up to half of it stays unused.
     let written = 2 * records + 3 * segment + entries;
-    let limit = 2 * written + (segments_per_snapshot + 5).max(9) * segment + 2 * state;
+    let extra_segments = (segments_per_snapshot + 5).max(9);
+    let limit = 2 * written + extra_segments * segment + 2 * state;
     if used <= limit {
         return Ok(());
     }

@@ -52,10 +52,10 @@ impl Retained {
 
     /// Records the retentions that `node` knows, before its drops are checked.
     pub(super) fn record_changed_topics(&mut self, node: u64, metadata: &Metadata) {
-        for (id, topic) in
-            self.changed_topics(node).into_iter().filter_map(|id| Some((id, metadata.topic(id)?)))
-        {
-            self.retentions.entry(id).or_default().insert(topic.version, topic.spec.retention);
+        for id in self.changed_topics(node) {
+            if let Some(topic) = metadata.topic(id) {
+                self.record_retention(id, topic.version, topic.spec.retention);
+            }
         }
     }
 

@@ -17,7 +17,8 @@ pub struct SessionIds {
 impl SessionIds {
     /// Checks the ID of a session that `node` opens for a client.
     pub fn on_open(&mut self, node: u64, session: LogIndex) -> Verdict {
-        if session > self.highest_before_recovery && self.assigned.insert(session) {
+        if session > self.highest_before_recovery && !self.assigned.contains(&session) {
+            self.assigned.insert(session);
             return Ok(());
         }
         let former = self.highest_before_recovery;

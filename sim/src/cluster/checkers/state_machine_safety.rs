@@ -22,17 +22,24 @@ use crate::kit::report::brief;
 pub struct StateMachineSafety {
     /// Applied command at each index, with its answer and the version of the rules.
     executed: SortedMap<LogIndex, Executed>,
-    /// First and last index of the range that each running node has applied.
-    applied_ranges: SortedMap<u64, (LogIndex, LogIndex)>,
+    /// The commands that each running node has applied.
+    applied_ranges: SortedMap<u64, IndexRange>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
     indexes: SortedMap<u128, LogIndex>,
     /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
     installed: SortedMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
-    lost: Option<(LogIndex, LogIndex)>,
+    lost: Option<IndexRange>,
     pub(super) adopted: Option<AdoptedRows>,
     /// Whether no command has a ticket, whatever its first bytes are.
     is_without_tickets: bool,
+}
+
+/// The indexes above `after`, up to and including `last`.
+#[derive(Clone, Copy, Default)]
+struct IndexRange {
+    after: LogIndex,
+    last: LogIndex,
 }
 
 /// The database of a survivor that was fetching its state, with which the cluster has continued.
@@ -85,13 +92,15 @@ impl StateMachineSafety {
     pub fn on_start(&mut self, node: u64, snapshot: Option<LogIndex>) {
         let start = snapshot.unwrap_or_default();
         self.installed.remove(&node);
-        self.applied_ranges.insert(node, (start, start));
+        self.applied_ranges.insert(node, IndexRange { after: start, last: start });
     }
 
     /// Records that the cluster continues with one node, which has the committed log up to `shared`. The commands
     /// after that, up to `last`, are lost.
     pub fn on_recovery(&mut self, shared: LogIndex, last: LogIndex) {
-        if let Some(rows) = self.adopted.as_mut().filter(|rows| rows.shared > shared) {
+        if let Some(rows) = &mut self.adopted
+            && rows.shared > shared
+        {
             rows.ahead = self
                 .executed
                 .range(shared.next()..=rows.shared)
@@ -103,7 +112,7 @@ impl StateMachineSafety {
             self.indexes.remove(&xxh3_128(&lost.command));
         }
         self.applied_ranges.clear();
-        self.lost = Some((shared, last));
+        self.lost = Some(IndexRange { after: shared, last });
     }
 
     /// Records that the survivor's database ends at `last`, whatever its log has before `until`.
@@ -113,7 +122,7 @@ impl StateMachineSafety {
 
     /// Checks whether the command at an index may have been lost after its client received the answer.
     pub fn may_be_lost(&self, index: LogIndex) -> bool {
-        self.lost.is_some_and(|(shared, last)| shared < index && index <= last)
+        self.lost.is_some_and(|lost| lost.after < index && index <= lost.last)
     }
 
     /// Checks whether an operation is a command that was executed, and not lost since.
@@ -142,7 +151,7 @@ impl StateMachineSafety {
         if self.installed.get(&node).is_some_and(|snapshot| *snapshot < index) {
             self.on_drained(node);
         }
-        let (_, last_applied) = self.applied_ranges.entry(node).or_default();
+        let last_applied = &mut self.applied_ranges.entry(node).or_default().last;
         if *last_applied >= index {
             return violation(format!("node {node} went back to index {index}"));
         }
@@ -152,12 +161,12 @@ impl StateMachineSafety {
         }
         *last_applied = index;
         let is_new = !self.executed.contains_key(&index);
-        let has_skipped =
-            |(start, last_applied): &(LogIndex, LogIndex)| *start < index && index < *last_applied;
-        if let Some((other, _)) = self.applied_ranges.iter().find(|(_, range)| is_new && has_skipped(range)) {
+        let has_passed = |range: &IndexRange| range.after < index && index < range.last;
+        if is_new && let Some((other, _)) = self.applied_ranges.iter().find(|(_, range)| has_passed(range)) {
             return violation(format!("node {other} left out the command at index {index}"));
         }
         let first = self.executed.entry(index).or_insert_with(|| executed.clone());
+        // A survivor does not apply the commands that its adopted rows replace, so it has no answer to them.
         let is_skipped =
             self.adopted.as_ref().is_some_and(|rows| index < rows.until) && executed.answer.is_empty();
         if first != executed && !is_skipped && !reject_alike(first, executed) {
@@ -188,12 +197,12 @@ impl StateMachineSafety {
 
     /// Checks that `node` has neither applied a command nor started from a snapshot of applied commands.
     pub fn has_executed_nothing(&self, node: u64) -> bool {
-        self.applied_ranges.get(&node).is_none_or(|(_, last_applied)| *last_applied == LogIndex::default())
+        self.applied_ranges.get(&node).is_none_or(|range| range.last == LogIndex::default())
     }
 
     /// Returns the first index that another node has applied and `node` has not.
     pub fn first_gap(&self, node: u64) -> Option<LogIndex> {
-        let (_, last_applied) = self.applied_ranges.get(&node).copied().unwrap_or_default();
+        let last_applied = self.applied_ranges.get(&node).copied().unwrap_or_default().last;
         let beyond = (Bound::Excluded(last_applied), Bound::Unbounded);
         self.executed.range(beyond).next().map(|(index, _)| *index)
     }
@@ -218,19 +227,19 @@ fn difference(
     is_without_tickets: bool,
 ) -> String {
     let index = current.index;
-    let bare = |executed: &Executed| match Ticket::unwrap(&executed.command) {
-        Some((_, bare)) if !is_without_tickets => executed.command.slice_ref(bare),
+    let without_ticket = |executed: &Executed| match Ticket::unwrap(&executed.command) {
+        Some((_, command)) if !is_without_tickets => executed.command.slice_ref(command),
         Some(_) | None => executed.command.clone(),
     };
-    let command = |executed: &Executed| {
-        let bare = bare(executed);
-        app.command_text(&bare).unwrap_or_else(|| brief(&bare))
+    let describe_command = |executed: &Executed| {
+        let command = without_ticket(executed);
+        app.command_text(&command).unwrap_or_else(|| brief(&command))
     };
     if first.command != current.command {
-        let first = command(first);
-        let current = command(current);
         return format!(
-            "node {node} executed another command at index {index} than a node before it: {current}, not {first}"
+            "node {node} executed another command at index {index} than a node before it: {}, not {}",
+            describe_command(current),
+            describe_command(first)
         );
     }
     if first.version != current.version {
@@ -238,18 +247,18 @@ fn difference(
             "node {node} executed the command at index {index} by version {}, and a node before it by version {}: {}",
             current.version,
             first.version,
-            command(current)
+            describe_command(current)
         );
     }
-    let answer = |executed: &Executed| {
-        let described = app.answer_text(&bare(executed), &executed.answer);
-        described.unwrap_or_else(|| brief(&executed.answer))
+    let describe_answer = |executed: &Executed| {
+        let text = app.answer_text(&without_ticket(executed), &executed.answer);
+        text.unwrap_or_else(|| brief(&executed.answer))
     };
-    let command_text = command(current);
-    let first = answer(first);
-    let current = answer(current);
     format!(
-        "node {node} got another answer at index {index} than a node before it: to {command_text}, {current}, not {first}"
+        "node {node} got another answer at index {index} than a node before it: to {}, {}, not {}",
+        describe_command(current),
+        describe_answer(current),
+        describe_answer(first)
     )
 }
 

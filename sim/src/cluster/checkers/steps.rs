@@ -20,8 +20,9 @@ use super::{Rule, Verdict, broken};
 
 /// Budget for applied entries, each with the partitions that it examines.
 const APPLIED_MAX: usize = 2048;
-/// Budget for the entries in appends, and the entries that each follower gets beyond it.
+/// Budget for the entries in appends.
 const SENT_MAX: usize = 4096;
+/// Entries that each follower gets beyond that budget.
 const SENT_OVER_BUDGET: usize = 16;
 /// First bytes of the results that the node itself returns, such as its health. They are short, and have no budget.
 const NODE_QUERY_PREFIX: &[u8] = b"\0\xf1node query";
@@ -33,7 +34,7 @@ const BATCHING_DELAY: Duration = Duration::from_millis(2);
 pub struct Steps {
     /// Budget for the bytes of query results; `None` if it is not known.
     answer_bytes: Option<usize>,
-    /// Whether the result of an executor's order comes on top of each budget.
+    /// Whether an executor thread runs the state machine. The result of its task then comes on top of each budget.
     has_executor: bool,
     nodes: SortedMap<u64, Step>,
 }
@@ -47,8 +48,11 @@ struct Step {
     raft_inputs: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
     is_exempt: bool,
+    /// Bytes of the query results.
     answers: BudgetUse,
+    /// Entries that were sent to each follower.
     sent: SortedMap<NodeId, BudgetUse>,
+    /// The metadata changes that were applied, each with its index.
     changes: Vec<(LogIndex, Vec<Delta>)>,
 }
 
@@ -169,12 +173,12 @@ impl Steps {
         }
         // Each input and each proposal has a budget of its own.
         let limit = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_OVER_BUDGET);
-        match step.sent.iter().find(|(_, sent)| sent.counted() > limit) {
-            Some((to, sent)) if step.inputs == 1 && step.raft_inputs == 1 && before.last == after.last => {
-                violation(format!("sends {} entries to node {to}", sent.sum))
-            }
-            Some(_) | None => Ok(()),
+        let has_one_budget = step.inputs == 1 && step.raft_inputs == 1 && before.last == after.last;
+        if has_one_budget && let Some((to, sent)) = step.sent.iter().find(|(_, sent)| sent.counted() > limit)
+        {
+            return violation(format!("sends {} entries to node {to}", sent.sum));
         }
+        Ok(())
     }
 }
 

@@ -101,9 +101,9 @@ impl Stored {
         let is_known = disk.predecessors.contains_key(&hash) || hash == DiskSummary::default().hash();
         let damages = core::mem::take(&mut disk.damages).max(1);
         let earlier = |state: &u128| disk.predecessors.get(state).copied();
-        let is_recent = core::iter::successors(Some(disk.durable_hash), earlier)
-            .take(1 + damages)
-            .any(|state| state == hash);
+        // Each damage may cost one batch.
+        let mut recent_states = core::iter::successors(Some(disk.durable_hash), earlier).take(1 + damages);
+        let is_recent = recent_states.any(|state| state == hash);
         let is_replaced = core::mem::take(&mut disk.is_replaced);
         disk.durable_hash = hash;
         if is_whole || is_recent || (is_replaced && is_known) {
@@ -158,6 +158,7 @@ impl DiskSummary {
         self.put(&batch.entries);
     }
 
+    /// Restarts the log at a snapshot, if there is one.
     fn begin(&mut self, snapshot: Option<&Snapshot>) {
         let Some(snapshot) = snapshot else { return };
         self.start = log_start(snapshot);
@@ -165,6 +166,7 @@ impl DiskSummary {
         self.base = 0;
     }
 
+    /// Adds entries, each of which replaces those from its index on.
     fn put(&mut self, entries: &[Entry]) {
         for entry in entries {
             let position = entry.at.index.value().saturating_sub(self.start.index + 1);

@@ -40,15 +40,13 @@ impl Survivor {
             return Ok(());
         }
         let mut forced = None;
-        self.leaderless.retain(|id| match metadata.partition(*id) {
-            Some(partition) if partition.leader.is_some() => {
-                if partition.why == Why::Unclean {
-                    forced.get_or_insert(*id);
-                }
-                false
+        self.leaderless.retain(|id| {
+            let Some(partition) = metadata.partition(*id) else { return false };
+            let has_leader = partition.leader.is_some();
+            if has_leader && partition.why == Why::Unclean {
+                forced.get_or_insert(*id);
             }
-            Some(_) => true,
-            None => false,
+            !has_leader
         });
         match forced {
             None => Ok(()),

@@ -13,15 +13,16 @@ use crate::kit::rule::Rule;
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Count {
-    /// Number of runs in which it has.
+    /// Number of runs in which it has happened.
     pub runs: u64,
-    /// Number of times in all of them.
+    /// Number of times that it has happened in all runs.
     pub cases: u64,
 }
 
 /// The counts of one run, or of many.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Tally {
+    /// The cases that each rule has checked. The name is a key in the JSON of saved sweeps.
     judged: SortedMap<Rule, Count>,
     exempted: SortedMap<Exemption, Count>,
 }
@@ -55,7 +56,7 @@ impl Tally {
         self.exempted.get(&exemption).copied().unwrap_or_default()
     }
 
-    /// Returns the rules that have checked in too few of these runs, each with the number that it needs.
+    /// Returns the rules that have checked a case in too few of these runs, each with the number of runs that it needs.
     pub fn idle_rules(&self, runs: u64, world: WorldKind) -> Vec<(Rule, u64)> {
         let needed = Rule::ALL.iter().map(|rule| (*rule, runs * min_runs_per_thousand(*rule, world) / 1000));
         needed.filter(|(rule, needed)| self.judged(*rule).runs < *needed).collect()

@@ -8,6 +8,9 @@ use core::time::Duration;
 use crate::cluster::scenario::Scenario;
 use crate::kit::faults::{Fault, Window};
 
+/// The turmoil world begins and ends a fault in the tick after its time.
+const TICK_SLACK_MILLIS: u64 = 2;
+
 /// The periods in which some clock does not run at the speed of the others.
 #[derive(Debug, Default)]
 pub struct UnevenClocks(Vec<Range<Duration>>);
@@ -17,8 +20,7 @@ impl UnevenClocks {
         let period = |window: &Window| {
             let ends =
                 if matches!(window.fault, Fault::ClockJump { .. }) { window.begins } else { window.ends };
-            // The turmoil world begins and ends a fault in the tick after its time.
-            Duration::from_millis(window.begins)..Duration::from_millis(ends + 2)
+            Duration::from_millis(window.begins)..Duration::from_millis(ends + TICK_SLACK_MILLIS)
         };
         let is_uneven =
             |window: &&Window| matches!(window.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });

@@ -37,7 +37,7 @@ pub struct Watches {
     compacted: Vec<RejectedWatch>,
 }
 
-/// A watch that could not continue after an index, while the log ended at `until`.
+/// A watch that could not continue after the index `after`, while the log ended at `until`.
 struct RejectedWatch {
     range: Range,
     after: LogIndex,
@@ -58,14 +58,15 @@ impl Watches {
     /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read_index`.
     pub fn check_rejections(&self, changes: &[Change<Entry>], read_index: LogIndex) -> Verdict {
         // A store that remembers few key prefixes attributes changes to their neighbors, too.
-        if Knob::ChangeGroups.or(usize::MAX) < usize::MAX {
+        let is_prefix_limit_lowered = Knob::ChangeGroups.or(usize::MAX) < usize::MAX;
+        if is_prefix_limit_lowered {
             return Ok(());
         }
         let has_missed = |RejectedWatch { range, after, until }: &&RejectedWatch| {
-            *until > read_index
-                || changes
-                    .iter()
-                    .any(|change| *after < change.at && change.at <= *until && range.contains(&change.key))
+            let is_missed = |change: &Change<Entry>| {
+                *after < change.at && change.at <= *until && range.contains(&change.key)
+            };
+            *until > read_index || changes.iter().any(is_missed)
         };
         match self.compacted.iter().find(|watch| !has_missed(watch)) {
             None => Ok(()),
@@ -100,9 +101,9 @@ impl Watches {
             let expected = changes[first..].iter().take_while(|change| change.at <= until);
             let expected = expected.filter(|change| range.contains(&change.key));
             let found = || received.changes.iter().filter(|change| change.at <= read_index);
-            if found().count() != expected.clone().count()
-                || !found().zip(expected.clone()).all(|(found, expected)| is_same(found, expected))
-            {
+            let is_as_expected = found().count() == expected.clone().count()
+                && found().zip(expected.clone()).all(|(found, expected)| is_same(found, expected));
+            if !is_as_expected {
                 let expected: Vec<&Change<Entry>> = expected.collect();
                 let description = format!(
                     "watch {watch} of {range:?} got {received:?} after {after}, the log has {expected:?}"

@@ -46,19 +46,28 @@ pub struct Permissions {
 #[derive(Clone, Default)]
 struct PolicyVersion {
     model: PolicyModel,
-    /// Number of the requested changes that are settled by then.
+    /// Number of the first requested changes that can no longer take effect after this version.
     settled: usize,
 }
 
 #[derive(Default)]
 struct Process {
+    /// The sender that the driver has announced for the next requests.
     sender: Option<Sender>,
     commit: LogIndex,
     applied: LogIndex,
+    /// The nodes whose removal this node has applied.
     removed: BTreeSet<NodeId>,
     pending: SortedMap<RequestId, PendingRequest>,
-    /// Why the node had to refuse each open request, by caller, mailbox and tag. A later exchange may bring its response.
-    forbidden: SortedMap<(Principal, u64, u64), String>,
+    /// Why the node had to refuse each open request of an exchange. A later exchange may bring its response.
+    forbidden: SortedMap<ExchangeRequestId, String>,
+}
+
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct ExchangeRequestId {
+    caller: Principal,
+    mailbox: u64,
+    tag: u64,
 }
 
 #[derive(Debug)]
@@ -70,7 +79,7 @@ struct PendingRequest {
     ends_session: bool,
     /// The session of an exchange.
     mailbox: Option<u64>,
-    /// Whether it is a proposal, or a query of the state machine.
+    /// Whether it is checked at an index of the log: it is a proposal, or a query of the state machine.
     is_ordered: bool,
     is_proposal: bool,
     /// Why the node had to refuse it when it arrived.
@@ -126,11 +135,16 @@ impl Permissions {
     fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
         let PolicyVersion { mut model, settled } = self.policy_at(applied.min(self.committed_index));
         let needed = grants_of_programs();
-        model.suspends(programs, &needed)
-            || self.requested[settled..].iter().any(|change| {
-                model.apply(change);
-                model.suspends(programs, &needed)
-            })
+        if model.suspends(programs, &needed) {
+            return true;
+        }
+        for change in &self.requested[settled..] {
+            model.apply(change);
+            if model.suspends(programs, &needed) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns whether an output denies records to the programs, and a suspension in the node's log can explain it.
@@ -142,10 +156,7 @@ impl Permissions {
             return false;
         };
         pending.sender.principal.name() == Some(PROGRAMS)
-            && results(reply)
-                .iter()
-                .flatten()
-                .any(|result| matches!(result, Err(PartitionRequestError::Denied(_))))
+            && has_denial(reply)
             && self.may_be_suspended(pending.applied, &pending.sender.principal)
     }
 
@@ -162,25 +173,29 @@ impl Permissions {
             && self.policy_at(index).model.restricts(&caller)
     }
 
+    /// Records a request, and why the node has to refuse it, if it does.
     pub fn on_input(&mut self, node: u64, input: &Input) {
         let Input::Request { id, from, request } = input else { return };
         let process = self.nodes.entry(node).or_default();
         if let Some(sender) = input.announced_sender() {
-            return process.sender = Some(sender);
+            process.sender = Some(sender);
+            return;
         }
-        let sender = process
-            .sender
-            .filter(|announced| announced.principal.role() == *from)
-            .unwrap_or_else(|| (*from).into());
+        let sender = match process.sender {
+            Some(announced) if announced.principal.role() == *from => announced,
+            Some(_) | None => Sender::from(*from),
+        };
         let commit = process.commit;
         let is_repeated = process.pending.contains_key(id);
         let is_removed =
             matches!(from, Caller::Node(other) if other.value() != node && process.removed.contains(other));
         self.requested.extend(Change::in_request(request));
-        if is_repeated || (sender.principal.name().is_none() && !is_removed) {
+        let is_checked = sender.principal.name().is_some() || is_removed;
+        if is_repeated || !is_checked {
             return;
         }
         let mut pending = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
+        // These are checked at their index in the log, or for each request of the exchange.
         let needs = if pending.is_ordered || pending.mailbox.is_some() { &[][..] } else { &pending.needs };
         pending.denial_reason = if !is_removed {
             self.denial_reason(commit, &sender, needs)
@@ -193,15 +208,17 @@ impl Permissions {
             for ((tag, ..), need) in questions(request).into_iter().zip(&pending.needs) {
                 let denial_reason = self.denial_reason(commit, &sender, core::slice::from_ref(need));
                 let forbidden = &mut self.nodes.entry(node).or_default().forbidden;
+                let key = ExchangeRequestId { caller: sender.principal, mailbox, tag };
                 match denial_reason {
-                    Some(reason) => forbidden.insert((sender.principal, mailbox, tag), reason),
-                    None => forbidden.remove(&(sender.principal, mailbox, tag)),
+                    Some(reason) => forbidden.insert(key, reason),
+                    None => forbidden.remove(&key),
                 };
             }
         }
         self.nodes.entry(node).or_default().pending.insert(*id, pending);
     }
 
+    /// Checks a reply against the permissions of its request.
     pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
         let process = self.nodes.entry(node).or_default();
         if let Output::Event(Event::Membership(members)) = output {
@@ -216,7 +233,8 @@ impl Permissions {
             && let Some(exchanged) = reply.exchanged()
         {
             for (tag, result) in &exchanged.answers {
-                let denial_reason = process.forbidden.remove(&(pending.sender.principal, mailbox, *tag));
+                let key = ExchangeRequestId { caller: pending.sender.principal, mailbox, tag: *tag };
+                let denial_reason = process.forbidden.remove(&key);
                 if exchange_objection.is_none() && is_permitted(result) {
                     exchange_objection = denial_reason;
                 }
@@ -264,7 +282,9 @@ impl Permissions {
     /// Checks the next committed entry.
     pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
         self.committed_index = self.committed_index.max(index);
-        self.has_missed_entry |= content.is_none() && index > BIRTH.index;
+        if content.is_none() && index > BIRTH.index {
+            self.has_missed_entry = true;
+        }
         if self.has_missed_entry {
             return Ok(());
         }
@@ -278,6 +298,7 @@ impl Permissions {
                 .insert(index, PolicyVersion { model, settled: settled + position.unwrap_or_default() });
         }
         match (caller_in(entry), command_in(entry)) {
+            // An entry with a caller and without a command opens a session.
             (Some(caller), None) => _ = self.owners.insert(index, caller),
             (Some(caller), Some((_, command))) if caller.name().is_some_and(|name| name != PROGRAMS) => {
                 self.callers.insert(index, caller);
@@ -297,6 +318,7 @@ impl Permissions {
         self.check_claims()
     }
 
+    /// Checks the successful requests whose indexes are now known to be committed.
     fn check_claims(&mut self) -> Verdict {
         while let Some((index, requests)) =
             self.unconfirmed.pop_first_if(|index, _| *index <= self.committed_index)
@@ -305,9 +327,12 @@ impl Permissions {
             for PendingRequest { sender, needs, session, is_proposal, .. } in requests {
                 let owner = session.and_then(|session| self.owners.get(&session));
                 let caller = if is_proposal { self.callers.get(&index) } else { None };
-                let other_principal = owner.or(caller).filter(|principal| **principal != sender.principal);
-                let ownership_error = other_principal
-                    .map(|other_principal| format!("the entry or its session belongs to {other_principal}"));
+                let ownership_error = match owner.or(caller) {
+                    Some(principal) if *principal != sender.principal => {
+                        Some(format!("the entry or its session belongs to {principal}"))
+                    }
+                    Some(_) | None => None,
+                };
                 if let Some(reason) = model.denial_reason(&sender, &needs).or(ownership_error) {
                     let description = format!(
                         "a request of {} succeeds at index {index}, although {reason}",
@@ -380,6 +405,7 @@ impl PendingRequest {
 
 /// Returns whether a request asks for the members or the lineage, which even a removed node may do.
 fn is_open_to_removed_nodes(request: &Request) -> bool {
+    /// The node query for the lineage: the prefix of all node queries, and the tag of this one.
     const LINEAGE: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x15";
     *request == Request::Members || matches!(request, Request::QueryStale { query } if query[..] == *LINEAGE)
 }
@@ -407,9 +433,12 @@ fn is_permitted(result: &Result<Answer, PartitionRequestError>) -> bool {
     matches!(result, Ok(_) | Err(PartitionRequestError::Malformed(_)))
 }
 
+fn has_denial(reply: &Reply) -> bool {
+    let Some(results) = results(reply) else { return false };
+    results.iter().any(|result| matches!(result, Err(PartitionRequestError::Denied(_))))
+}
+
 fn has_records(reply: &Reply) -> bool {
-    results(reply)
-        .iter()
-        .flatten()
-        .any(|result| matches!(result, Ok(Answer::Consumed { batches, .. }) if !batches.is_empty()))
+    let Some(results) = results(reply) else { return false };
+    results.iter().any(|result| matches!(result, Ok(Answer::Consumed { batches, .. }) if !batches.is_empty()))
 }

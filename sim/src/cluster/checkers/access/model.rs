@@ -72,32 +72,31 @@ impl PolicyModel {
             return Some(format!("{revocation} is revoked"));
         }
         let grants = self.grants.get(&sender.principal)?;
-        let is_granted = |(access, resource, name): &RequiredPermission| {
-            let covers = |grant: &Grant| grant.access == Access::Write || *access == Access::Read;
-            let matches = |grant: &Grant| {
-                if grant.is_exact { *name == grant.prefix } else { name.starts_with(&grant.prefix) }
-            };
-            // Locks and groups are stored in system keys.
-            let is_system = |grant: &Grant| {
-                matches!((grant.resource, resource), (Resource::Key, Resource::Lock | Resource::Group))
-                    && !grant.is_exact
-                    && grant.prefix == rivven_cluster::kv::SYSTEM_PREFIX
-            };
-            let is_of_kind = |grant: &Grant| {
-                grant.resource == *resource
-                    || (grant.resource, *resource) == (Resource::Topic, Resource::Produce)
-            };
-            grants.iter().any(|candidate| {
-                covers(candidate) && ((is_of_kind(candidate) && matches(candidate)) || is_system(candidate))
-            })
-        };
+        let is_granted =
+            |permission: &RequiredPermission| grants.iter().any(|grant| allows(grant, permission));
         let missing = needs.iter().find(|need| !is_granted(need))?;
         Some(format!("{} lacks {missing:?}", sender.principal))
     }
 }
 
+/// Checks whether a grant includes a permission.
+fn allows(grant: &Grant, permission: &RequiredPermission) -> bool {
+    let (access, resource, name) = *permission;
+    let covers_access = grant.access == Access::Write || access == Access::Read;
+    let covers_resource =
+        grant.resource == resource || (grant.resource == Resource::Topic && resource == Resource::Produce);
+    let covers_name = if grant.is_exact { name == grant.prefix } else { name.starts_with(&grant.prefix) };
+    // Locks and groups are stored in system keys.
+    let is_for_system_keys = grant.resource == Resource::Key
+        && !grant.is_exact
+        && grant.prefix == rivven_cluster::kv::SYSTEM_PREFIX;
+    let covers_by_system_keys = is_for_system_keys && matches!(resource, Resource::Lock | Resource::Group);
+    covers_access && ((covers_resource && covers_name) || covers_by_system_keys)
+}
+
+/// Returns a permission for each known key in a range.
 fn required_permissions(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
-    // Only a range that begins among the system keys includes them.
+    // Only a range that begins among the system keys includes them. The empty key and `r` sort before their prefix.
     let is_system = !range.contains(b"") && !range.contains(b"r");
     let keys = KEYS.iter().filter(move |known| {
         range.contains(known.key.as_bytes()) && (is_system || known.resource == Resource::Key)
@@ -105,6 +104,7 @@ fn required_permissions(access: Access, range: &Range) -> impl Iterator<Item = R
     keys.map(move |known| (access, known.resource, known.name))
 }
 
+/// Returns the permissions that a command of the key-value store needs.
 pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
     let mut ranges = Vec::new();
     match codec::decode(command) {
@@ -113,6 +113,7 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
             ranges.push((Access::Write, Range::key(key)))
         }
         Err(_) => {
+            // A transaction follows a tag of one byte.
             let Transaction { conditions, then, otherwise } =
                 codec::decode(command.get(1..).unwrap_or_default()).unwrap_or_default();
             ranges.extend(conditions.into_iter().map(|(key, _)| (Access::Read, Range::key(key))));
@@ -127,7 +128,9 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
     ranges.iter().flat_map(|(access, range)| required_permissions(*access, range)).collect()
 }
 
+/// Returns the permissions that a query of the key-value store needs.
 pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
+    /// Length of the prefix that distinguishes a structured query from a plain key.
     const MARK_BYTES: usize = 16;
     let decoded = match query.get(MARK_BYTES..) {
         Some(body) if rivven_cluster::kv::looks_like_a_query(query) => Some(codec::decode(body)),

@@ -14,6 +14,7 @@ use crate::cluster::app::ledger::{Command, Ledger};
 use crate::cluster::app::{Executed, Ticket};
 use crate::cluster::scenario::conditions::Program;
 
+/// The ledger after a committed entry, and its alarms.
 #[derive(Clone)]
 pub(crate) struct Accounts {
     /// First version of the application that has the ledger.
@@ -49,6 +50,7 @@ impl Accounts {
         }
         let mut context = Context::new(executed.index, FEATURE_LEVEL);
         context.version = executed.version;
-        self.last = Some((executed.index, command.clone(), self.ledger.apply(&context, command)));
+        let result = self.ledger.apply(&context, command.clone());
+        self.last = Some((executed.index, command, result));
     }
 }

@@ -9,6 +9,7 @@ use super::state::State;
 /// Returns whether a state explains a result, or `None` if it lacks the part in question.
 type Predicate = dyn Fn(&State) -> Option<bool> + Send + Sync;
 
+/// The result of a call, as a condition that some state of the model must meet.
 pub(crate) struct Claim {
     pub(crate) when: When,
     /// The call and its result, for a violation.
@@ -19,13 +20,13 @@ pub(crate) struct Claim {
 /// The states of which a claim must hold.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum When {
-    /// The one whose index is part of the result.
+    /// The state whose index is part of the result.
     At(LogIndex),
-    /// Any from this index until the call returns. For a linearizable call, it is the commit index when the call began.
+    /// Any state from this index until the call returns. For a linearizable call, it is the commit index when the call began.
     Since(LogIndex),
-    /// Any so far in the branch of the log that has this index, for a stale result that shows its branch.
+    /// Any state so far in the branch of the log that has this index, for a stale result that shows its branch.
     InBranchOf(LogIndex),
-    /// None, not even a later one, because the call has failed for certain.
+    /// No state, not even a later one, because the call has failed for certain.
     Never,
 }
 

@@ -42,7 +42,9 @@ pub(super) struct Model {
     base: LogIndex,
     /// Last index that was read.
     read_index: LogIndex,
+    /// Cluster time at that index.
     time: Duration,
+    /// `None` once an entry is missing.
     tokens: Option<Arc<Enrollment>>,
     states: SortedMap<LogIndex, State>,
     /// Each claim, with the last index of the longest log when its call returned.
@@ -53,6 +55,7 @@ pub(super) struct Model {
 pub(super) struct Replayed<'a> {
     /// `None` while an earlier entry is missing.
     pub(super) cluster: Option<&'a ClusterState>,
+    /// The entry's command and result, if it is about the metadata.
     pub(super) ordered: Option<&'a Ordered>,
     pub(super) members: &'a Membership,
     pub(super) coordination: Option<&'a Coordination>,
@@ -97,10 +100,11 @@ impl Model {
             }
         }
         let Some(cluster) = replayed.cluster else { return Ok(()) };
-        let previous = self.states.last_key_value().filter(|(last, _)| last.next() == index);
-        let (mut state, verdict) = match previous {
-            Some((_, previous)) => previous.after(entry, cluster, replayed.ordered),
-            None => (State::first(entry, cluster, replayed.ordered), Ok(())),
+        let (mut state, verdict) = match self.states.last_key_value() {
+            Some((previous_index, previous)) if previous_index.next() == index => {
+                previous.after(entry, cluster, replayed.ordered)
+            }
+            Some(_) | None => (State::first(entry, cluster, replayed.ordered), Ok(())),
         };
         state.tokens.clone_from(&self.tokens);
         state.update(replayed.members, replayed.coordination);
@@ -121,6 +125,7 @@ impl Model {
         self.claims.iter().map(|(claim, last)| self.check_claim(claim, *last)).collect()
     }
 
+    /// Replays the commands for the ledger, and adds its state to the state at each index.
     fn add_accounts(&mut self, commands: &StateMachineSafety) {
         let mut accounts = Arc::new(Accounts::new(self.program));
         let mut commands = commands.in_order().peekable();
@@ -135,6 +140,7 @@ impl Model {
         }
     }
 
+    /// Checks a claim whose call returned when the longest log ended at `last`. Returns `None` if a state is missing.
     fn check_claim(&self, Claim { when, description, holds }: &Claim, last: LogIndex) -> Option<Verdict> {
         let since = |from: LogIndex| (from.max(BIRTH.index.next()).min(last), last);
         let (from, until) = match *when {
@@ -152,7 +158,8 @@ impl Model {
             When::Never => {
                 let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
                 else {
-                    return self.states.values().any(|state| holds(state).is_some()).then_some(Ok(()));
+                    let is_decidable = self.states.values().any(|state| holds(state).is_some());
+                    return is_decidable.then_some(Ok(()));
                 };
                 return Some(broken(
                     Rule::Model,
@@ -168,7 +175,8 @@ impl Model {
                 None => {}
             }
         }
-        if refuted <= until.value() - from.value() {
+        let index_count = until.value() - from.value() + 1;
+        if refuted < index_count {
             return None;
         }
         Some(broken(

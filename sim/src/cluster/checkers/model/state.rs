@@ -98,6 +98,7 @@ impl State {
         self.has_history = transactions.is_some_and(|part| part.first().is_some());
     }
 
+    /// Returns the entries in a range of keys. This method and the next two return `None` if the keys are unknown.
     pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
         let found = self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key));
         Some(found.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect())

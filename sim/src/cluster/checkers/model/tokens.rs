@@ -7,9 +7,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
-/// The kind of a control entry, and that of one about tokens.
+/// First byte of a control entry.
 const CONTROL: u8 = 6;
+/// Kind of a control entry about tokens.
 const ENROLL: u32 = 4;
+/// Maximum number of valid tokens, and of pending admissions.
 const OPEN_MAX: usize = 64;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -20,11 +22,13 @@ pub(crate) type Key = [u8; 32];
 pub(crate) struct Enrollment {
     pub(crate) tokens: SortedMap<Key, Token>,
     pub(crate) admissions: SortedMap<u64, Admission>,
+    /// Highest node ID that was admitted.
     pub(crate) last: Option<u64>,
 }
 
 #[derive(Clone, Deserialize, PartialEq)]
 pub(crate) struct Token {
+    /// Identifies the certificate authority that signs for the joining nodes.
     authority: [u8; 20],
     pub(crate) expires: Duration,
     pub(crate) uses_left: u32,
@@ -59,11 +63,13 @@ pub(crate) enum Change {
     Amend(u64, JoiningNode),
 }
 
+/// Decodes the change in an entry, if that is about tokens.
 pub(super) fn change_in(entry: &[u8]) -> Option<Change> {
     let control = entry.strip_prefix(&[CONTROL])?;
-    let ((_, ENROLL), length) = codec::decode_prefix::<(ClusterTime, u32)>(control).ok()? else {
+    let ((_time, kind), length) = codec::decode_prefix::<(ClusterTime, u32)>(control).ok()?;
+    if kind != ENROLL {
         return None;
-    };
+    }
     codec::decode_prefix(&control[length..]).ok().map(|(change, _)| change)
 }
 
@@ -88,9 +94,13 @@ impl Enrollment {
                 self.tokens.entry(key).or_insert(token);
             }
             Change::Admit(node, newcomer) => {
-                if Some(node) > self.last
-                    && self.admissions.values().all(|admission| admission.newcomer.key != newcomer.key)
-                    && let Some(token) = self.tokens.get_mut(&newcomer.token).filter(|token| is_valid(token))
+                let is_new_id = self.last.is_none_or(|last_id| node > last_id);
+                let is_new_key =
+                    self.admissions.values().all(|admission| admission.newcomer.key != newcomer.key);
+                if is_new_id
+                    && is_new_key
+                    && let Some(token) = self.tokens.get_mut(&newcomer.token)
+                    && is_valid(token)
                 {
                     token.uses_left -= 1;
                     token.admitted.push(node);
@@ -128,13 +138,14 @@ impl Enrollment {
                     admission.expires = now + DAY;
                 }
             }
-            Change::Close(node) => drop(self.admissions.remove(&node)),
+            Change::Close(node) => _ = self.admissions.remove(&node),
             Change::Tick => {}
         }
         true
     }
 }
 
+/// Returns the public ID of a token: the first four bytes of its key, in hex.
 pub(crate) fn id_of(key: &Key) -> String {
     key[..4].iter().map(|byte| format!("{byte:02x}")).collect()
 }

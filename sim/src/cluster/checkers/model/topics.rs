@@ -16,6 +16,7 @@ pub(crate) const FACTOR_CHANGES: u16 = 7;
 pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
 /// Feature level from which a minority of new replicas may be on inactive nodes.
 const INACTIVE_REPLICAS: u16 = 7;
+const NAME_BYTES_MAX: usize = 249;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Topics(SortedMap<TopicId, Topic>);
@@ -69,14 +70,15 @@ impl Topics {
                 self.0.get_mut(topic).and_then(|topic| topic.extend(*from, assignments, metadata))
             }
             Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention } => {
-                self.0.get_mut(topic).filter(|topic| topic.version == *version).and_then(|topic| {
-                    topic.configure(TopicSpec {
+                match self.0.get_mut(topic) {
+                    Some(topic) if topic.version == *version => topic.configure(TopicSpec {
                         min_in_sync: min_in_sync.unwrap_or(topic.spec.min_in_sync),
                         recovery: recovery.unwrap_or(topic.spec.recovery),
                         retention: retention.unwrap_or(topic.spec.retention),
                         ..topic.spec.clone()
-                    })
-                })
+                    }),
+                    Some(_) | None => None,
+                }
             }
             _ => answer.clone().ok(),
         };
@@ -101,7 +103,7 @@ impl Topics {
         Some((id, found.spec.replicas))
     }
 
-    /// Applies such a change, and checks that it is valid, and that nothing else has changed.
+    /// Applies the change of a replication factor, and checks that it is valid, and that nothing else has changed.
     pub(super) fn follow_factor(&mut self, id: TopicId, replicas: u16, metadata: &Metadata) -> Verdict {
         let outcome = self
             .0
@@ -147,6 +149,7 @@ impl Topics {
         }
     }
 
+    /// Returns the outcome of the creation of a topic, or `None` if it must be refused.
     fn create(
         &mut self,
         id: TopicId,
@@ -167,6 +170,7 @@ impl Topics {
 }
 
 impl Topic {
+    /// Adds partitions to a topic that has `from` of them. Returns `None` if that must be refused.
     fn extend(&mut self, from: u32, assignments: &[Vec<NodeId>], metadata: &Metadata) -> Option<Outcome> {
         if self.partitions != to_usize(from) || !can_place(&self.spec, assignments, metadata) {
             return None;
@@ -175,6 +179,7 @@ impl Topic {
         Some(Outcome::Changed)
     }
 
+    /// Replaces the settings. Returns `None` if that must be refused.
     fn configure(&mut self, spec: TopicSpec) -> Option<Outcome> {
         if spec == self.spec {
             return Some(Outcome::Same);
@@ -193,7 +198,7 @@ fn is_valid(spec: &TopicSpec) -> bool {
 }
 
 fn is_valid_name(name: &str) -> bool {
-    name.len() < 250
+    name.len() <= NAME_BYTES_MAX
         && !["", ".", ".."].contains(&name)
         && name
             .chars()
@@ -207,6 +212,7 @@ fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
         .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS)
 }
 
+/// Checks that each assignment has the right number of distinct nodes, and that enough of them are active.
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
     let is_active =
         |node: &&NodeId| metadata.node(**node).is_some_and(|record| record.state == NodeState::Active);
@@ -221,11 +227,13 @@ fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata)
     !assignments.is_empty() && assignments.iter().all(fits)
 }
 
+/// Checks that a refusal rightly objects to `min_in_sync`.
 fn is_wrong_minimum(refusal: &Refusal, min_in_sync: u16, spec: &TopicSpec) -> bool {
     *refusal == Refusal::MinInSync { min_in_sync, replicas: spec.replicas }
         && !(1..=spec.replicas).contains(&min_in_sync)
 }
 
+/// Checks that a refusal rightly objects to the assignments.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other refusal is about assignments")]
 fn is_wrong_placement(
     refusal: &Refusal,

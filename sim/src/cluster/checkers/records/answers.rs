@@ -11,6 +11,11 @@ use rivven_cluster::partition::replicas::Replicas;
 use super::{ClientResponse, Records, Verdict, committing_leader, violation};
 use crate::cluster::app::formats::records_in;
 
+/// Stands for the node in a violation, if it is not known which one has answered.
+const UNKNOWN_NODE: u64 = 0;
+/// A bound that is above every leader epoch.
+const AFTER_ALL_EPOCHS: LeaderEpoch = LeaderEpoch::new(u64::MAX);
+
 impl ClientResponse {
     fn partition(&self) -> Option<PartitionId> {
         match self {
@@ -69,7 +74,7 @@ impl Records {
         } else if let ClientResponse::MayDelete { partition, before } = response {
             let deletable = self.deletable.entry(partition).or_default();
             *deletable = before.max(*deletable);
-        } else if self.check_response(0, &response).is_err() {
+        } else if self.check_response(UNKNOWN_NODE, &response).is_err() {
             self.unconfirmed_responses.push(response);
         }
     }
@@ -79,20 +84,23 @@ impl Records {
         let own_responses: Vec<(u64, ClientResponse)> =
             self.queued_responses.extract_if(.., |(owner, _)| *owner == node).collect();
         for (_, response) in own_responses {
-            match response.partition().filter(|id| metadata.partition(*id).is_some()) {
-                // The node has not learned of an unclean election.
-                Some(id)
-                    if self.baselines.contains_key(&id) && !self.checked_states.contains_key(&(node, id)) => {
-                }
-                Some(id) if replicas.replica(id).is_some() => {
-                    self.check_response(node, &response)?;
-                    if let ClientResponse::Deleted { start, .. } = response {
-                        let starts = self.starts.entry(id).or_default();
-                        starts.acknowledged = start.max(starts.acknowledged);
-                    }
-                }
-                Some(_) => self.unconfirmed_responses.push(response),
-                None => {}
+            let Some(id) = response.partition() else { continue };
+            if metadata.partition(id).is_none() {
+                continue;
+            }
+            let has_missed_unclean_election =
+                self.baselines.contains_key(&id) && !self.checked_states.contains_key(&(node, id));
+            if has_missed_unclean_election {
+                continue;
+            }
+            if replicas.replica(id).is_none() {
+                self.unconfirmed_responses.push(response);
+                continue;
+            }
+            self.check_response(node, &response)?;
+            if let ClientResponse::Deleted { start, .. } = response {
+                let starts = self.starts.entry(id).or_default();
+                starts.acknowledged = start.max(starts.acknowledged);
             }
         }
         Ok(())
@@ -109,11 +117,12 @@ impl Records {
     ) -> Option<String> {
         let mut unconfirmed = None;
         for response in core::mem::take(&mut self.unconfirmed_responses) {
-            let Some(id) = response.partition().filter(|id| !self.lost_in_recovery.contains(id)) else {
+            let Some(id) = response.partition() else { continue };
+            if self.lost_in_recovery.contains(&id) {
                 continue;
-            };
+            }
             let Some(record) = metadata.partition(id) else { continue };
-            let Err(violation) = self.check_response(0, &response) else { continue };
+            let Err(violation) = self.check_response(UNKNOWN_NODE, &response) else { continue };
             if self
                 .baselines
                 .get(&id)
@@ -122,7 +131,7 @@ impl Records {
                 // The answer may be older than an unclean election.
                 continue;
             }
-            let is_held = self.end_if_written(id, &response, LeaderEpoch::new(u64::MAX)).is_some_and(|end| {
+            let is_held = self.end_if_written(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
                 let lacks = |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
                 !record.in_sync.iter().chain(&record.eligible).any(lacks)
             });
@@ -148,17 +157,20 @@ impl Records {
             earlier.filter(|((.., epoch), _)| *epoch < before).map(|((_, first, _), bytes)| (*first, bytes));
         if let ClientResponse::Record { offset, value, .. } = response {
             let contains_record = |(first, bytes): (Offset, &Bytes)| {
-                let count = u32::try_from(offset.value().checked_sub(first.value())? + 1).ok()?;
-                records_in(bytes, count)?.pop().filter(|record| record.value == value)
+                let Some(position) = offset.value().checked_sub(first.value()) else { return false };
+                let Ok(record_count) = u32::try_from(position + 1) else { return false };
+                let Some(records) = records_in(bytes, record_count) else { return false };
+                records.last().is_some_and(|record| record.value == value)
             };
-            earlier.find_map(contains_record).map(|_| offset.next())
+            earlier.any(contains_record).then(|| offset.next())
         } else if let ClientResponse::Read { batches, .. } = response {
-            batches
-                .last()
-                .filter(|last| earlier.any(|entry| entry == (last.first, &last.records)))
-                .map(Batch::end)
+            let last_batch = batches.last()?;
+            let is_written =
+                earlier.any(|(first, bytes)| first == last_batch.first && *bytes == last_batch.records);
+            is_written.then(|| last_batch.end())
         } else if let ClientResponse::Acknowledged { first, .. } = response {
-            earlier.any(|(written_first, _)| written_first == *first).then(|| first.next())
+            let is_written = earlier.any(|(written_first, _)| written_first == *first);
+            is_written.then(|| first.next())
         } else {
             None
         }
@@ -175,7 +187,10 @@ impl Records {
     }
 
     pub(super) fn check_response(&mut self, node: u64, response: &ClientResponse) -> Verdict {
-        let Some(id) = response.partition().filter(|id| !self.is_unchecked(*id)) else { return Ok(()) };
+        let Some(id) = response.partition() else { return Ok(()) };
+        if self.is_unchecked(id) {
+            return Ok(());
+        }
         let may_have_lost = self.may_have_lost(id);
         let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
@@ -260,8 +275,9 @@ impl Records {
 fn check_contiguous(id: PartitionId, from: Offset, batches: &[Batch]) -> Verdict {
     let mut next = from;
     for batch in batches {
-        let follows = batch.first == next || (next == from && batch.first < from && batch.end() > from);
-        if !follows {
+        // The first batch may begin before the requested offset.
+        let spans_start = next == from && batch.first < from && batch.end() > from;
+        if batch.first != next && !spans_start {
             return violation(format!("a consumer of {id} has asked for {next}, and got {}", batch.first));
         }
         next = batch.end();

@@ -38,14 +38,13 @@ impl Records {
             };
             let trimmed = self.deleted_before(*id);
             let is_complete = partition.holding(restored.node) == Holding::Complete;
-            let log = restored
-                .logs
-                .get(*id)
-                .filter(|log| is_complete && log.start() <= trimmed && *end <= log.end());
-            let Some(log) = log else {
-                return violation(format!(
-                    "lacks some of the records of {id} from offset {trimmed} to {end}"
-                ));
+            let log = match restored.logs.get(*id) {
+                Some(log) if is_complete && log.start() <= trimmed && *end <= log.end() => log,
+                Some(_) | None => {
+                    return violation(format!(
+                        "lacks some of the records of {id} from offset {trimmed} to {end}"
+                    ));
+                }
             };
             let other = log.batches().find(|batch| {
                 let is_written = self.written.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);

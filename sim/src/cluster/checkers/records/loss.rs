@@ -5,7 +5,7 @@ use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Committed, Records, StartBounds, batch_metadata};
+use super::{Committed, Records, StartBounds, Superseded, batch_metadata};
 
 impl Records {
     /// Returns whether a replica is checked. After an unclean election, it must have learned of that, and be in sync again.
@@ -13,9 +13,9 @@ impl Records {
     /// The first check of the winner moves the baseline.
     pub(super) fn follows_baseline(&mut self, node: u64, id: PartitionId, replica: &Replica) -> bool {
         let record = &replica.view().partition;
-        let is_later = |epoch: &_| self.baselines.get(&id).is_none_or(|last| last < epoch);
-        if let Some(epoch) = replica.leads().filter(is_later)
+        if let Some(epoch) = replica.leads()
             && record.is_recovering
+            && self.baselines.get(&id).is_none_or(|baseline| *baseline < epoch)
         {
             self.baselines.insert(id, epoch);
             self.rebase(node, id, replica);
@@ -34,13 +34,16 @@ impl Records {
         let batches_in_log = self.log(node, id).map(batch_metadata);
         let committed = self.committed.entry(id).or_default();
         let starts = self.starts.get(&id).copied().unwrap_or_default();
-        self.superseded.push((id, committed.clone(), starts.leader_start));
+        self.superseded.push(Superseded {
+            id,
+            committed: committed.clone(),
+            leader_start: starts.leader_start,
+        });
         let mut end = log.start;
         committed.batches.retain(|first, (meta, _)| {
             let after = first.plus(meta.count.into());
-            let is_kept = *first <= end
-                && after <= log.durable
-                && batches_in_log.as_ref().and_then(|batches_in_log| batches_in_log.get(first)) == Some(meta);
+            let is_in_log = batches_in_log.as_ref().is_some_and(|batches| batches.get(first) == Some(meta));
+            let is_kept = *first <= end && after <= log.durable && is_in_log;
             if is_kept {
                 end = after;
             }
@@ -60,6 +63,7 @@ impl Records {
         }
     }
 
+    /// Forgets what was checked of a replica, so that its next check starts from the beginning.
     fn forget_checks(&mut self, node: u64, id: PartitionId) {
         self.checked_until.remove(&(node, id));
         self.checked_states.remove(&(node, id));
@@ -102,7 +106,7 @@ impl Records {
 
     /// Brings back the committed records and the deletions that unclean elections gave up, if the survivor has them.
     fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
-        for (id, mut earlier, leader_start) in core::mem::take(&mut self.superseded) {
+        for Superseded { id, committed: mut earlier, leader_start } in core::mem::take(&mut self.superseded) {
             let Some(log) = logs.get(id) else { continue };
             let starts = self.starts.entry(id).or_default();
             starts.leader_start = log.start().min(leader_start).max(starts.leader_start);

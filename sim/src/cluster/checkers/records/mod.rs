@@ -8,7 +8,7 @@
 //!
 //! An unclean election moves the baseline: the committed records become those that its winner has, and all rules continue.
 
-use core::ops::Range;
+use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ pub struct Records {
     appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
     sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
-    /// The same for batches without a producer ID, by their records.
+    /// Time at which each batch without a producer ID first reached a node, by its records.
     sent_at_by_records: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time of the latest write of each node.
     wrote_at: SortedMap<u64, Duration>,
@@ -81,7 +81,7 @@ pub struct Records {
     /// Latest time that the wall clock has shown to the process of each node.
     wall_clocks: SortedMap<u64, WallSeconds>,
     committed: SortedMap<PartitionId, Committed>,
-    /// The last high watermark that each leader has sent to a follower, if it has given up the replica unchecked.
+    /// Epoch and high watermark that each leader last sent to a follower, until its replica is checked.
     sent_watermarks: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
     /// Highest offset up to which each node has ever written each partition.
     written_until: SortedMap<(PartitionId, u64), Offset>,
@@ -93,14 +93,14 @@ pub struct Records {
     retained: Retained,
     /// Leader epoch in which each node was the leader at its last check.
     leads: SortedMap<(u64, PartitionId), LeaderEpoch>,
-    /// State of each replica at its last check. One that has not changed since needs no other.
+    /// State of each replica at its last check. An unchanged replica is not checked again.
     checked_states: SortedMap<(u64, PartitionId), ReplicaState>,
     /// Partitions of which the metadata has reported a possible loss.
     unclean: BTreeSet<PartitionId>,
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
     baselines: SortedMap<PartitionId, LeaderEpoch>,
     /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
-    superseded: Vec<(PartitionId, Committed, Offset)>,
+    superseded: Vec<Superseded>,
     /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
     has_old_release: bool,
     /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
@@ -120,7 +120,7 @@ pub struct Records {
     unwritten: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
     deleted_until: SortedMap<PartitionId, Offset>,
-    /// The range in which the start of each replica that may be elected must lie.
+    /// Bounds for the log start of the replicas that may be elected.
     starts: SortedMap<PartitionId, StartBounds>,
     /// Producer IDs whose batches fence earlier ones.
     fencing: BTreeSet<ProducerId>,
@@ -234,6 +234,7 @@ struct Committed {
     batches: SortedMap<Offset, (BatchMeta, LeaderEpoch)>,
     /// Timestamp of each batch as a consumer sees it: zero if it has none.
     times: SortedMap<Offset, WallSeconds>,
+    /// First offset of each batch, by its producer and sequence number.
     sequences: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: SortedMap<Bytes, Offset>,
@@ -241,11 +242,29 @@ struct Committed {
     last_record_numbers: SortedMap<u64, u64>,
 }
 
+/// What was committed and deleted in a partition before an unclean election.
+struct Superseded {
+    id: PartitionId,
+    committed: Committed,
+    leader_start: Offset,
+}
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct BatchMeta {
     epoch: LeaderEpoch,
     count: u32,
     stamp: Option<Stamp>,
+}
+
+impl BatchMeta {
+    fn of(batch: &Entry<()>) -> BatchMeta {
+        BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp }
+    }
+}
+
+/// Returns the keys of all nodes for a partition.
+fn every_node(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
+    (id, u64::MIN)..=(id, u64::MAX)
 }
 
 fn violation(description: String) -> Verdict {
@@ -400,8 +419,8 @@ impl Records {
     fn is_from_wrong_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
         let is_early = u64::from(written.0) + CLOCK_TRUST_SECONDS < WALL_START_SECONDS + now.as_secs();
         let is_later = |batch: &Entry<()>| batch.time > written && batch.time != WallSeconds::UNKNOWN;
-        let mut logs = self.logs.get(&node).into_iter().flat_map(Logs::iter);
-        is_early && !logs.any(|(_, log)| log.batches().any(is_later))
+        let has_later_batch = |logs: &Logs<()>| logs.iter().any(|(_, log)| log.batches().any(is_later));
+        is_early && !self.logs.get(&node).is_some_and(has_later_batch)
     }
 
     /// Stops checking the age of the last batches of a partition that have no timestamp. They take that of the next batch,
@@ -409,8 +428,9 @@ impl Records {
     fn forget_untimed_appends(&mut self, node: u64, id: PartitionId) {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
         let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
-        let last = log.batches().filter(has_time).map(|batch| batch.first).max();
-        for batch in log.batches().filter(|batch| Some(batch.first) > last) {
+        let last_timed_offset = log.batches().filter(has_time).map(|batch| batch.first).max();
+        for batch in log.batches().filter(|batch| last_timed_offset.is_none_or(|offset| batch.first > offset))
+        {
             self.appended_at.insert((id, batch.first, batch.epoch), None);
         }
     }
@@ -441,7 +461,8 @@ impl Records {
             let appended_at = match sent {
                 _ if is_from_wrong_clock => None,
                 Some(sent) if self.completed_at == self.now => {
-                    Some(*sent).max(self.wrote_at.get(&node).copied())
+                    let previous_write_at = self.wrote_at.get(&node).copied().unwrap_or_default();
+                    Some(previous_write_at.max(*sent))
                 }
                 Some(_) | None => Some(now),
             };
@@ -484,7 +505,12 @@ impl Records {
                 min_in_sync: view.min_in_sync,
             };
             self.record_start(node, id, replica);
-            if !self.follows_baseline(node, id, replica) || !self.update_state(node, id, state) {
+            let is_on_baseline = self.follows_baseline(node, id, replica);
+            if !is_on_baseline {
+                continue;
+            }
+            let needs_check = self.update_state(node, id, state);
+            if !needs_check {
                 continue;
             }
             self.check_leader(node, id, state.leads)?;
@@ -495,6 +521,7 @@ impl Records {
             if let Some(topic) = topic {
                 self.retained.record_retention(id.topic, topic.version, topic.spec.retention);
             }
+            // If the node no longer knows the topic, all versions up to the last one count.
             let version = topic.map_or(u32::MAX, |topic| topic.version);
             self.check_drop(node, id, version, replica)?;
             self.check_log(node, id, state)?;
@@ -508,7 +535,8 @@ impl Records {
     pub fn check_old_release(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
         self.has_old_release = true;
         for (id, state) in replicas {
-            if self.update_state(node, *id, *state) {
+            let needs_check = self.update_state(node, *id, *state);
+            if needs_check {
                 self.check_leader(node, *id, state.leads)?;
                 self.check_log(node, *id, *state)?;
             }
@@ -561,16 +589,19 @@ impl Records {
         if !leads {
             return Ok(());
         }
-        let dropped = self.dropped.get(&(node, id)).into_iter().flatten();
+        let Some(dropped) = self.dropped.get(&(node, id)) else { return Ok(()) };
         let deletable = self.deletable.get(&id).copied().unwrap_or_default();
-        let dropped: Vec<&Entry<()>> = dropped.filter(|batch| deletable < batch.end()).collect();
+        let dropped: Vec<&Entry<()>> = dropped.iter().filter(|batch| deletable < batch.end()).collect();
         if dropped.is_empty() {
             return Ok(());
         }
-        let sent = |stamp: Stamp| self.sent_at.get(&(id, stamp.producer, stamp.sequence));
+        let sent_at = |batch: &&Entry<()>| {
+            let stamp = batch.stamp?;
+            self.sent_at.get(&(id, stamp.producer, stamp.sequence))
+        };
         if let Some(now) = self.now
-            && let Some(sent) = dropped.iter().filter_map(|batch| sent(batch.stamp?)).max()
-            && now < *sent + self.retries_within
+            && let Some(last_sent_at) = dropped.iter().filter_map(sent_at).max()
+            && now < *last_sent_at + self.retries_within
         {
             return violation(format!(
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
@@ -614,55 +645,49 @@ impl Records {
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
-            let meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
-            let mut watermark = self.sent_watermarks.range((id, 0)..=(id, u64::MAX)).map(|(_, entry)| entry);
-            let watermark = watermark.find(|(epoch, end)| batch.epoch <= *epoch && batch.end() <= *end);
-            match committed.batches.get(&batch.first) {
-                Some((before, _)) if *before == meta => {}
-                Some((before, _)) => {
-                    return violation(format!(
-                        "at {} of {id}, {before:?} was committed, and at node {node} {meta:?} is",
-                        batch.first
-                    ));
+            let meta = BatchMeta::of(batch);
+            if let Some((committed_meta, _)) = committed.batches.get(&batch.first) {
+                if *committed_meta == meta {
+                    continue;
                 }
+                return violation(format!(
+                    "at {} of {id}, {committed_meta:?} was committed, and at node {node} {meta:?} is",
+                    batch.first
+                ));
+            }
+            if batch.first < committed.end {
                 // The batch was committed earlier and is trimmed on the node that committed it first.
-                None if batch.first < committed.end => {}
-                None => match leads.or(watermark.map(|(epoch, _)| *epoch)) {
-                    Some(epoch) => {
-                        let copies = self
-                            .written_until
-                            .range((id, 0)..=(id, u64::MAX))
-                            .filter(|(_, end)| **end >= batch.end())
-                            .count();
-                        if self.lowest_min_in_sync.get(&id).is_some_and(|minimum| copies < *minimum)
-                            && !self.lost_in_recovery.contains(&id)
-                        {
-                            return violation(format!(
-                                "node {node} commits {} of {id} with only {copies} copies",
-                                batch.first
-                            ));
-                        }
-                        committed.add(id, batch.first, meta, epoch)?;
-                        let time = if batch.time == WallSeconds::UNKNOWN {
-                            WallSeconds::default()
-                        } else {
-                            batch.time
-                        };
-                        committed.times.insert(batch.first, time);
-                        let written = self.written.get(&(id, batch.first, batch.epoch));
-                        if !self.has_equal_values {
-                            let is_ordered =
-                                meta.stamp.is_some_and(|entry| self.fencing.contains(&entry.producer));
-                            committed.add_values(id, batch.first, meta.count, written, is_ordered)?;
-                        }
-                    }
-                    None => {
-                        return violation(format!(
-                            "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
-                            batch.first
-                        ));
-                    }
-                },
+                continue;
+            }
+            let mut sent_watermarks = self.sent_watermarks.range(every_node(id)).map(|(_, sent)| sent);
+            let covering_watermark =
+                sent_watermarks.find(|(epoch, watermark)| batch.epoch <= *epoch && batch.end() <= *watermark);
+            let Some(commit_epoch) = leads.or(covering_watermark.map(|(epoch, _)| *epoch)) else {
+                return violation(format!(
+                    "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
+                    batch.first
+                ));
+            };
+            let copy_count = self
+                .written_until
+                .range(every_node(id))
+                .filter(|(_, written_end)| **written_end >= batch.end())
+                .count();
+            let lacks_copies = self.lowest_min_in_sync.get(&id).is_some_and(|minimum| copy_count < *minimum);
+            if lacks_copies && !self.lost_in_recovery.contains(&id) {
+                return violation(format!(
+                    "node {node} commits {} of {id} with only {copy_count} copies",
+                    batch.first
+                ));
+            }
+            committed.add(id, batch.first, meta, commit_epoch)?;
+            let timestamp =
+                if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
+            committed.times.insert(batch.first, timestamp);
+            if !self.has_equal_values {
+                let records = self.written.get(&(id, batch.first, batch.epoch));
+                let is_ordered = meta.stamp.is_some_and(|stamp| self.fencing.contains(&stamp.producer));
+                committed.add_values(id, batch.first, meta.count, records, is_ordered)?;
             }
         }
         self.checked_until.insert((node, id), end);
@@ -721,6 +746,7 @@ impl Records {
         self.unclean.contains(&id) || self.lost_in_recovery.contains(&id)
     }
 
+    /// Checks whether the baseline of a partition is unknown, because an earlier release may have won an unclean election.
     fn is_unchecked(&self, id: PartitionId) -> bool {
         self.has_old_release && self.unclean.contains(&id)
     }
@@ -752,11 +778,14 @@ impl Records {
         }
         let log = self.log(leader.value(), id)?;
         let start = self.deleted_before(id);
-        let values = |batch: &Entry<()>| {
-            let records = records_in(self.written.get(&(id, batch.first, batch.epoch))?, batch.count)?;
-            Some((batch.first.value()..).map(Offset::new).zip(records.into_iter().map(|record| record.value)))
-        };
-        Some(log.batches().filter(|batch| start <= batch.first).filter_map(values).flatten().collect())
+        let mut values = Vec::new();
+        for batch in log.batches().filter(|batch| start <= batch.first) {
+            let Some(bytes) = self.written.get(&(id, batch.first, batch.epoch)) else { continue };
+            let Some(records) = records_in(bytes, batch.count) else { continue };
+            let offsets = (batch.first.value()..).map(Offset::new);
+            values.extend(offsets.zip(records.into_iter().map(|record| record.value)));
+        }
+        Some(values)
     }
 }
 
@@ -837,8 +866,7 @@ fn committing_leader(
 }
 
 fn batch_metadata(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
-    let meta = |batch: &Entry<()>| BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
-    log.batches().map(|batch| (batch.first, meta(batch))).collect()
+    log.batches().map(|batch| (batch.first, BatchMeta::of(batch))).collect()
 }
 
 #[cfg(test)]

@@ -12,7 +12,10 @@ impl Records {
     pub fn check_candidates(&self, newest: &Metadata) -> Verdict {
         let is_checked = |id: &PartitionId| !self.is_unchecked(*id) && !self.lost_in_recovery.contains(id);
         for (id, committed) in self.committed.iter().filter(|(id, _)| is_checked(id)) {
-            let Some(record) = newest.partition(*id).filter(|record| !record.is_recovering) else { continue };
+            let Some(record) = newest.partition(*id) else { continue };
+            if record.is_recovering {
+                continue;
+            }
             // The winner of an unclean election may lead before the checker has seen that entry.
             if self.baselines.get(id).is_some_and(|baseline| record.leader_epoch < *baseline) {
                 continue;
@@ -50,8 +53,8 @@ impl Records {
                 self.move_targets.entry((node, id)).or_default().clone_from(&moving.target);
                 continue;
             }
-            let has_arrived =
-                self.move_targets.remove(&(node, id)).is_some_and(|target| target == record.replicas);
+            let last_target = self.move_targets.remove(&(node, id));
+            let has_arrived = last_target.is_some_and(|target| target == record.replicas);
             let is_current = || newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch);
             if !has_arrived || !is_current() || record.leader != Some(node_id) {
                 continue;

@@ -1,4 +1,4 @@
-//! (Ours) What a backup owes, and what a node that was restored from it has.
+//! (Ours) What a backup must contain, and the state of a node that was restored from it.
 
 use std::collections::BTreeSet;
 
@@ -26,5 +26,6 @@ pub struct Restored {
 #[derive(Default)]
 pub(super) struct CommittedAtStart {
     pub(super) index: LogIndex,
+    /// Offset after the last committed record of each partition.
     pub(super) ends: SortedMap<PartitionId, Offset>,
 }

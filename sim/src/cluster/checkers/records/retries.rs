@@ -28,7 +28,10 @@ impl Records {
             sent.is_some_and(|sent| now < *sent + self.retries_within)
         };
         for (first, (batch, _)) in committed.batches.iter().filter(|(_, (_, since))| *since < epoch) {
-            if batch.stamp.filter(may_be_retried).is_some_and(|stamp| !replicas.remembers(id, stamp)) {
+            if let Some(stamp) = batch.stamp
+                && may_be_retried(&stamp)
+                && !replicas.remembers(id, stamp)
+            {
                 return violation(format!(
                     "node {node} leads {id}, and would write the batch at {first} again"
                 ));

@@ -17,14 +17,12 @@ impl Records {
     }
 
     pub(super) fn record_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
-        let leader_epoch = replica.leads().or(self.leads.get(&(node, id)).copied());
+        let previous_epoch = self.leads.get(&(node, id)).copied();
+        let Some(leader_epoch) = replica.leads().or(previous_epoch) else { return };
         let start = replica.log().start;
-        if leader_epoch.is_none() {
-            return;
-        }
         let trimmed = self.deleted_until.entry(id).or_default();
         *trimmed = start.max(*trimmed);
-        if self.baselines.get(&id).is_none_or(|baseline| leader_epoch >= Some(*baseline)) {
+        if self.baselines.get(&id).is_none_or(|baseline| leader_epoch >= *baseline) {
             let starts = self.starts.entry(id).or_default();
             starts.leader_start = start.max(starts.leader_start);
         }

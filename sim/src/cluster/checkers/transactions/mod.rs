@@ -25,7 +25,7 @@ pub struct Transactions {
     model: Model,
     /// Indexes of the transactions on accounts, by the unique value that each one writes.
     executions: SortedMap<Bytes, Vec<LogIndex>>,
-    /// Answer to each transaction.
+    /// The model's answer to each transaction.
     answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
     machine_answers: SortedMap<LogIndex, Bytes>,
@@ -56,7 +56,7 @@ pub(super) fn is_answer_of_first_release(answer: &[u8]) -> bool {
     matches!(Answer::decode(answer), Ok(Answer::Malformed))
 }
 
-/// Returns whether a transaction was rejected at a feature level at which that release can still run.
+/// Returns whether a transaction was rejected at a feature level at which release 0.1.0 can still run.
 pub(super) fn is_too_early(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::FeatureLevel { level } if *level < TRANSACTIONS)
 }
@@ -117,7 +117,7 @@ impl Transactions {
 
     /// Returns the number of transactions whose conditions did not hold.
     pub fn unmet_count(&self) -> usize {
-        self.answers.values().flatten().filter(|done| !done.is_met).count()
+        self.answers.values().filter(|answer| matches!(answer, Ok(transacted) if !transacted.is_met)).count()
     }
 
     /// Checks all answers. The log was read up to `read_index`, and some state machine has applied it up to `applied`.
@@ -155,9 +155,8 @@ impl Transactions {
         }
         for done in self.transacted.iter().filter(|done| done.at <= read_index) {
             let expected = self.answers.get(&done.at);
-            if !expected
-                .is_some_and(|expected| expected.as_ref().is_ok_and(|expected| agrees(done, expected)))
-            {
+            let is_right = matches!(expected, Some(Ok(expected)) if agrees(done, expected));
+            if !is_right {
                 let description = format!("a client was answered {done:?}, the log says {expected:?}");
                 return broken(Rule::Transactions, description);
             }

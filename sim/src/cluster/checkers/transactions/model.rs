@@ -42,11 +42,11 @@ impl Model {
     pub(crate) fn execute(&mut self, applied: Applied, command: Command) {
         self.level = applied.level;
         match command {
-            Command::Put { key, value } => _ = self.put(applied, key, value, false),
+            Command::Put { key, value } => self.put_unheld(applied, key, value),
             Command::CompareAndSet { key, expected, value }
                 if self.entry(&key).map(|entry| &entry.value) == expected.as_ref() =>
             {
-                self.put(applied, key, value, false);
+                self.put_unheld(applied, key, value);
             }
             Command::CompareAndSet { .. } | Command::Get { .. } => {}
         }
@@ -92,6 +92,7 @@ impl Model {
 
     /// Checks that a range includes a key. One that begins before the system keys excludes them.
     pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
+        // `rivven.` sorts just before the prefix of the system keys.
         let skips_system = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
         range.contains(key) && !(skips_system && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
@@ -123,6 +124,7 @@ impl Model {
         }
     }
 
+    /// Checks the number of keys that the operations would delete, and that their session would hold.
     fn check_limits(&self, session: Option<LogIndex>, operations: &[Operation]) -> Result<(), Refusal> {
         let mut held = 0;
         let mut deleted = 0;
@@ -164,6 +166,12 @@ impl Model {
         }
     }
 
+    fn put_unheld(&mut self, applied: Applied, key: Bytes, value: Bytes) {
+        let is_held = false;
+        self.put(applied, key, value, is_held);
+    }
+
+    /// Writes a key, which belongs to the session if `is_held`. Returns its previous entry.
     fn put(&mut self, applied: Applied, key: Bytes, value: Bytes, is_held: bool) -> Option<Entry> {
         let has_indexes = self.level >= INDEXES;
         // Earlier feature levels have no indexes before the first transaction.
@@ -181,6 +189,7 @@ impl Model {
         self.set(applied.at, key, Some(entry))
     }
 
+    /// Replaces or deletes the entry of a key, and records the change. Returns the previous entry.
     fn set(&mut self, at: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
         let (before, version) = self.keys.remove(&key).unzip();
         let previous_version = if self.level >= SYSTEM_KEYS { version.unwrap_or_default() } else { 0 };

@@ -10,6 +10,7 @@ use crate::cluster::checkers::linearizability::{linearizable, linearizable_aroun
 use crate::cluster::checkers::{Checkers, acknowledged, oracle};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::shape::Shape;
 use crate::kit::linearizability::Undecided;
 use crate::kit::rule::Rule;
 
@@ -51,22 +52,13 @@ impl Checkers {
         self.check_claims();
         self.count_at_end();
         self.record_verdict(self.records.check_unwritten());
-        let mut is_excused = |lifetime, at| {
-            let is_distorted = self.clocks.may_distort(lifetime, at);
-            if is_distorted {
-                self.tally.exempt(Exemption::UnevenClocks);
-            }
-            is_distorted
-        };
-        let verdicts =
-            self.coordination.as_ref().map(|coordination| coordination.check(shape, &mut is_excused));
-        for verdict in verdicts.into_iter().flatten() {
-            self.record_verdict(verdict);
-        }
+        self.check_coordination(shape);
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
         self.record_verdict(self.groups.check_revocations(changes, &self.records));
-        for (mark, count) in self.coordination.iter().flat_map(Coordination::marks) {
-            marks.hit_many(mark, count);
+        if let Some(coordination) = &self.coordination {
+            for (mark, count) in coordination.marks() {
+                marks.hit_many(mark, count);
+            }
         }
         if !seed.is_multiple_of(LINEARIZABILITY_SAMPLING) {
             return Ok(());
@@ -82,7 +74,22 @@ impl Checkers {
         Ok(())
     }
 
-    /// Counts what only the end of a run checks, or leaves out.
+    /// Checks the rules of the coordination workload, if the run has one.
+    fn check_coordination(&mut self, shape: &Shape) {
+        let Some(coordination) = &self.coordination else { return };
+        let mut try_excuse = |lifetime, ended_at| {
+            let is_distorted = self.clocks.may_distort(lifetime, ended_at);
+            if is_distorted {
+                self.tally.exempt(Exemption::UnevenClocks);
+            }
+            is_distorted
+        };
+        for verdict in coordination.check(shape, &mut try_excuse) {
+            self.record_verdict(verdict);
+        }
+    }
+
+    /// Counts the checks and the exemptions that are known only at the end of a run.
     fn count_at_end(&mut self) {
         if let Some(coordination) = &self.coordination {
             match coordination.checked_counts() {

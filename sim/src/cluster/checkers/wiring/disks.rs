@@ -74,12 +74,12 @@ impl Checkers {
         self.decayed.insert(node);
     }
 
-    /// Records damage that could be repaired and is still there, or that there is none. The run does not end before that.
+    /// Records damage that could be repaired and is still there, or that there is none. The run waits for the repair.
     pub fn set_unrepaired(&mut self, unrepaired: Option<String>) {
         self.unrepaired = if self.ignored.contains(&Rule::Repair) { None } else { unrepaired };
     }
 
-    /// Describes that damage.
+    /// Describes damage that could be repaired, and is still there.
     pub fn unrepaired(&self) -> Option<String> {
         self.unrepaired.clone()
     }
@@ -126,23 +126,23 @@ impl Checkers {
         self.vote_promises.on_start(node, durable.standing.cluster().is_some(), self.now);
         self.read_indexes.on_start(node);
         self.readiness.on_start(node);
-        let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);
-        if is_sound && let Some(damage) = durable.logs.damage() {
+        if self.has_sound_disk(node)
+            && let Some(damage) = durable.logs.damage()
+        {
             self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
         }
         self.copies.on_written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
-        let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
-        let durability = self.promises.on_start(node, durable);
-        let verdict = self.stored.on_start(node, durable, durability.is_ok());
+        let has_lost_everything = *durable == Durable::default() && self.promises.is_member(node);
+        let durability_verdict = self.promises.on_start(node, durable);
+        let stored_verdict = self.stored.on_start(node, durable, durability_verdict.is_ok());
         self.count_if(Rule::Stored, durable.snapshot.is_some());
-        match durability {
+        if durability_verdict.is_err() && self.suspects.contains(&node) && !has_lost_everything {
             // The store could not detect this: its newest blocks were misdirected or damaged.
-            Err(_) if self.suspects.contains(&node) && !is_forgotten => {
-                self.record_verdict(verdict);
-                self.stop_checking(Exemption::RevertedDisk);
-            }
-            durability => self.record_verdict(durability),
+            self.record_verdict(stored_verdict);
+            self.stop_checking(Exemption::RevertedDisk);
+        } else {
+            self.record_verdict(durability_verdict);
         }
         self.formation.record_state(node, &durable.standing);
         let verdict = self.logs.on_start(node, durable);
@@ -155,9 +155,15 @@ impl Checkers {
         self.commands.on_start(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
     }
 
+    /// Checks that no fault has damaged the disk of `node` or its records.
+    fn has_sound_disk(&self, node: u64) -> bool {
+        !self.suspects.contains(&node) && !self.decayed.contains(&node)
+    }
+
+    /// Checks that `node` repairs data only on a damaged disk.
     pub(super) fn on_repair(&mut self, node: u64) {
         self.count(Rule::Repair);
-        if !self.suspects(node) && !self.decayed.contains(&node) {
+        if self.has_sound_disk(node) {
             self.broken(Rule::Repair, format!("node {node} replaces data on a sound disk"));
         }
     }

@@ -13,6 +13,9 @@ use crate::cluster::checkers::state_machine_safety::Describe;
 use crate::cluster::checkers::{Checkers, Exemption, InjectedDivergence, resources};
 use crate::kit::rule::Rule;
 
+/// Most runs check only the snapshots whose index is a multiple of this.
+const SNAPSHOT_SAMPLING: u64 = 4;
+
 impl Checkers {
     /// Checks the commands that `node` has applied.
     pub fn on_execute(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
@@ -58,7 +61,8 @@ impl Checkers {
 
     /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
     pub fn saves(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
-        let is_checked = self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(4);
+        let is_checked =
+            self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(SNAPSHOT_SAMPLING);
         if !is_checked {
             return;
         }
@@ -81,6 +85,7 @@ impl Checkers {
         if !self.expects_unreadable_state {
             return;
         }
+        // A cluster that has recorded no rules runs the first version.
         let version = cluster.rules().map_or(1, |rules| rules.version);
         let mut machine = app.machine_of(app.releases());
         // A state on disk restores a snapshot only after a node has asked for it.
@@ -109,7 +114,7 @@ impl Checkers {
         }
     }
 
-    /// Records the calls that a node has made to a state on disk, and a snapshot that has replaced some.
+    /// Records the calls that a node has made to a state machine on disk.
     pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
         let changes = machine.state_machine().take_changes();
         if !self.clusters.is_foreign(node) {
@@ -131,7 +136,7 @@ impl Checkers {
         self.databases.allow_missing_state(node);
     }
 
-    /// Records the rows of a survivor whose log does not lead to them. [`Self::on_recovery`] follows.
+    /// Records the rows of a survivor whose database does not match its log. [`Self::on_recovery`] follows.
     pub(crate) fn adopt_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
         let Some(rows) = rows else { return };
         let Some(until) = durable.continues_at() else { return };

@@ -37,9 +37,13 @@ impl Checkers {
 
     /// Checks the ID that a joining node is given.
     pub fn on_enroll(&mut self, node: NodeId) {
-        let is_new = self.enrolled.insert(node) && !self.promises.is_member(node.value());
-        let violation = || broken(Rule::Survivor, format!("the ID {node} is given to a second node"));
-        self.record_check(Rule::Survivor, if is_new { Ok(()) } else { violation() });
+        let is_first_enrollment = self.enrolled.insert(node);
+        let verdict = if is_first_enrollment && !self.promises.is_member(node.value()) {
+            Ok(())
+        } else {
+            broken(Rule::Survivor, format!("the ID {node} is given to a second node"))
+        };
+        self.record_check(Rule::Survivor, verdict);
     }
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
@@ -123,7 +127,7 @@ impl Checkers {
         self.elections = ElectionSafety::default();
     }
 
-    /// Records the feature level of the process that starts.
+    /// Records the feature level that a new process of `node` supports.
     pub fn record_feature_level(&mut self, node: u64, level: u16) {
         self.features.on_start(node, level);
     }

@@ -44,15 +44,17 @@ impl Checkers {
         checkers.has_read_leases = shape.lease_reads;
         checkers.recovery = Recovery::of(shape);
         checkers.records.retries_within = shape.retries_within();
-        checkers.model =
-            (!shape.has_many_partitions()).then(|| model::Model::new(shape.program, BIRTH.index));
+        if !shape.has_many_partitions() {
+            checkers.model = Some(model::Model::new(shape.program, BIRTH.index));
+        }
         checkers.service = Service::of(scenario);
         for exemption in Exemption::of_plan(scenario) {
             checkers.exempt(exemption);
         }
         checkers.disruption = Disruption::new(shape);
         checkers.features = Features::of(scenario, app);
-        if shape.upgrade_at == 0 && !checkers.features.checks_first_level() {
+        let has_upgrade = shape.upgrade_at > 0;
+        if !has_upgrade && !checkers.features.checks_first_level() {
             checkers.exempt(Exemption::EarlyFault);
         }
         let limits = shape.limits();
@@ -74,7 +76,7 @@ impl Checkers {
 
     /// Creates the checkers for the nodes of an [application](crate::application) whose commands and records are unknown.
     ///
-    /// No clock is wrong. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so they are off.
+    /// Such a run has no clock faults. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so they are off.
     pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
         let mut checkers = Checkers {
             commands: StateMachineSafety::without_tickets(),
@@ -89,5 +91,7 @@ impl Checkers {
 
 /// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
 fn vote_promise_of(shape: &Shape) -> Duration {
-    Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()))
+    // The drift is in parts per million, which is nanoseconds per millisecond.
+    let nanos_per_millisecond = 1_000_000 - LEASE_DRIFT_MAX.unsigned_abs();
+    Duration::from_nanos(shape.election_min * nanos_per_millisecond)
 }

@@ -80,7 +80,8 @@ impl Checkers {
             coordination.on_commit(at.index, content, level);
         }
         let verdict = self.cluster_time.on_commit(at, self.copies.content(at), self.copies.feature_level());
-        let is_distorted = self.clocks.may_distort(self.now - self.cluster_time.measured_since, self.now);
+        let measured_duration = self.now - self.cluster_time.measured_since;
+        let is_distorted = self.clocks.may_distort(measured_duration, self.now);
         self.record_unless_excused(is_distorted, Exemption::UnevenClocks, verdict);
         self.record_verdict(self.features.on_commit(
             self.copies.content(at),
@@ -117,7 +118,8 @@ impl Checkers {
             self.health.placement_changed_at = self.now;
             self.service.on_placement(self.copies.metadata(), self.now);
         }
-        self.count_if(Rule::CompleteCopies, deltas.iter().any(|delta| matches!(delta, Delta::Partition(_))));
+        let changes_partition = deltas.iter().any(|delta| matches!(delta, Delta::Partition(_)));
+        self.count_if(Rule::CompleteCopies, changes_partition);
     }
 
     /// Checks the work of one step of `node`.

@@ -78,23 +78,28 @@ impl Checkers {
         self.clusters.on_written(node);
         self.awaiting_first_write.remove(&node);
         if let Some(batch) = self.promises.on_written(node, *id) {
-            if let Some(formation_state) = &batch.standing {
-                self.formation.record_state(node, formation_state);
-            }
-            let verdict = self.logs.on_written(node, &batch);
-            self.record_check(Rule::LogMatching, verdict);
-            self.copies.on_written(&batch.entries);
-            for snapshot in batch.snapshot.iter().chain(&batch.compact) {
-                self.copies.on_snapshot_saved(snapshot);
-            }
-            if let Some(snapshot) = &batch.snapshot {
-                let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.logs);
-                self.record_verdict(verdict);
-            }
-            if let Some(first) = batch.entries.first() {
-                let verdict = self.committed.check_rewrite(node, first.at.index, &self.logs);
-                self.record_verdict(verdict);
-            }
+            self.on_batch_durable(node, &batch);
+        }
+    }
+
+    /// Checks a batch that the disk of `node` has reported as written.
+    fn on_batch_durable(&mut self, node: u64, batch: &WriteBatch) {
+        if let Some(formation_state) = &batch.standing {
+            self.formation.record_state(node, formation_state);
+        }
+        let verdict = self.logs.on_written(node, batch);
+        self.record_check(Rule::LogMatching, verdict);
+        self.copies.on_written(&batch.entries);
+        for snapshot in batch.snapshot.iter().chain(&batch.compact) {
+            self.copies.on_snapshot_saved(snapshot);
+        }
+        if let Some(snapshot) = &batch.snapshot {
+            let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.logs);
+            self.record_verdict(verdict);
+        }
+        if let Some(first_entry) = batch.entries.first() {
+            let verdict = self.committed.check_rewrite(node, first_entry.at.index, &self.logs);
+            self.record_verdict(verdict);
         }
     }
 
@@ -108,10 +113,10 @@ impl Checkers {
             self.disruption.on_receive(node, from, message);
             self.vote_promises.on_receive(node, message, self.now);
             self.cluster_time.on_receive(node, message, self.now);
-        } else if matches!(message, Message::ReadIndexAt { index: Some(_), .. })
-            && message.is_probe()
-            && from != self.latest_leader.node
-        {
+        }
+        let answers_catch_up_probe =
+            matches!(message, Message::ReadIndexAt { index: Some(_), .. }) && message.is_probe();
+        if answers_catch_up_probe && from != self.latest_leader.node {
             self.readiness.record_deposed_leader(node, self.now);
         }
     }
@@ -164,19 +169,14 @@ impl Checkers {
 
     /// Checks a batch that `node` hands to its disk.
     fn on_write(&mut self, node: u64, batch: &WriteBatch) {
-        self.count_if(Rule::LeaderAppendOnly, self.latest_leader.node == node && !batch.entries.is_empty());
+        let is_leader_append = self.latest_leader.node == node && !batch.entries.is_empty();
+        self.count_if(Rule::LeaderAppendOnly, is_leader_append);
         let verdict = self.append_only.on_write(node, batch, &self.logs);
         self.record_verdict(verdict);
         self.record_verdict(resources::check_batch(node, batch));
         self.stored.on_write(node, batch);
-        let is_poison = |entry: &&Entry| {
-            entry
-                .command()
-                .filter(|content| content.ends_with(b"poison"))
-                .and_then(|content| command_in(content))
-                .is_some()
-        };
-        self.poisoned.extend(batch.entries.iter().filter(is_poison).map(|entry| entry.at.index));
+        self.poisoned
+            .extend(batch.entries.iter().filter(|entry| is_poison(entry)).map(|entry| entry.at.index));
         let verdict = self.formation.on_write(node, batch);
         self.record_verdict(verdict);
         let verdict = self.promises.on_write(node, batch);
@@ -244,4 +244,10 @@ impl Checkers {
             self.record_check(Rule::LeaderCompleteness, verdict);
         }
     }
+}
+
+/// Checks whether an entry has the command that makes state machines fail.
+fn is_poison(entry: &Entry) -> bool {
+    let Some(content) = entry.command() else { return false };
+    content.ends_with(b"poison") && command_in(content).is_some()
 }
