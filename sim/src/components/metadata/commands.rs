@@ -12,11 +12,18 @@ use rivven_cluster::partition::planner::Change;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::rng::Stream;
 
+use crate::kit::runtime::choice::below;
+
+/// Number of nodes. Their IDs begin at 1.
+pub(super) const NODE_COUNT: u64 = 5;
+
+/// Draws any command. `index` is the index of the last command that was applied.
 pub(super) fn command(rng: &mut Stream, metadata: &Metadata, index: LogIndex) -> Command {
     let node = random_node(rng);
     let record = metadata.node(node);
-    let epoch = maybe_stale(rng, record.map_or(0, |record| record.epoch.value()));
-    let epoch = NodeEpoch::new(epoch);
+    let current_epoch = record.map_or(0, |record| record.epoch.value());
+    let epoch = NodeEpoch::new(maybe_stale(rng, current_epoch));
+    // The version of the node's record that the command is based on.
     let seen = record.map_or(index, |record| record.changed);
     match rng.below(20) {
         0..=2 => Command::RegisterNode(registration(rng, metadata, node)),
@@ -36,11 +43,11 @@ fn registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registra
     let record = metadata.node(node);
     let (token, boot) = record.map_or((1, 1), |record| (record.token.value(), record.boot.value()));
     let epoch = record.map(|record| record.epoch);
-    let known = if epoch.is_some() && !rng.chance(1, 8) { epoch } else { None };
-    let ended = if epoch.is_some() && rng.chance(1, 4) { epoch } else { None };
+    let known_epoch = if epoch.is_some() && !rng.chance(1, 8) { epoch } else { None };
+    let cleanly_ended_epoch = if epoch.is_some() && rng.chance(1, 4) { epoch } else { None };
     Registration {
-        known,
-        ended,
+        known: known_epoch,
+        ended: cleanly_ended_epoch,
         is_durable: !rng.chance(1, 4),
         weight: small_number(rng, 3),
         rack: rng.chance(1, 2).then(|| format!("rack{}", rng.below(3))),
@@ -55,9 +62,9 @@ fn registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registra
 }
 
 fn topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
-    let topics = u64::try_from(metadata.topics().count()).expect("a few");
-    let chosen = usize::try_from(rng.below(topics.max(1))).expect("a few");
-    let Some((topic, record)) = metadata.topics().nth(chosen) else {
+    let topic_count = metadata.topics().count();
+    let position = below(rng, topic_count.max(1));
+    let Some((topic, record)) = metadata.topics().nth(position) else {
         return Command::DeleteTopic { topic: TopicId::new(rng.below(3)) };
     };
     let partitions = u32::try_from(record.partitions.len()).expect("a few");
@@ -180,16 +187,17 @@ fn assignments(rng: &mut Stream) -> Vec<Vec<NodeId>> {
     (0..rng.below(4)).map(|_| random_nodes(rng)).collect()
 }
 
+/// Draws up to three consecutive nodes, or rarely the same node several times.
 pub(super) fn random_nodes(rng: &mut Stream) -> Vec<NodeId> {
-    let first = rng.below(5);
+    let start = rng.below(NODE_COUNT);
     let count = rng.below(4);
-    // Mostly without duplicates.
-    let step = if rng.chance(1, 16) { 0 } else { 1 };
-    (0..count).filter_map(|position| NodeId::new(1 + (first + position * step) % 5)).collect()
+    let repeats_one_node = rng.chance(1, 16);
+    let stride = if repeats_one_node { 0 } else { 1 };
+    (0..count).filter_map(|position| NodeId::new(1 + (start + position * stride) % NODE_COUNT)).collect()
 }
 
 pub(super) fn random_node(rng: &mut Stream) -> NodeId {
-    NodeId::new(1 + rng.below(5)).expect("not zero")
+    NodeId::new(1 + rng.below(NODE_COUNT)).expect("not zero")
 }
 
 /// Changes one field of a command to a value that [`command`] does not draw.
@@ -202,9 +210,10 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
         }
         Command::SetShare { rack, .. } => *rack = Some(format!("rack{}", rng.below(3))),
         Command::CreateTopic { spec, assignments } => {
-            let letters = if rng.chance(1, 4) { rng.between(249, 251) } else { rng.below(4) };
-            spec.name = [".", "-", "a", "/", "é"][small_number::<usize>(rng, 5)]
-                .repeat(letters.try_into().expect("a few"));
+            // The long names are at and just above the limit of 249 bytes.
+            let letter_count = if rng.chance(1, 4) { rng.between(249, 251) } else { rng.below(4) };
+            let letter = [".", "-", "a", "/", "é"][below(rng, 5)];
+            spec.name = letter.repeat(letter_count.try_into().expect("a few"));
             spec.replicas = 1;
             spec.min_in_sync = 1;
             *assignments = vec![vec![random_node(rng)]];
@@ -256,6 +265,7 @@ fn maybe_stale(rng: &mut Stream, number: u64) -> u64 {
     }
 }
 
+/// Draws from `0..bound`, as any integer type.
 pub(super) fn small_number<N: TryFrom<u64, Error: core::fmt::Debug>>(rng: &mut Stream, bound: u64) -> N {
     N::try_from(rng.below(bound)).expect("a small number")
 }

@@ -13,15 +13,17 @@ use rivven_cluster::rng::Stream;
 use super::commands::small_number;
 use super::log::Log;
 
+/// Draws settings, which must pass the validation exactly if they are valid.
 pub(super) fn check_settings(rng: &mut Stream) {
     let limits = Limits { per_node: small_number(rng, 3), total: small_number(rng, 3) };
     let beat_interval = random_duration(rng, 3);
     let fence_delay = random_duration(rng, 6);
     let silence_max = random_duration(rng, 9);
     let settings = Settings { beat_interval, fence_delay, silence_max, limits, ..Settings::default() };
-    let is_valid = [1, beat_interval.as_nanos() * 2, fence_delay.as_nanos(), silence_max.as_nanos()]
-        .is_sorted()
-        && limits.per_node.min(limits.total) > 0;
+    let has_valid_times = !beat_interval.is_zero()
+        && 2 * beat_interval.as_nanos() <= fence_delay.as_nanos()
+        && fence_delay <= silence_max;
+    let is_valid = has_valid_times && limits.per_node > 0 && limits.total > 0;
     assert_eq!(settings.validate().is_ok(), is_valid, "{settings:?}");
 }
 
@@ -34,6 +36,7 @@ fn random_duration(rng: &mut Stream, bound: u64) -> Duration {
 pub(super) fn check_sizes(rng: &mut Stream, log: &Log) {
     let Some((topic, record)) = log.metadata.topics().next() else { return };
     let mut metadata = log.metadata.clone();
+    // A new command may reach the first limit. A command from the log is replayed up to the second.
     let limit = if rng.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
     let total = limit + small_number::<usize>(rng, 2);
     let added = total - metadata.partitions();

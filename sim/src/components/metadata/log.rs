@@ -5,6 +5,7 @@ use rivven_cluster::partition::metadata::{Command, Delta, FenceReason, Metadata,
 
 use super::validity::{complete_replicas, is_valid};
 
+/// The metadata, and its position in the log of commands.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) metadata: Metadata,
@@ -27,13 +28,17 @@ impl Log {
             self.check_partitions(&before, command, &deltas);
         }
         if let Command::AlterPartitions(all) = command {
-            let mut single = Log { metadata: before, index: self.index };
-            let mut each = Vec::new();
+            let mut unbatched_log = Log { metadata: before, index: self.index };
+            let mut single_results = Vec::new();
             for alteration in all {
-                let (single_result, _) = single.apply(&Command::AlterPartition(alteration.clone()));
-                each.push(single_result);
+                let (single_result, _) = unbatched_log.apply(&Command::AlterPartition(alteration.clone()));
+                single_results.push(single_result);
             }
-            assert_eq!(result, Ok(Outcome::Each(each)), "{command:?} differs from its single changes");
+            assert_eq!(
+                result,
+                Ok(Outcome::Each(single_results)),
+                "{command:?} differs from its single changes"
+            );
         }
         (result, deltas)
     }
@@ -70,9 +75,11 @@ impl Log {
     pub(super) fn check_losses(&self, node: NodeId, others: &[NodeId]) {
         let lost = self.metadata.all_partitions().filter(|(_, record)| {
             let complete = complete_replicas(record);
-            complete.contains(&node) && complete.iter().all(|it| *it == node || others.contains(it))
+            complete.contains(&node)
+                && complete.iter().all(|replica| *replica == node || others.contains(replica))
         });
-        let reported = self.metadata.partitions_lost_with(node, |it| !others.contains(&it));
+        let survives = |replica| !others.contains(&replica);
+        let reported = self.metadata.partitions_lost_with(node, survives);
         assert_eq!(reported.count(), lost.count(), "partitions lost with {node} and {others:?}");
     }
 }
@@ -82,10 +89,12 @@ fn doubted_node(before: &Metadata, command: &Command) -> Option<NodeId> {
     if let Command::FenceNode { node, reason: FenceReason::Disk, .. } = command {
         return Some(*node);
     }
-    let Command::RegisterNode(new) = command else { return None };
-    let old = before.node(new.node)?;
-    let has_crashed = new.boot != old.boot && new.ended != Some(old.epoch);
-    let has_failed = new.boot != old.boot && old.reason == FenceReason::Disk;
-    let may_have_lost_records = new.token != old.token || has_failed || (has_crashed && !old.is_durable);
-    may_have_lost_records.then_some(new.node)
+    let Command::RegisterNode(registration) = command else { return None };
+    let record = before.node(registration.node)?;
+    let has_other_disk = registration.token != record.token;
+    let has_restarted = registration.boot != record.boot;
+    let has_crashed = has_restarted && registration.ended != Some(record.epoch);
+    let had_disk_failure = has_restarted && record.reason == FenceReason::Disk;
+    let may_have_lost_records = has_other_disk || had_disk_failure || (has_crashed && !record.is_durable);
+    may_have_lost_records.then_some(registration.node)
 }

@@ -50,7 +50,9 @@ pub fn play_tape(tape: &[u8]) -> usize {
             break;
         }
         let (result, _) = log.apply(&commands::command(&mut rng, &log.metadata, log.index));
-        accepted += usize::from(result.is_ok());
+        if result.is_ok() {
+            accepted += 1;
+        }
     }
     snapshot::check_round_trip(&log.metadata);
     accepted

@@ -46,14 +46,15 @@ impl Snapshot {
             return;
         };
         match rng.below(10) {
-            0 => drop(self.nodes.remove(&random_node(rng))),
+            0 => _ = self.nodes.remove(&random_node(rng)),
             1 => record.replicas = random_nodes(rng),
             2 => record.in_sync = random_subset(rng, &record.replicas),
             3 => record.eligible = random_subset(rng, &record.replicas),
             4 => record.doubted = random_subset(rng, &record.replicas),
             5 => record.leader = random_nodes(rng).pop(),
+            // The highest valid epoch, or the one after it.
             6 => record.epoch = PartitionEpoch::new(u64::MAX / 2 + rng.below(2)),
-            7 => drop(self.names.pop_first()),
+            7 => _ = self.names.pop_first(),
             _ => {
                 let original = random_subset(rng, &record.replicas);
                 let target = random_subset(rng, &record.replicas);
@@ -65,15 +66,16 @@ impl Snapshot {
     fn is_consistent(&self) -> bool {
         let names: SortedMap<_, _> =
             self.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect();
-        self.names == names
-            && self.topics.values().all(|topic| {
-                is_valid_spec(&topic.spec) && topic.partitions.iter().all(|record| self.allows(topic, record))
-            })
+        let is_valid_topic = |topic: &Topic| {
+            is_valid_spec(&topic.spec) && topic.partitions.iter().all(|record| self.allows(topic, record))
+        };
+        self.names == names && self.topics.values().all(is_valid_topic)
     }
 
     fn allows(&self, topic: &Topic, record: &Partition) -> bool {
         let Partition { replicas, in_sync, eligible, doubted, .. } = record;
-        let is_active = |node| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Active);
+        let is_active =
+            |node| self.nodes.get(node).is_some_and(|node_record| node_record.state == NodeState::Active);
         let lists = [&in_sync[..], eligible, doubted];
         let listed = lists.concat();
         let has_right_leader = match record.leader {

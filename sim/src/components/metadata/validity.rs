@@ -12,6 +12,9 @@ use rivven_cluster::partition::planner::Change;
 /// Feature level from which new replicas avoid draining nodes, and a new partition needs only a majority of active ones.
 const DRAIN_AWARE_LEVEL: u16 = 7;
 
+/// Maximum length of the name of a topic.
+const TOPIC_NAME_BYTES_MAX: usize = 249;
+
 pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
     validity(metadata, command) == Some(true)
 }
@@ -24,8 +27,9 @@ fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
         Command::RegisterNode(ref registration) => can_register(metadata, registration),
         Command::FenceNode { node, epoch, seen, reason } => {
             let record = session(node, epoch)?;
-            let is_known = reason != FenceReason::Disk || reason == record.reason;
-            record.changed == seen || (record.state == NodeState::Fenced && is_known)
+            let adds_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
+            let changes_nothing = record.state == NodeState::Fenced && !adds_disk_failure;
+            record.changed == seen || changes_nothing
         }
         Command::UnfenceNode { node, epoch, seen, applied } => {
             let record = session(node, epoch)?;
@@ -42,7 +46,8 @@ fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
         }
         Command::SetShare { node, seen, weight, ref rack } => {
             let record = metadata.node(node)?;
-            weight > 0 && (record.changed == seen || (record.weight == weight && record.rack == *rack))
+            let changes_nothing = record.weight == weight && record.rack == *rack;
+            weight > 0 && (record.changed == seen || changes_nothing)
         }
         Command::DeregisterNode { node, epoch } => {
             session(node, epoch)?.state == NodeState::Fenced && metadata.partitions_of(node).count() == 0
@@ -80,13 +85,17 @@ fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
         Command::SetFeatureLevel { from, to } => {
             let supported = metadata.nodes().map(|(_, record)| record.features).min();
             let level = metadata.feature_level();
-            to == level || (from == level && (level..=supported?).contains(&to))
+            if to == level {
+                return Some(true);
+            }
+            from == level && (level..=supported?).contains(&to)
         }
     })
 }
 
 fn can_register(metadata: &Metadata, new: &Registration) -> bool {
     let is_free = match metadata.node(new.node) {
+        // The same process repeats its registration.
         Some(old) if old.token == new.token && old.boot == new.boot => true,
         Some(old) => new.known == Some(old.epoch) && old.state == NodeState::Fenced,
         None => new.known.is_none(),
@@ -117,8 +126,9 @@ fn can_alter(metadata: &Metadata, record: &Partition, change: &Alteration) -> bo
     let includes_leader = change.in_sync.contains(&(change.leader, change.node_epoch));
     let may_have_followers = change.is_recovered || !record.is_recovering;
     let are_all_admissible = change.in_sync.iter().all(|(node, epoch)| {
-        let has_active_session =
-            metadata.node(*node).is_some_and(|it| it.epoch == *epoch && it.state == NodeState::Active);
+        let has_active_session = metadata
+            .node(*node)
+            .is_some_and(|node_record| node_record.epoch == *epoch && node_record.state == NodeState::Active);
         record.replicas.contains(node) && has_active_session && (*node == change.leader || may_have_followers)
     });
     is_from_leader && includes_leader && are_all_admissible
@@ -152,24 +162,27 @@ fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[
 }
 
 fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
-    let is_next = match part {
+    let is_next_part = match part {
         PlanPart::First { last } => metadata.plan().is_none() && last == metadata.last_plan(),
-        PlanPart::Further { plan, from } => metadata.plan().is_some_and(|it| {
-            let is_open = !it.is_complete && !it.is_cancelled;
-            it.id == plan && is_open && it.changes.len().try_into() == Ok(from)
+        PlanPart::Further { plan, from } => metadata.plan().is_some_and(|active_plan| {
+            let is_open = !active_plan.is_complete && !active_plan.is_cancelled;
+            active_plan.id == plan && is_open && active_plan.changes.len().try_into() == Ok(from)
         }),
     };
-    let all = metadata.plan().into_iter().flat_map(|plan| &plan.changes).chain(changes);
-    is_next
-        && all.is_sorted_by(|a, b| a.partition < b.partition)
-        && changes.iter().all(|change| is_replica_set(&change.to))
+    let earlier_changes: &[Change] = match metadata.plan() {
+        Some(plan) => &plan.changes,
+        None => &[],
+    };
+    let are_partitions_ascending =
+        earlier_changes.iter().chain(changes).is_sorted_by(|a, b| a.partition < b.partition);
+    is_next_part && are_partitions_ascending && changes.iter().all(|change| is_replica_set(&change.to))
 }
 
 pub(super) fn is_valid_spec(spec: &TopicSpec) -> bool {
     let is_reserved = ["", ".", ".."].contains(&spec.name.as_str());
     let has_valid_letters =
         spec.name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
-    let is_valid_name = !is_reserved && has_valid_letters && spec.name.len() < 250;
+    let is_valid_name = !is_reserved && has_valid_letters && spec.name.len() <= TOPIC_NAME_BYTES_MAX;
     is_valid_name && (1..=spec.replicas).contains(&spec.min_in_sync)
 }
 

@@ -17,7 +17,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::commands::{self, random_node, random_nodes, small_number};
+use super::commands::{self, NODE_COUNT, random_node, random_nodes, small_number};
 use super::log::Log;
 use super::marks::Mark;
 use super::validity::{is_active, is_valid};
@@ -88,7 +88,8 @@ impl World {
             self.deliver_unreliably();
         }
         let retired = random_node(&mut self.rng);
-        self.marks.add(Mark::Evacuated, self.log.metadata.partitions_of(retired).next().is_some().into());
+        let has_replicas = self.log.metadata.partitions_of(retired).next().is_some();
+        self.marks.add(Mark::Evacuated, has_replicas.into());
         self.heal(Some(retired));
         snapshot::check_round_trip(&self.log.metadata);
         if self.rng.chance(1, 32) {
@@ -120,22 +121,11 @@ impl World {
     fn inject_fault(&mut self) {
         let node = random_node(&mut self.rng);
         match self.rng.below(48) {
-            0 | 1 => drop(self.processes.remove(&node)),
+            // The process crashes.
+            0 | 1 => _ = self.processes.remove(&node),
             2..=7 => self.restart(node),
-            8 => {
-                self.controller = Controller::start(self.settings, self.now);
-                self.last_heartbeats.clear();
-            }
-            9..=17 => {
-                // A late heartbeat of an earlier process, or one of an outdated process on another disk.
-                let Some(mut other) = self.processes.get(&node).cloned() else { return };
-                other.boot = BootId::new(other.boot.value().saturating_sub(1));
-                if self.rng.chance(1, 2) {
-                    other.token = Token::new(other.token.value() + 1);
-                    other.features = small_number(&mut self.rng, 3);
-                }
-                self.send_heartbeat(other);
-            }
+            8 => self.restart_controller(),
+            9..=17 => self.send_stale_heartbeat(node),
             18..=20 => self.shrink_partitions(),
             21..=23 => self.log.check_losses(node, &random_nodes(&mut self.rng)),
             24..=35 => {
@@ -145,6 +135,22 @@ impl World {
             36..=41 => self.create_topic(),
             _ => {}
         }
+    }
+
+    fn restart_controller(&mut self) {
+        self.controller = Controller::start(self.settings, self.now);
+        self.last_heartbeats.clear();
+    }
+
+    /// Sends a late heartbeat of an earlier process, or a heartbeat of an outdated process on another disk.
+    fn send_stale_heartbeat(&mut self, node: NodeId) {
+        let Some(mut registration) = self.processes.get(&node).cloned() else { return };
+        registration.boot = BootId::new(registration.boot.value().saturating_sub(1));
+        if self.rng.chance(1, 2) {
+            registration.token = Token::new(registration.token.value() + 1);
+            registration.features = small_number(&mut self.rng, 3);
+        }
+        self.send_heartbeat(registration);
     }
 
     /// Starts a process on the registered disk. The previous start may have ended before it was registered.
@@ -166,8 +172,8 @@ impl World {
         let name = format!("topic{}", rng.below(3));
         let replicas = 1 + small_number::<u16>(rng, 4);
         let min_in_sync = 1 + small_number::<u16>(rng, replicas.into());
-        let Ok(assignments) =
-            planning::assign(&self.log.metadata, &name, (0, small_number(rng, 6)), replicas)
+        let partition_count = small_number(rng, 6);
+        let Ok(assignments) = planning::assign(&self.log.metadata, &name, (0, partition_count), replicas)
         else {
             return;
         };
@@ -261,11 +267,8 @@ impl World {
         let mut active = record.replicas.iter().copied().filter(|node| is_active(metadata, *node));
         let Partition { leader_epoch, epoch, .. } = *record;
         let Some(leader) = record.leader else {
-            return Some(Command::ElectLeader {
-                partition,
-                epoch,
-                election: Election::Unclean(active.next()?),
-            });
+            let candidate = active.next()?;
+            return Some(Command::ElectLeader { partition, epoch, election: Election::Unclean(candidate) });
         };
         let in_sync: Vec<_> = active.map(|node| (node, session(node))).collect();
         let is_change = in_sync.len() > record.in_sync.len() || record.is_recovering;
@@ -306,18 +309,21 @@ impl World {
         }
         self.controller.note(self.now, command, &result, &deltas, &self.log.metadata);
         self.marks.add(if result.is_ok() { Mark::Accepted } else { Mark::Rejected }, 1);
-        self.marks.add(Mark::Unclean, deltas.iter().any(|it| matches!(it, Delta::MayHaveLost(_))).into());
+        let may_have_lost_records = deltas.iter().any(|delta| matches!(delta, Delta::MayHaveLost(_)));
+        self.marks.add(Mark::Unclean, may_have_lost_records.into());
     }
 
     /// Restarts all nodes, and drains or stops the `retired` one. The cluster must converge.
     fn heal(&mut self, retired: Option<NodeId>) {
         self.deliver();
-        for node in (1..=5).filter_map(NodeId::new) {
+        for node in (1..=NODE_COUNT).filter_map(NodeId::new) {
             self.restart(node);
-            let seen = self.log.metadata.node(node).map(|record| record.changed);
-            let is_draining = Some(node) == retired && seen.is_some() && self.rng.chance(1, 2);
-            self.apply(&Command::SetDraining { node, seen: seen.unwrap_or_default(), is_draining });
-            if Some(node) == retired && !is_draining {
+            let version = self.log.metadata.node(node).map(|record| record.changed);
+            let is_registered = version.is_some();
+            let is_retired = Some(node) == retired;
+            let is_draining = is_retired && is_registered && self.rng.chance(1, 2);
+            self.apply(&Command::SetDraining { node, seen: version.unwrap_or_default(), is_draining });
+            if is_retired && !is_draining {
                 self.processes.remove(&node);
             }
         }
@@ -335,7 +341,9 @@ impl World {
     fn unfinished_work(&self, retired: Option<NodeId>) -> Option<String> {
         let metadata = &self.log.metadata;
         for (node, process) in &self.processes {
-            if !is_active(metadata, *node) || metadata.node(*node).is_some_and(|it| it.boot != process.boot) {
+            let is_other_process_registered =
+                metadata.node(*node).is_some_and(|record| record.boot != process.boot);
+            if !is_active(metadata, *node) || is_other_process_registered {
                 return Some(format!("node {node}: {:?}", metadata.node(*node)));
             }
         }
@@ -344,9 +352,10 @@ impl World {
             let is_fully_replicated =
                 record.reassignment.is_none() && record.in_sync.len() >= usize::from(spec.replicas);
             let is_evacuated = retired.is_none_or(|node| !record.replicas.contains(&node));
-            let is_restored =
-                is_fully_replicated && record.leader == Some(record.replicas[0]) && is_evacuated;
-            if !is_restored && record.replicas.iter().any(|node| self.processes.contains_key(node)) {
+            let has_preferred_leader = record.leader == Some(record.replicas[0]);
+            let is_restored = is_fully_replicated && has_preferred_leader && is_evacuated;
+            let has_running_replica = record.replicas.iter().any(|node| self.processes.contains_key(node));
+            if !is_restored && has_running_replica {
                 return Some(format!("partition {id}: {record:?} of {spec:?}"));
             }
         }

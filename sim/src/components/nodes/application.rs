@@ -1,4 +1,4 @@
-//! A key-value map that reports the commands that it applies, and uses a drawn part of the optional methods.
+//! A key-value map that reports the commands that it applies, and implements a random subset of the optional methods.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,8 +20,11 @@ pub(super) type Applied = Arc<Mutex<SortedMap<Bytes, BTreeSet<LogIndex>>>>;
 /// The differences from a plain [`KeyValue`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Behavior {
+    /// Whether the state machine runs in jobs, instead of inline.
     pub(super) is_offloaded: bool,
+    /// Whether it implements `freeze_query`.
     pub(super) freezes_queries: bool,
+    /// Whether it refuses to swap its state for a decoded snapshot.
     pub(super) declines_exchange: bool,
 }
 

@@ -15,8 +15,9 @@ use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
 use crate::components::envelope::ExportResult;
 
-/// Maximum number of exports of a node, and the time for which an idle one keeps its place.
+/// Maximum number of open exports of a node.
 const EXPORTS_MAX: usize = 4;
+/// Time for which an idle export certainly stays open.
 const EXPORT_IDLE_MIN: Duration = Duration::from_secs(10);
 
 /// What the reply to a request must be. A node may reject any request.
@@ -25,7 +26,7 @@ pub(super) enum Expected {
     Anything,
     Rejection,
     Answer(Bytes),
-    /// The true outcome of this command, which no other request has.
+    /// A reply that agrees with whether this command was applied. No other request has the same command.
     Outcome(Bytes),
     /// An answer about the export with this key.
     Export(u64),
@@ -36,6 +37,7 @@ pub(super) struct Checker {
     pub(super) narrates: bool,
     pub(super) marks: Counts,
     pub(super) applied: Applied,
+    /// The client sessions that were opened, oldest first.
     pub(super) sessions: Vec<LogIndex>,
     /// Number of requests that have succeeded.
     pub(super) successes: usize,
@@ -43,11 +45,13 @@ pub(super) struct Checker {
     pub(super) pending: SortedMap<(u64, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
+    /// The unique commands with their replies, which are checked at the end of a run.
     outcomes: Vec<(Bytes, Reply)>,
-    /// For each node, the exports that it certainly had, with the time at which each one began.
+    /// The start times of the exports that are certainly open, by node and by the key of the export.
     exports: SortedMap<u64, SortedMap<u64, Instant>>,
     /// The forwarded proposals that a leader has accepted or rejected.
     decided: BTreeSet<CallId>,
+    /// The greatest length that a sender has announced for the snapshot at each index.
     snapshot_lengths: SortedMap<LogIndex, u64>,
 }
 
@@ -74,7 +78,8 @@ impl Checker {
             println!("{now} node {node} replies to {request}: {:.200}", format!("{reply:?}"));
         }
         self.record_reply(&reply);
-        match (self.pending.remove(&(node, request)).expect("a request has only one reply"), reply) {
+        let expected = self.pending.remove(&(node, request)).expect("a request has only one reply");
+        match (expected, reply) {
             (Expected::Outcome(command), reply) => self.outcomes.push((command, reply)),
             (Expected::Export(key), reply) => self.check_export(now, node, key, &reply),
             (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
@@ -91,7 +96,9 @@ impl Checker {
             reply,
             Reply::Done { .. } | Reply::Answer { .. } | Reply::Opened { .. } | Reply::Told { .. }
         );
-        self.successes += usize::from(has_succeeded);
+        if has_succeeded {
+            self.successes += 1;
+        }
         self.marks.add(Mark::Busy, matches!(reply, Reply::Rejected(Rejection::Busy)).into());
         self.marks.add(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))).into());
     }
@@ -110,8 +117,11 @@ impl Checker {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages have no rule")]
     pub(super) fn check_message(&mut self, node: u64, message: &Message) {
+        if self.corrupts_messages {
+            return;
+        }
         match message {
-            _ if self.corrupts_messages => {}
+            // A leader has accepted or rejected the proposal of another node.
             Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
                 let is_first = self.decided.insert(*call);
                 assert!(is_first, "node {node} handles {call:?} twice");

@@ -29,6 +29,20 @@ impl Disk {
         self.has_failed |= fails;
         if fails { Err(failure()) } else { Ok(()) }
     }
+
+    /// Compares the copies of a repair with the batches that were written, and makes the partition readable.
+    fn repair(&mut self, partition: PartitionId, copies: &[Batch]) -> Result<UpkeepResult, StorageError> {
+        for copy in copies {
+            let read = Read { partition, from: copy.first, until: copy.end(), bytes: 0 };
+            if self.memory.read(&read)?.first().is_some_and(|original| original != copy) {
+                self.has_wrong_copy = true;
+            }
+        }
+        let was_unreadable = self.unreadable.contains(&partition);
+        self.unreadable.retain(|other| *other != partition);
+        let repaired_count = if was_unreadable { 1 } else { 0 };
+        Ok(UpkeepResult::Repaired(repaired_count))
+    }
 }
 
 impl Storage for Disk {
@@ -63,17 +77,12 @@ impl Storage for Disk {
         if matches!(task, Upkeep::Measure { .. }) {
             return Ok(UpkeepResult::Declined);
         }
-        let Upkeep::Repair { partition, batches } = task else {
-            self.findings.ends_pass = true;
-            return Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.findings)));
-        };
-        for batch in batches {
-            let read = Read { partition: *partition, from: batch.first, until: batch.end(), bytes: 0 };
-            self.has_wrong_copy |= self.memory.read(&read)?.first().is_some_and(|written| written != batch);
+        if let Upkeep::Repair { partition, batches } = task {
+            return self.repair(*partition, batches);
         }
-        let was_unreadable = self.unreadable.contains(partition);
-        self.unreadable.retain(|other| other != partition);
-        Ok(UpkeepResult::Repaired(was_unreadable.into()))
+        // Any other task is a step of the scrub, which covers the whole store.
+        self.findings.ends_pass = true;
+        Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.findings)))
     }
 }
 

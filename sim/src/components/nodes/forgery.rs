@@ -14,20 +14,45 @@ use crate::kit::runtime::choice::pick;
 
 /// Leader epoch that marks the messages of a repair.
 const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
-/// The kind of mutation that moves a part of a snapshot to many offsets.
-const SCATTERED: u64 = 2;
+/// Number of forwarded commands that exceeds what a leader remembers.
+const FLOOD_FORWARDS: u64 = 16_400;
 /// Maximum length of the name of a rack.
 pub(super) const RACK_BYTES_MAX: usize = 255;
+
+/// A change to a part of a snapshot.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum PartMutation {
+    HugeLength,
+    FlippedBit,
+    /// Many copies of the part arrive, at random offsets.
+    Scattered,
+    OffsetBeyondEnd,
+    Halved,
+    Emptied,
+}
+
+impl PartMutation {
+    fn random(rng: &mut Stream) -> PartMutation {
+        match rng.below(60) {
+            0 => PartMutation::HugeLength,
+            1 => PartMutation::FlippedBit,
+            2 => PartMutation::Scattered,
+            3..=40 => PartMutation::OffsetBeyondEnd,
+            41 => PartMutation::Halved,
+            _ => PartMutation::Emptied,
+        }
+    }
+}
 
 /// Returns the variants of a message that arrive before it.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are only repeated")]
 pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec<Message> {
     match &mut message {
         Message::Transfer(transfer) => {
-            let kind = rng.below(60);
-            let count = if kind == SCATTERED { 50 } else { 1 };
+            let mutation = PartMutation::random(rng);
+            let count = if mutation == PartMutation::Scattered { 50 } else { 1 };
             return (0..count)
-                .map(|_| Message::Transfer(mutate_transfer(rng, kind, transfer.clone())))
+                .map(|_| Message::Transfer(mutate_transfer(rng, mutation, transfer.clone())))
                 .collect();
         }
         Message::Beat(beat) if rng.chance(1, 2) => beat.registration.node = node_id(STRANGER),
@@ -36,12 +61,14 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
         Message::Alterations(all) => all[0].leader = node_id(STRANGER),
         Message::Forwards { wanted, .. } => {
             let (call, proposal) = &mut wanted[0];
+            // An item with the call number 0 only names a sender. This variant names none.
             if call.number == 0 {
                 *proposal = Proposal::Command("no sender".into());
             }
         }
         Message::Forward { call, proposal, .. } if call.boot == BootId::new(1) => {
-            // This copy is of an earlier process, and may come before or after the first call of the present one.
+            // The copy claims to be from an earlier process. It may arrive before or after the first call of the
+            // current process.
             call.boot = BootId::default();
             *proposal = Proposal::Command(Bytes::new());
         }
@@ -50,10 +77,12 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
             **reply = Reply::Expired;
         }
         Message::Records(Records::Fetched(deliveries)) => {
-            for delivery in
-                deliveries.iter_mut().filter(|delivery| delivery.fetched.fetch.leader_epoch == REPAIR)
-            {
-                delivery.fetched.fetch.at = delivery.fetched.fetch.at.plus(rng.below(2));
+            for delivery in deliveries {
+                let fetch = &mut delivery.fetched.fetch;
+                if fetch.leader_epoch != REPAIR {
+                    continue;
+                }
+                fetch.at = fetch.at.plus(rng.below(2));
                 mutate_copy(rng, &mut delivery.records);
             }
         }
@@ -63,15 +92,19 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
     vec![message]
 }
 
-fn mutate_transfer(rng: &mut Stream, kind: u64, mut message: SnapshotMessage) -> SnapshotMessage {
+fn mutate_transfer(
+    rng: &mut Stream,
+    mutation: PartMutation,
+    mut message: SnapshotMessage,
+) -> SnapshotMessage {
     match &mut message {
-        SnapshotMessage::Part { parcel, offset, bytes } => match kind {
-            0 => parcel.length = u64::MAX,
-            1 => *bytes = flip_bit(rng, bytes),
-            SCATTERED => *offset = rng.below(parcel.length + 1),
-            3..=40 => *offset = *pick(rng, &[parcel.length, u64::MAX]),
-            41 => *bytes = bytes.slice(..bytes.len() / 2),
-            _ => bytes.clear(),
+        SnapshotMessage::Part { parcel, offset, bytes } => match mutation {
+            PartMutation::HugeLength => parcel.length = u64::MAX,
+            PartMutation::FlippedBit => *bytes = flip_bit(rng, bytes),
+            PartMutation::Scattered => *offset = rng.below(parcel.length + 1),
+            PartMutation::OffsetBeyondEnd => *offset = *pick(rng, &[parcel.length, u64::MAX]),
+            PartMutation::Halved => *bytes = bytes.slice(..bytes.len() / 2),
+            PartMutation::Emptied => bytes.clear(),
         },
         SnapshotMessage::Received { until, .. } => *until = u64::MAX - rng.below(2),
     }
@@ -113,6 +146,6 @@ pub(super) fn stray_fetch(rng: &mut Stream) -> Message {
 /// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.
 pub(super) fn flood_of_forwards(rng: &mut Stream, from: u64, term: Term) -> Message {
     let boot = BootId::new(rng.draw());
-    let calls = (1..=16_400).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
+    let calls = (1..=FLOOD_FORWARDS).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
     Message::Forwards { term, wanted: calls.map(|call| (call, Proposal::Command(Bytes::new()))).collect() }
 }

@@ -28,45 +28,49 @@ const ENDED_SESSIONS_MAX: usize = 1024;
 /// Draws a request for a node.
 type Generator = fn(&mut World, u64) -> (Request, Expected);
 
-/// The kinds of requests that any caller may send, each with a number of requests that exceeds its limits.
-const CLIENT_REQUESTS: &[(Generator, u64)] = &[
-    (put, 80),
-    (put, 10),
-    (put, 3),
-    (watch, 20),
-    (|_, _| (Request::Metadata, Expected::Anything), 5),
-    (open_session, 150),
-    (exchange, 10),
-    (create_topic, 2),
-    (inspect, 40),
-    (|world, node| (world.random_request(node), Expected::Anything), 30),
-    (|world, node| (world.random_partition_request(node), Expected::Anything), 30),
-    (|_, _| (Request::QueryStale { query: "a".into() }, Expected::Anything), 40),
-    (
-        |world, node| (Request::FollowMetadata { after: world.processes.applied(node) }, Expected::Anything),
-        1100,
-    ),
+struct RequestKind {
+    generate: Generator,
+    /// A number of requests that exceeds a limit of this kind.
+    flood_size: u64,
+}
+
+/// The kinds of requests that any caller may send.
+const CLIENT_REQUESTS: &[RequestKind] = &[
+    RequestKind { generate: put, flood_size: 80 },
+    RequestKind { generate: put, flood_size: 10 },
+    RequestKind { generate: put, flood_size: 3 },
+    RequestKind { generate: watch, flood_size: 20 },
+    RequestKind { generate: read_metadata, flood_size: 5 },
+    RequestKind { generate: open_session, flood_size: 150 },
+    RequestKind { generate: exchange, flood_size: 10 },
+    RequestKind { generate: create_topic, flood_size: 2 },
+    RequestKind { generate: inspect, flood_size: 40 },
+    RequestKind { generate: any_request, flood_size: 30 },
+    RequestKind { generate: produce_or_consume, flood_size: 30 },
+    RequestKind { generate: stale_query, flood_size: 40 },
+    RequestKind { generate: follow_metadata, flood_size: 1100 },
 ];
-/// Those that a node rejects unless an operator sends them.
-const OPERATOR_REQUESTS: &[(Generator, u64)] = &[
-    (export, 30),
-    (export, 12),
-    (export, 4),
-    (change_policy, 150),
-    (end_sessions, 12),
-    (has_seen, 9),
-    (evict, 2),
+/// The kinds of requests that a node rejects unless an operator sends them.
+const OPERATOR_REQUESTS: &[RequestKind] = &[
+    RequestKind { generate: export, flood_size: 30 },
+    RequestKind { generate: export, flood_size: 12 },
+    RequestKind { generate: export, flood_size: 4 },
+    RequestKind { generate: change_policy, flood_size: 150 },
+    RequestKind { generate: end_sessions, flood_size: 12 },
+    RequestKind { generate: has_seen, flood_size: 9 },
+    RequestKind { generate: evict, flood_size: 2 },
 ];
 
 /// Sends requests of one kind to a node, without draining it.
 pub(super) fn send(world: &mut World, node: u64) {
     let needs_operator = world.rng.chance(1, 3);
-    let (generator, flood) =
-        *pick(&mut world.rng, if needs_operator { OPERATOR_REQUESTS } else { CLIENT_REQUESTS });
-    let count = if world.rng.chance(10, 25 + flood / 2) { flood } else { 1 };
+    let kind = pick(&mut world.rng, if needs_operator { OPERATOR_REQUESTS } else { CLIENT_REQUESTS });
+    // Large floods are slow, so they are rare.
+    let is_flood = world.rng.chance(10, 25 + kind.flood_size / 2);
+    let count = if is_flood { kind.flood_size } else { 1 };
     let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
     for _ in 0..count {
-        let (request, mut expected) = generator(world, node);
+        let (request, mut expected) = (kind.generate)(world, node);
         let may_export = request.is_export() && caller.role() == Caller::Node(node_id(1));
         if needs_operator && caller.role() != Caller::Operator && !may_export {
             expected = Expected::Rejection;
@@ -96,6 +100,7 @@ pub(super) fn populate(world: &mut World, node: u64) {
 
 /// Sends a forbidden request under an ID that is reserved for the inputs of the driver.
 pub(super) fn impersonate_driver(world: &mut World, node: u64) {
+    // The lowest ID of the reserved range, and a high one.
     let reserved = RequestId::new(*pick(&mut world.rng, &[1 << 63, (3 << 62) - 2]));
     let forbidden = [envelope::request(envelope::SPACE_IS_AVAILABLE, &()), Request::HandOver { to: None }];
     let request = pick(&mut world.rng, &forbidden).clone();
@@ -109,7 +114,7 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
     world.handle_and_drain(node, input);
 }
 
-/// Lets more clients call than a node must remember. It must still know the last 4096 of them.
+/// Lets more clients call than a node must remember. It must still know the last 4096 clients.
 pub(super) fn flood_with_names(world: &mut World, node: u64) {
     let client = |number| named(&format!("c{number}.client"));
     for number in 0..4200 {
@@ -132,13 +137,34 @@ pub(super) fn flood_with_answers(world: &mut World, node: u64) {
     }
 }
 
+fn read_metadata(_: &mut World, _: u64) -> (Request, Expected) {
+    (Request::Metadata, Expected::Anything)
+}
+
+fn follow_metadata(world: &mut World, node: u64) -> (Request, Expected) {
+    (Request::FollowMetadata { after: world.processes.applied(node) }, Expected::Anything)
+}
+
+fn any_request(world: &mut World, node: u64) -> (Request, Expected) {
+    (world.random_request(node), Expected::Anything)
+}
+
+fn produce_or_consume(world: &mut World, node: u64) -> (Request, Expected) {
+    (world.random_partition_request(node), Expected::Anything)
+}
+
+fn stale_query(_: &mut World, _: u64) -> (Request, Expected) {
+    (Request::QueryStale { query: "a".into() }, Expected::Anything)
+}
+
+/// Draws a command that no other request has.
 fn put(world: &mut World, _: u64) -> (Request, Expected) {
     let number = world.processes.last_request.value();
     let key = Bytes::from(*pick(&mut world.rng, &["a", "b", "c"]));
     let command = kv::Command::Put { key, value: number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
     let proposal = match world.checker.sessions.last() {
-        // Single steps use the lowest numbers.
+        // `World::random_request` uses the ticket numbers below 4.
         Some(&session) => {
             Proposal::Once { ticket: Ticket { session, number: number + 4, oldest: number }, command }
         }
@@ -167,7 +193,8 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
             (PartitionId { topic: TopicId::new(1), number: 0 }, PartitionRequest::Offsets)
         };
     let tag = *pick(&mut world.rng, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
-    let fits = matches!(partition_request, PartitionRequest::Produce(_)) == (tag == envelope::WRITE_EXCHANGE);
+    let is_produce = matches!(partition_request, PartitionRequest::Produce(_));
+    let fits = is_produce == (tag == envelope::WRITE_EXCHANGE);
     let requests = vec![(
         world.processes.last_request,
         partition,

@@ -20,19 +20,24 @@ use crate::kit::runtime::choice::pick;
 
 /// Number of actions in a run.
 const ACTIONS: usize = 200;
-/// Time between two timeouts of the nodes, and the number of message delays in it.
+/// Time between two timeouts of the nodes.
 const TICK: Duration = Duration::from_millis(50);
+/// Number of message delays in one tick.
 const HOPS_PER_TICK: usize = 6;
 /// Time without faults in which each request has its reply, or the nodes converge. It exceeds their longest backoff.
 const HEALING_MAX: Duration = Duration::from_secs(90);
-/// Maximum number of messages that are kept for replays. Further ones replace a drawn one.
+/// Maximum number of messages that are kept for replays. A further message replaces a random one.
 const KEPT_MAX: usize = 200;
 /// Maximum number of damaged ranges that a node remembers.
 const DAMAGED_MAX: u64 = 16_384;
 
+/// Limit on the size of the state that every state of a run stays below.
+const SUFFICIENT_STATE_BYTES: u64 = 1 << 20;
+
 pub(super) struct Run<'a> {
     world: &'a mut World,
     has_faults: bool,
+    /// The node that has an outage, and the kind of that outage.
     outage: Option<(u64, Outage)>,
     /// Earlier messages, for replays.
     kept: Vec<KeptMessage>,
@@ -161,19 +166,19 @@ impl Run<'_> {
     /// Delivers the messages that are in flight, and completes the tasks and jobs that wait.
     fn deliver_round(&mut self) {
         for Packet { from, to, bytes } in std::mem::take(&mut self.world.wire) {
-            if ![from, to].iter().any(|node| self.outage == Some((*node, Outage::Network))) {
+            if !self.has_outage(from, Outage::Network) && !self.has_outage(to, Outage::Network) {
                 self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
             }
         }
         for node in 1..=NODES {
             self.world.drain(node);
-            if self.outage != Some((node, Outage::Store)) {
+            if !self.has_outage(node, Outage::Store) {
                 for _ in 0..self.world.backlog(node).tasks.len() {
                     let fails = self.is_faulty(500);
                     self.world.complete_next(node, fails);
                 }
             }
-            while self.outage != Some((node, Outage::Jobs))
+            while !self.has_outage(node, Outage::Jobs)
                 && let Some(job) = self.world.backlog(node).jobs.pop_back()
             {
                 self.run_job(node, job);
@@ -181,6 +186,11 @@ impl Run<'_> {
         }
     }
 
+    fn has_outage(&self, node: u64, outage: Outage) -> bool {
+        self.outage == Some((node, outage))
+    }
+
+    /// Decides at random whether a fault happens now.
     fn is_faulty(&mut self, one_in: u64) -> bool {
         self.has_faults && self.world.rng.chance(1, one_in)
     }
@@ -218,11 +228,15 @@ impl Run<'_> {
     fn replay(&mut self, wrong_node: u64) {
         for _ in 0..self.kept.len().min(20) {
             let KeptMessage { mut from, mut to, message } = pick(&mut self.world.rng, &self.kept).clone();
-            match (self.world.below(4), &message) {
-                (_, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. }) => {}
-                (0, _) => from = STRANGER,
-                (1, _) if from != wrong_node => to = wrong_node,
-                _ => {}
+            let misdirection = self.world.below(4);
+            let keeps_route =
+                matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
+            if !keeps_route {
+                match misdirection {
+                    0 => from = STRANGER,
+                    1 if from != wrong_node => to = wrong_node,
+                    _ => {}
+                }
             }
             self.world.expects_alarms = true;
             self.world.handle_and_drain(to, NodeInput::message(node_id(from), message.into()));
@@ -255,7 +269,7 @@ impl Run<'_> {
             0 => Input::Read { id: read, batches: Vec::new() },
             1 => Input::ReadFailed { id: read, reason: "a simulated fault".to_owned() },
             2 => Input::Message {
-                from: node_id(node % NODES + 1),
+                from: node_id(next_node(node)),
                 message: forgery::stray_fetch(&mut self.world.rng),
             },
             _ => return requests::impersonate_driver(self.world, node),
@@ -272,19 +286,17 @@ impl Run<'_> {
             1 => requests::flood_with_answers(world, leader),
             2 => {
                 let term = world.processes.node(leader).standing().expect("it leads").term;
-                let from = leader % NODES + 1;
+                let from = next_node(leader);
                 let message = forgery::flood_of_forwards(&mut world.rng, from, term);
                 world.handle_and_drain(leader, NodeInput::message(node_id(from), message.into()));
                 world.wire.clear();
             }
             3 => {
                 let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+                // The ranges have gaps between them, so that the node cannot merge them.
                 let starts = (0..=DAMAGED_MAX).map(|number| Offset::new(2 * number));
-                world
-                    .disk(leader)
-                    .findings
-                    .damaged
-                    .extend(starts.map(|start| (partition, start..start.next())));
+                let damaged_ranges = starts.map(|start| (partition, start..start.next()));
+                world.disk(leader).findings.damaged.extend(damaged_ranges);
                 self.damage(leader);
             }
             _ => {}
@@ -317,8 +329,8 @@ impl Run<'_> {
         let is_answered = self.run_until(|run| run.world.checker.pending.is_empty());
         assert!(is_answered, "requests have no reply: {:?}", self.world.checker.pending);
         // A node cannot catch up with a state above its limit, so the operator raises a small one.
-        if self.world.settings.limits.snapshot_state_bytes_max < 1 << 20 {
-            self.world.settings.limits.snapshot_state_bytes_max = 1 << 20;
+        if self.world.settings.limits.snapshot_state_bytes_max < SUFFICIENT_STATE_BYTES {
+            self.world.settings.limits.snapshot_state_bytes_max = SUFFICIENT_STATE_BYTES;
             for node in 1..=NODES {
                 self.world.restart(node);
             }
@@ -354,4 +366,9 @@ impl Run<'_> {
                 && self.world.processes.node(node).indexes().map(|indexes| indexes.applied) == last
         })
     }
+}
+
+/// Returns the node with the next number. The first node follows the last.
+fn next_node(node: u64) -> u64 {
+    node % NODES + 1
 }

@@ -51,7 +51,8 @@ impl World {
         if self.wire.is_empty() {
             return;
         }
-        let position = if self.below(4) == 0 { self.below(self.wire.len()) } else { 0 };
+        let is_reordered = self.below(4) == 0;
+        let position = if is_reordered { self.below(self.wire.len()) } else { 0 };
         let roll = self.below(24);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
@@ -77,8 +78,10 @@ impl World {
         }
     }
 
+    /// Takes the link from a node to a random peer down, and brings it up again.
     fn flap_link(&mut self, node: u64) {
-        let other = node_id((node + self.rng.below(NODES - 1)) % NODES + 1);
+        let skipped_nodes = self.rng.below(NODES - 1);
+        let other = node_id((node + skipped_nodes) % NODES + 1);
         self.handle_and_drain(
             node,
             NodeInput::link(address(other), LinkState::Down { reason: "a cable".to_owned() }),

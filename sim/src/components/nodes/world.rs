@@ -32,8 +32,9 @@ pub(super) struct World {
     disks: SortedMap<u64, Disk>,
     /// Messages in flight.
     pub(super) wire: VecDeque<Packet>,
+    /// Number of processes that were started. It seeds the next process.
     starts: u64,
-    /// Whether the present input may have the wrong sender or recipient.
+    /// Whether the current input may have the wrong sender or recipient.
     pub(super) expects_alarms: bool,
     pub(super) settings: Settings,
     pub(super) checker: Checker,
@@ -99,7 +100,8 @@ impl World {
             if let Some(Packet { from, to, bytes }) = self.wire.pop_front() {
                 self.receive(from, to, &bytes);
             } else if let Some(node) = (1..=NODES).find(|node| is_busy(&self.backlogs[node])) {
-                self.complete_next(node, false);
+                let fails = false;
+                self.complete_next(node, fails);
             } else {
                 self.advance_clock(Duration::from_millis(10));
             }

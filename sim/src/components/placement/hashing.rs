@@ -14,6 +14,7 @@ const POINTS_MAX: u32 = 1 << 20;
 /// A ring, a rendezvous set, and the nodes that both should have.
 #[derive(Clone)]
 struct Members {
+    /// Number of points on the ring for each unit of a node's weight.
     points: u32,
     nodes: SortedMap<String, RingNode>,
     ring: HashRing,
@@ -49,7 +50,9 @@ pub(super) fn run(rng: &mut Stream, narrates: bool) -> u64 {
             let reported = covering.map(|range| (range.from.as_deref(), range.to.as_deref()));
             let expected = if from == to { None } else { Some((from, to)) };
             assert!(reported.eq(expected), "{ranges:?} is wrong for key {key}");
-            moves += u64::from(from != to);
+            if from != to {
+                moves += 1;
+            }
         }
         members.check_bounded(&keys, rng.below(500));
     }
@@ -59,6 +62,7 @@ pub(super) fn run(rng: &mut Stream, narrates: bool) -> u64 {
 impl Members {
     fn change(&mut self, rng: &mut Stream) {
         if rng.chance(1, 500) {
+            // Together, these nodes have more points than a ring can hold.
             let weight = POINTS_MAX / self.points;
             let flood =
                 (0..=u32::MAX / POINTS_MAX).map(|id| RingNode { id: id.to_string(), weight, rack: None });
@@ -76,7 +80,10 @@ impl Members {
         let mut nodes = self.nodes.clone();
         let mut rendezvous = self.rendezvous.clone();
         let expected = batch.iter().try_for_each(|node| {
-            let is_valid = node.weight > 0 && nodes.insert(node.id.clone(), node.clone()).is_none();
+            let is_valid = node.weight > 0 && !nodes.contains_key(&node.id);
+            if is_valid {
+                nodes.insert(node.id.clone(), node.clone());
+            }
             let result = rendezvous.add(node.clone());
             assert_eq!(result.is_ok(), is_valid, "adding {node:?}: {result:?}");
             result
@@ -98,10 +105,11 @@ impl Members {
 
     fn check_ring(&self, key: u64, count: usize) {
         let mut order: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
+        // The nodes are ordered by the clockwise distance from the key to their nearest point.
         order.sort_by_cached_key(|id| {
-            let node = hash::node(id);
-            let points = 0..self.points * self.nodes[*id].weight;
-            points.map(|number| hash::point(node, number).wrapping_sub(hash::place(key))).min()
+            let node_hash = hash::node(id);
+            let point_numbers = 0..self.points * self.nodes[*id].weight;
+            point_numbers.map(|number| hash::point(node_hash, number).wrapping_sub(hash::place(key))).min()
         });
         assert_eq!(self.ring.owner(key), order.first().copied(), "owner of key {key}");
         for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
@@ -129,12 +137,21 @@ impl Members {
 
     /// Returns the replicas of a key that prefers the nodes in this order.
     fn choose<'a>(&self, order: &[&'a str], count: usize, policy: RackPolicy) -> Vec<&'a str> {
-        let mut racks = BTreeSet::new();
-        let (first, rest): (Vec<&str>, Vec<&str>) = order.iter().partition(|id| {
-            policy == RackPolicy::Ignore
-                || self.nodes[**id].rack.as_ref().is_none_or(|rack| racks.insert(rack))
-        });
-        first.into_iter().chain(rest).take(count).collect()
+        let mut used_racks = BTreeSet::new();
+        let mut preferred = Vec::new();
+        let mut fallbacks = Vec::new();
+        for &id in order {
+            let repeats_rack = match &self.nodes[id].rack {
+                Some(rack) => !used_racks.insert(rack),
+                None => false,
+            };
+            if repeats_rack && policy != RackPolicy::Ignore {
+                fallbacks.push(id);
+            } else {
+                preferred.push(id);
+            }
+        }
+        preferred.into_iter().chain(fallbacks).take(count).collect()
     }
 
     /// No node exceeds its bound, and a key passes only nodes that have reached theirs.
@@ -158,6 +175,7 @@ impl Members {
     }
 }
 
+/// Returns whether a range of the ring, which may wrap around, contains a position.
 fn covers(range: &Moved, place: u64) -> bool {
     place.wrapping_sub(range.first) <= range.last.wrapping_sub(range.first)
 }

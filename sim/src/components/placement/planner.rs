@@ -60,19 +60,23 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
 pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize {
     let planned = plan(nodes, &placements).expect("the arguments do not contradict themselves");
     check_feasible(&planned, nodes);
-    let count_before: Vec<u32> = nodes.iter().map(|node| replica_count(node.id, &placements)).collect();
-    let reversed = |placements: &[Placement]| {
-        let nodes: Vec<PlanNode> = nodes.iter().rev().cloned().collect();
-        plan(&nodes, &placements.iter().rev().cloned().collect::<Vec<_>>())
-    };
-    assert_eq!(reversed(&placements), Ok(planned.clone()), "the order of the arguments matters");
+    let counts_before: Vec<u32> = nodes.iter().map(|node| replica_count(node.id, &placements)).collect();
+    let reversed_nodes: Vec<PlanNode> = nodes.iter().rev().cloned().collect();
+    let reversed_placements: Vec<Placement> = placements.iter().rev().cloned().collect();
+    assert_eq!(
+        plan(&reversed_nodes, &reversed_placements),
+        Ok(planned.clone()),
+        "the order of the arguments matters"
+    );
     for change in &planned.changes {
-        let found = placements.iter_mut().find(|placement| placement.partition == change.partition);
-        let placement = found.expect("only what was asked for changes");
+        let placement = placements
+            .iter_mut()
+            .find(|placement| placement.partition == change.partition)
+            .expect("only what was asked for changes");
         assert_eq!(placement.replicas, change.from);
         placement.replicas.clone_from(&change.to);
     }
-    for (node, count_before) in nodes.iter().zip(count_before) {
+    for (node, count_before) in nodes.iter().zip(counts_before) {
         let capacity = node.capacity.unwrap_or(u32::MAX);
         assert!(
             replica_count(node.id, &placements) <= capacity.max(count_before),
@@ -95,8 +99,8 @@ pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize
 
 /// Returns the number of replicas on a node.
 fn replica_count(node: NodeId, placements: &[Placement]) -> u32 {
-    let replica_count = placements.iter().filter(|placement| placement.replicas.contains(&node));
-    u32::try_from(replica_count.count()).expect("few")
+    let hosted_placements = placements.iter().filter(|placement| placement.replicas.contains(&node));
+    u32::try_from(hosted_placements.count()).expect("few")
 }
 
 fn check_feasible(planned: &Plan, nodes: &[PlanNode]) {
@@ -113,7 +117,9 @@ fn check_feasible(planned: &Plan, nodes: &[PlanNode]) {
                 node.standing != PlanNodeState::Leaves
             };
             assert!(may_host, "{node:?} in {change:?}");
-            moves += u64::from(is_new);
+            if is_new {
+                moves += 1;
+            }
         }
     }
     let certificate = &planned.certificate;

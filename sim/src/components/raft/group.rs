@@ -20,14 +20,17 @@ use crate::kit::runtime::choice::below;
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const WIRE_MAX: usize = 64;
+/// The fault level at which every step may be a fault.
+pub(super) const FAULT_LEVEL_MAX: usize = 3;
 
 pub(super) struct Group {
     pub(super) rng: Stream,
     pub(super) settings: Settings,
+    /// The members in the order of their IDs. A *slot* is an index into this list.
     pub(super) members: Vec<Member>,
     /// Messages in flight, each with its sender.
     pub(super) wire: Vec<(NodeId, Message)>,
-    /// Member whose incoming messages are lost.
+    /// Slot of the member whose incoming messages are lost.
     pub(super) isolated: Option<usize>,
     /// Leader of each term (Raft §5.2).
     leaders: SortedMap<Term, NodeId>,
@@ -35,8 +38,9 @@ pub(super) struct Group {
     pub(super) committed: SortedMap<LogIndex, Entry>,
     /// The committed memberships, oldest first.
     pub(super) memberships: Vec<Membership>,
+    /// ID of the latest proposal or read round.
     pub(super) requests: u64,
-    /// How often timers fire and processes end, from 0 to 3.
+    /// How often timers fire and processes end, from 0 to [`FAULT_LEVEL_MAX`].
     pub(super) fault_level: usize,
     /// Whether messages may be falsified in ways that their receiver cannot detect.
     pub(super) forges_messages: bool,
@@ -54,7 +58,7 @@ impl Group {
         let start = |id| Member::start(id, 1, disk.clone(), Instant::ORIGIN, settings);
         Group {
             forges_messages: rng.chance(1, 4),
-            fault_level: below(&mut rng, 4),
+            fault_level: below(&mut rng, FAULT_LEVEL_MAX + 1),
             rng,
             settings: settings.clone(),
             members: membership.members().map(start).collect(),
@@ -88,7 +92,8 @@ impl Group {
             35..=55 => self.write(slot),
             56..=59 => self.propose(slot),
             60 => self.restart(slot),
-            more if more % 2 == 0 => self.fire_timer(slot),
+            // Each fault level adds three chances of a timeout, and three of a restart.
+            roll if roll % 2 == 0 => self.fire_timer(slot),
             _ => self.restart(slot),
         }
         self.drain(slot);
@@ -107,18 +112,19 @@ impl Group {
             let (from, message) = self.wire.remove(0);
             self.deliver(from, message);
         } else if self.members.iter().all(|member| member.writes.is_empty()) {
-            let timers = self
-                .members
-                .iter()
-                .enumerate()
-                .filter_map(|(slot, member)| Some((member.raft.deadline()?, slot)));
-            let Some((due, slot)) = timers.min() else { return };
+            let Some((due, slot)) = self.earliest_timer() else { return };
             for member in &mut self.members {
                 member.now = member.now.max(due);
             }
             self.fire_timer(slot);
             self.drain(slot);
         }
+    }
+
+    /// Returns the earliest deadline of any member, with the slot of that member.
+    fn earliest_timer(&self) -> Option<(Instant, usize)> {
+        let members = self.members.iter().enumerate();
+        members.filter_map(|(slot, member)| member.raft.deadline().map(|due| (due, slot))).min()
     }
 
     /// Passes an input to a member, without polling it.
@@ -147,7 +153,8 @@ impl Group {
             return;
         }
         // Mostly in order, since otherwise an election hardly ever completes.
-        let position = if self.below(4) == 0 { self.below(self.wire.len()) } else { 0 };
+        let is_reordered = self.below(4) == 0;
+        let position = if is_reordered { self.below(self.wire.len()) } else { 0 };
         let roll = self.below(16);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
@@ -270,6 +277,7 @@ impl Group {
         }
     }
 
+    /// Applies the committed entries of a member, unless its state machine is stalled.
     fn apply(&mut self, slot: usize) {
         while !self.members[slot].is_stalled {
             let member = &mut self.members[slot];

@@ -16,6 +16,10 @@ use crate::kit::runtime::choice::pick;
 
 /// Highest index and term that a peer may send.
 const NUMBER_MAX: u64 = 1 << 60;
+/// An increase of the term that a member does not accept at once.
+const EXCESSIVE_TERM_JUMP: u64 = 1 << 21;
+/// Length of the context of a heartbeat that cannot be decoded.
+const MALFORMED_CONTEXT_BYTES: usize = 1;
 
 impl Group {
     pub(super) fn offer_invalid_input(&mut self) {
@@ -56,11 +60,12 @@ impl Group {
         let member = &self.members[slot];
         let soft_state = member.raft.standing();
         let before = (soft_state, member.raft.indexes());
-        let term_jump = *pick(&mut self.rng, &[0, 0, 0, 1, 1 << 21]);
+        let term_jump = *pick(&mut self.rng, &[0, 0, 0, 1, EXCESSIVE_TERM_JUMP]);
+        let is_far_ahead = term_jump == EXCESSIVE_TERM_JUMP;
         let message = Message { to: member.id, term: Term::new(soft_state.term.value() + term_jump), body };
         let is_stranger = !member.raft.membership().contains(from);
-        let is_invalid = if term_jump > 1 {
-            // The receiver approaches the term of a member or of a possible leader.
+        let is_invalid = if is_far_ahead {
+            // The receiver moves toward such a term only if the sender is a member, or may be the leader.
             is_stranger && !matches!(message.body, Body::Heartbeat { .. })
         } else {
             from == member.id || is_impossible(&message, member)
@@ -71,7 +76,7 @@ impl Group {
             assert!(matches!(raft.poll(), Some(Output::Refused { .. })), "{message:?} is accepted");
             assert_eq!((raft.standing(), raft.indexes()), before, "a rejected message has an effect");
             self.marks.add(Mark::RejectedMessage, 1);
-        } else if self.forges_messages && term_jump <= 1 {
+        } else if self.forges_messages && !is_far_ahead {
             self.has_forged = true;
             self.handle(slot, Input::Message { from, message });
         }
@@ -80,11 +85,11 @@ impl Group {
 
     fn random_body(&mut self, slot: usize) -> Body {
         let at = self.position(slot);
-        let commit = self.position(slot);
-        let ballot = Ballot { last: at, commit, transfer: self.rng.chance(1, 2) };
-        let verdict = Verdict { granted: self.rng.chance(1, 2), commit };
-        let context = Bytes::from(vec![0; *pick(&mut self.rng, &[0, 1, 24])]);
-        let commit = commit.index;
+        let commit_position = self.position(slot);
+        let ballot = Ballot { last: at, commit: commit_position, transfer: self.rng.chance(1, 2) };
+        let verdict = Verdict { granted: self.rng.chance(1, 2), commit: commit_position };
+        let context = Bytes::from(vec![0; *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, 24])]);
+        let commit = commit_position.index;
         match self.below(13) {
             0 => Body::AppendAccepted { index: at.index, commit },
             1 => Body::AppendRejected { index: self.position(slot).index, hint: at, commit },
@@ -120,11 +125,18 @@ impl Group {
         let verdict = admit_first_snapshot(*id, term, at, &membership);
         assert_eq!(verdict.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
         let Some(leader) = raft.standing().leader else { return };
-        let is_valid = is_valid && leader != *id && term == raft.standing().term;
+        let is_from_current_leader = leader != *id && term == raft.standing().term;
+        let is_admissible = is_valid && is_from_current_leader;
         if raft.admit_snapshot(leader, term, at, &membership).is_ok() {
-            assert!(is_valid && at.index > raft.indexes().commit, "snapshot at {at:?} is admitted: {raft:?}");
+            assert!(
+                is_admissible && at.index > raft.indexes().commit,
+                "snapshot at {at:?} is admitted: {raft:?}"
+            );
         } else {
-            assert!(!is_valid || at.index <= raft.indexes().last, "snapshot at {at:?} is rejected: {raft:?}");
+            assert!(
+                !is_admissible || at.index <= raft.indexes().last,
+                "snapshot at {at:?} is rejected: {raft:?}"
+            );
         }
     }
 
@@ -138,8 +150,11 @@ impl Group {
             1 => disk.hard_state.commit = self.position(slot).index,
             2 => disk.hard_state.term = self.position(slot).term,
             _ => {
-                let position = self.below(disk.entries.len() + 1);
-                let at = disk.entries.get_mut(position).map_or(&mut disk.snapshot.at, |entry| &mut entry.at);
+                let entry_number = self.below(disk.entries.len() + 1);
+                let at = match disk.entries.get_mut(entry_number) {
+                    Some(entry) => &mut entry.at,
+                    None => &mut disk.snapshot.at,
+                };
                 *at = self.position_near(*at);
             }
         }
@@ -158,6 +173,7 @@ impl Group {
 
 /// Returns whether a message, whose term is not outdated, contradicts itself or the state of its receiver.
 fn is_impossible(message: &Message, receiver: &Member) -> bool {
+    // Only the start of the log has the index 0 and the term 0.
     let is_partial = |at: &Position| (at.index.value() == 0) != (at.term.value() == 0);
     let last = receiver.raft.indexes().last;
     let was_never_sent = |index: &LogIndex| receiver.is_leader() && *index > last;
@@ -174,7 +190,7 @@ fn is_impossible(message: &Message, receiver: &Member) -> bool {
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => is_partial(&ballot.last) || is_partial(&ballot.commit),
         Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => is_partial(&verdict.commit),
-        Body::Heartbeat { commit, context } => *commit > last || context.len() == 1,
+        Body::Heartbeat { commit, context } => *commit > last || context.len() == MALFORMED_CONTEXT_BYTES,
         Body::HeartbeatResponse { commit, .. } => was_never_sent(commit),
         Body::TimeoutNow => message.term != receiver.raft.standing().term,
     }
@@ -182,8 +198,13 @@ fn is_impossible(message: &Message, receiver: &Member) -> bool {
 
 /// Returns the last position of a log, unless it has a gap or a decreasing term.
 fn end_of(start: Position, entries: &[Entry]) -> Option<Position> {
-    entries.iter().try_fold(start, |last, entry| {
-        let follows = entry.at.index.value().checked_sub(1) == Some(last.index.value());
-        if follows && last.term <= entry.at.term { Some(entry.at) } else { None }
-    })
+    let mut last = start;
+    for entry in entries {
+        let has_next_index = last.index.value().checked_add(1) == Some(entry.at.index.value());
+        if !has_next_index || entry.at.term < last.term {
+            return None;
+        }
+        last = entry.at;
+    }
+    Some(last)
 }

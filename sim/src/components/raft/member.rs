@@ -12,12 +12,13 @@ use super::settings::Settings;
 
 pub(super) struct Member {
     pub(super) id: NodeId,
+    /// Number of the process. It grows with each restart.
     pub(super) boot: u64,
     pub(super) raft: Raft,
     pub(super) now: Instant,
     pub(super) disk: Recovered,
     pub(super) writes: VecDeque<Persist>,
-    /// Messages that wait for a write.
+    /// Messages that wait for a write, each with the number of that write.
     pub(super) held: VecDeque<(ReadyNumber, Message)>,
     /// Last entry that the state machine of this process has applied.
     pub(super) applied: LogIndex,

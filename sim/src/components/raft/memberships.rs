@@ -19,13 +19,17 @@ enum Status {
     Removed,
 }
 
+/// Maximum number of steps in one change.
+const STEPS_MAX: usize = 16;
+
 type Model = SortedMap<NodeId, Status>;
 
 /// Draws up to five voters and learners, with consecutive IDs. With several learners, the membership is joint.
 pub(super) fn random_initial_membership(rng: &mut Stream) -> Membership {
     let voters = rng.between(1, 6);
     let membership = Membership::of_voters((1..=voters).map(node_id));
-    let steps: Vec<Step> = (voters + 1..=rng.between(voters, 6)).map(node_id).map(Step::AddLearner).collect();
+    let member_count = rng.between(voters, 6);
+    let steps: Vec<Step> = (voters + 1..=member_count).map(node_id).map(Step::AddLearner).collect();
     if steps.is_empty() {
         return membership;
     }
@@ -45,10 +49,17 @@ pub(super) fn random_change(rng: &mut Stream, last: u64) -> Change {
     ];
     match rng.below(16) {
         0 | 1 => Change::Leave,
+        // As many steps as a change may have, or one more.
         2 => Change::Steps((1..=rng.between(16, 18)).map(|id| Step::Demote(node_id(id))).collect()),
         _ => {
             let count = *pick(rng, &[0, 1, 1, 1, 2, 2, 2, 3]);
-            Change::Steps((0..count).map(|_| pick(rng, &kinds)(node_id(rng.between(1, last + 1)))).collect())
+            let mut steps = Vec::new();
+            for _ in 0..count {
+                let make_step = pick(rng, &kinds);
+                let node = node_id(rng.between(1, last + 1));
+                steps.push(make_step(node));
+            }
+            Change::Steps(steps)
         }
     }
 }
@@ -84,7 +95,9 @@ pub(super) fn check_changes(rng: &mut Stream) {
     let size = *pick(rng, &[1, 2, 3, 4, 64]);
     let mut model: Model = (1..=size).map(|id| (node_id(id), Status::Voter)).collect();
     let mut membership = Membership::of_voters(model.keys().copied());
+    // The previous voters, while the membership is joint.
     let mut outgoing = None;
+    // Each of the terms 1 to 5 has eight changes.
     for round in 8..48 {
         let change = random_change(rng, 2 * size);
         let term = Term::new(round / 8);
@@ -110,8 +123,9 @@ pub(super) fn check_changes(rng: &mut Stream) {
                 nodes.insert(*node);
             }
         }
-        let is_quorum =
-            outgoing.iter().chain([&voters]).all(|part| (part & &nodes).len() > (part - &nodes).len());
+        let is_majority_of =
+            |electorate: &BTreeSet<NodeId>| 2 * electorate.intersection(&nodes).count() > electorate.len();
+        let is_quorum = is_majority_of(&voters) && outgoing.as_ref().is_none_or(is_majority_of);
         assert_eq!(membership.is_quorum(&nodes), is_quorum, "{nodes:?} as a quorum of {membership:?}");
     }
 }
@@ -132,8 +146,11 @@ fn after(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
     }
     let named: BTreeSet<NodeId> = steps.iter().map(|step| step.node()).collect();
     let voters = nodes_with(&next, Status::Voter);
-    let members = &(&voters | &nodes_with(&next, Status::Learner)) | &nodes_with(model, Status::Voter);
-    let has_shape = named.len() == steps.len() && (1..=16).contains(&steps.len());
+    let mut members = nodes_with(&next, Status::Learner);
+    members.extend(&voters);
+    // The outgoing voters remain members until the joint membership ends.
+    members.extend(nodes_with(model, Status::Voter));
+    let has_shape = named.len() == steps.len() && (1..=STEPS_MAX).contains(&steps.len());
     let is_valid = has_shape && !voters.is_empty() && members.len() <= MEMBERS_MAX;
     is_valid.then_some(next)
 }

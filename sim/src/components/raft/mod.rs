@@ -18,7 +18,7 @@ mod settings;
 use rivven_cluster::raft::Membership;
 use rivven_cluster::rng::Seed;
 
-use self::group::Group;
+use self::group::{FAULT_LEVEL_MAX, Group};
 use self::marks::Mark;
 use self::settings::Settings;
 use super::Outcome;
@@ -48,7 +48,7 @@ fn run(seed: u64, narrates: bool) -> Outcome {
             0 | 1 => group.request(),
             2 => group.offer_invalid_input(),
             3 => group.fault_or_progress(),
-            _ if group.fault_level == 3 => group.fault_or_progress(),
+            _ if group.fault_level == FAULT_LEVEL_MAX => group.fault_or_progress(),
             _ => group.progress(),
         }
     }

@@ -23,6 +23,7 @@ impl Group {
             Some(leader) if self.rng.chance(1, 2) => leader,
             _ => any,
         };
+        // The highest of these IDs belongs to no member.
         let peer = node_id(self.rng.between(1, to_u64(size) + 2));
         match self.below(40) {
             // A joint membership is brief, so its leader would otherwise hardly ever change.
@@ -74,7 +75,8 @@ impl Group {
         loop {
             let change = random_change(&mut self.rng, to_u64(self.members.len()));
             let is_valid = self.members[slot].raft.check_change(&change).is_ok();
-            if (is_valid && change.leavers().next().is_none()) || self.rng.chance(1, 8) {
+            let keeps_all_members = change.leavers().next().is_none();
+            if (is_valid && keeps_all_members) || self.rng.chance(1, 8) {
                 return change;
             }
         }
@@ -117,7 +119,7 @@ impl Group {
         self.handle(slot, Input::SnapshotSent { to, arrived });
     }
 
-    /// Replaces a machine by the one that its image restores, if it has an image.
+    /// Replaces a machine by a copy that is restored from its image, the state that a flight recording begins with.
     fn restore_image(&mut self, slot: usize) {
         let member = &mut self.members[slot];
         let Some(image) = member.raft.image() else { return };

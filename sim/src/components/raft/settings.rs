@@ -9,6 +9,8 @@ use rivven_cluster::rng::Stream;
 
 use crate::kit::runtime::choice::pick;
 
+const HOUR_MS: u64 = 3_600_000;
+
 /// The settings that all members share.
 #[derive(Clone, Default)]
 pub(super) struct Settings {
@@ -26,13 +28,14 @@ fn random_timing(rng: &mut Stream) -> Timing {
     loop {
         let heartbeat = *pick(rng, &[0, 9, 10, 11, 50]);
         let shortest: u64 = *pick(rng, &[20, 22, 100, 500]);
-        let longest = shortest + *pick(rng, &[0, 100, 500, 3_600_000]);
+        let longest = shortest + *pick(rng, &[0, 100, 500, HOUR_MS]);
         let timing = Timing {
             heartbeat_interval: Duration::from_millis(heartbeat),
             election_timeout: Duration::from_millis(shortest)..Duration::from_millis(longest),
         };
-        let is_valid =
-            (10..=shortest / 2).contains(&heartbeat) && (shortest + 10..=3_600_000).contains(&longest);
+        let has_valid_heartbeat = (10..=shortest / 2).contains(&heartbeat);
+        let has_valid_timeouts = (shortest + 10..=HOUR_MS).contains(&longest);
+        let is_valid = has_valid_heartbeat && has_valid_timeouts;
         assert_eq!(timing.validate().is_ok(), is_valid, "validation of {timing:?}");
         if is_valid {
             return timing;
@@ -58,6 +61,12 @@ fn random_flow(rng: &mut Stream) -> Flow {
 
 /// Draws the limits on the work of one step.
 pub(super) fn random_knobs(rng: &mut Stream) -> Knobs {
-    let lowered_knob = |knob| Some((knob, NonZeroU16::new(*pick(rng, &[0, 0, 1, 4]))?));
-    [Knob::AppliedPerStep, Knob::SentPerStep].into_iter().filter_map(lowered_knob).collect()
+    let mut lowered_knobs = Vec::new();
+    for knob in [Knob::AppliedPerStep, Knob::SentPerStep] {
+        // With 0, the knob keeps its default.
+        if let Some(value) = NonZeroU16::new(*pick(rng, &[0, 0, 1, 4])) {
+            lowered_knobs.push((knob, value));
+        }
+    }
+    lowered_knobs.into_iter().collect()
 }

@@ -12,6 +12,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
 pub(super) const RETENTION_SECONDS: u32 = 100;
+/// Time in which a producer may retry. A batch is kept for that long, whatever its timestamp.
 pub(super) const RETRIES_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
@@ -22,7 +23,7 @@ pub(super) struct Log {
     batches: VecDeque<(Batch, Instant)>,
     /// Next sequence number of each producer that has written since the log last lost records.
     pub(super) sequences: SortedMap<ProducerId, u64>,
-    /// The lowest timestamp that was ever appended at each offset. A batch may inherit that of a later one.
+    /// The lowest timestamp that was ever appended at each offset. A batch may inherit the timestamp of a later batch.
     timestamps: SortedMap<Offset, WallSeconds>,
 }
 
@@ -71,7 +72,8 @@ impl Log {
     /// Returns the batch with the record at an offset.
     pub(super) fn at(&self, offset: Offset) -> Option<&Batch> {
         let position = self.batches.partition_point(|(batch, _)| batch.end() <= offset);
-        self.batches.get(position).map(|(batch, _)| batch).filter(|batch| batch.first <= offset)
+        let (batch, _) = self.batches.get(position)?;
+        (batch.first <= offset).then_some(batch)
     }
 
     /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_max`.

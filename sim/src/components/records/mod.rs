@@ -67,19 +67,23 @@ struct World {
     narrates: bool,
     marks: Counts,
     now: Instant,
-    /// The system clock, and the highest time that it has shown, extended to now.
+    /// The system clock.
     wall: WallSeconds,
+    /// The highest time that the system clock has shown, plus the time that has passed since then.
     wall_max: WallSeconds,
     metadata: Metadata,
+    /// Index of the last metadata command.
     index: LogIndex,
     partition: PartitionId,
+    /// Changes of the ISR that the node has proposed, and that are not applied yet.
     proposals: Vec<Alteration>,
     settings: Settings,
     /// Whether the cluster has an ID, so that it accepts opaque batches.
     has_cluster_id: bool,
     replicas: Replicas,
-    /// The log with all changes that the node has requested, and with the durable ones.
+    /// The log with all changes that the node has requested.
     log: Log,
+    /// The log with only the changes that are durable.
     durable: Log,
     disk: Logs<Bytes>,
     /// Changes that wait for the next write.
@@ -87,12 +91,14 @@ struct World {
     writing: Option<PendingWrite>,
     reads: Vec<PendingRead>,
     last_request: RequestId,
+    /// The requests without a reply.
     pending: SortedMap<RequestId, PartitionRequest>,
 }
 
 /// A write in progress.
 struct PendingWrite {
     changes: Vec<Change>,
+    /// What the replicas are told when the write completes.
     marks: Marks,
     /// The log that is durable once the write completes.
     log: Log,
@@ -178,12 +184,7 @@ impl World {
                 let seconds = self.pick(&[0, 1, 1, 4, 25]);
                 self.advance_seconds(seconds);
             }
-            137..139 => {
-                let correct = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN)).0;
-                self.wall =
-                    WallSeconds(self.pick(&[0, correct - 5000, correct - 70, correct, correct + 5000]));
-                self.advance_seconds(0);
-            }
+            137..139 => self.jump_wall_clock(),
             139..145 => self.apply_proposals(),
             145..148 => {
                 let leader = self.pick(&[OWN, PEER]);
@@ -195,6 +196,15 @@ impl World {
         }
     }
 
+    /// Sets the system clock to the correct time, to an earlier or a later time, or to zero.
+    fn jump_wall_clock(&mut self) {
+        let WallSeconds(true_time) = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN));
+        self.wall =
+            WallSeconds(self.pick(&[0, true_time - 5000, true_time - 70, true_time, true_time + 5000]));
+        self.advance_seconds(0);
+    }
+
+    /// Advances both clocks, and passes the new times to the replicas.
     fn advance_seconds(&mut self, seconds: u64) {
         let time = Duration::from_secs(seconds);
         self.now = self.now + time;

@@ -38,7 +38,8 @@ impl World {
                 Output::Propose(alterations) => self.proposals.extend_from_slice(alterations),
                 Output::Reply { request, answer } => self.check_reply(*request, answer),
                 Output::Read { id, read } => {
-                    let result = self.rng.chance(1, 2).then(|| self.disk.read(read));
+                    let is_executed_now = self.rng.chance(1, 2);
+                    let result = is_executed_now.then(|| self.disk.read(read));
                     self.reads.push(PendingRead { id: *id, read: *read, result });
                 }
             }
@@ -46,6 +47,7 @@ impl World {
         outputs
     }
 
+    /// Lets the replicas do their deferred work. They must have none if they claim to be settled.
     pub(super) fn settle(&mut self) {
         let is_settled = self.replicas.is_settled();
         let earlier = self.drain();
@@ -95,7 +97,7 @@ impl World {
         self.settle();
     }
 
-    /// Replaces the process. The old one sees the registration of the new one before it ends.
+    /// Replaces the process. The old process sees the registration of its successor before it ends.
     pub(super) fn restart(&mut self) {
         let session = self.register(OWN);
         self.observe();
@@ -125,14 +127,14 @@ impl World {
     pub(super) fn register(&mut self, node: NodeId) -> NodeEpoch {
         let known = self.metadata.node(node).map(|record| record.epoch);
         if known.is_some() {
-            self.set_fenced(node, true);
+            self.fence(node);
         }
         let address = format!("node{node}:1").parse().expect("the address is valid");
         let new = Registration::new(node, Token::new(1), BootId::new(self.index.value()), address);
         let features = self.pick(&[1, 6]);
         self.apply_metadata(&Command::RegisterNode(Registration { known, features, ..new }))
             .expect("the node is fenced");
-        self.set_fenced(node, false);
+        self.unfence(node);
         self.session(node)
     }
 
@@ -140,15 +142,17 @@ impl World {
         self.metadata.node(node).expect("the node is registered").epoch
     }
 
-    fn set_fenced(&mut self, node: NodeId, is_fenced: bool) {
+    fn fence(&mut self, node: NodeId) {
         let record = self.metadata.node(node).expect("the node is registered");
-        let epoch = record.epoch;
-        let seen = record.changed;
-        let command = if is_fenced {
-            Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead }
-        } else {
-            Command::UnfenceNode { node, epoch, seen, applied: seen }
-        };
+        let command =
+            Command::FenceNode { node, epoch: record.epoch, seen: record.changed, reason: FenceReason::Dead };
+        self.apply_metadata(&command).expect("the command names the current session");
+    }
+
+    fn unfence(&mut self, node: NodeId) {
+        let record = self.metadata.node(node).expect("the node is registered");
+        let command =
+            Command::UnfenceNode { node, epoch: record.epoch, seen: record.changed, applied: record.changed };
         self.apply_metadata(&command).expect("the command names the current session");
     }
 
@@ -156,7 +160,7 @@ impl World {
     pub(super) fn elect(&mut self, leader: NodeId) {
         let other = if leader == OWN { PEER } else { OWN };
         let stale = self.metadata.clone();
-        self.set_fenced(other, true);
+        self.fence(other);
         let record = self.metadata.partition(self.partition).expect("the topic exists");
         if record.leader.is_none() {
             let election = Election::Unclean(leader);
@@ -167,7 +171,7 @@ impl World {
             })
             .expect("the node is active");
         }
-        self.set_fenced(other, false);
+        self.unfence(other);
         self.observe();
         self.replicas.observe(self.now, &stale, &BTreeSet::from([self.partition]));
         assert_eq!(self.replica().leader(), Some(leader), "the replica has not kept the latest view");

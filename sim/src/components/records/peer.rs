@@ -8,6 +8,9 @@ use rivven_cluster::partition::replicas::io::{Delivery, Message, Output};
 
 use super::{Mark, OWN, PEER, World};
 
+/// The offset of a fetch that asks only for the start of the log.
+const LOG_START_QUERY: Offset = Offset::new(u64::MAX);
+
 impl World {
     /// Draws an offset in or next to the log, which may be inside a batch.
     pub(super) fn random_offset(&mut self) -> Offset {
@@ -17,11 +20,13 @@ impl World {
 
     pub(super) fn fetch(&mut self) {
         let at = if self.rng.chance(1, 3) { self.log.end } else { self.random_offset() };
-        let last = at.value().checked_sub(1).and_then(|last| self.log.at(Offset::new(last)));
-        let last_epoch = last.map(|batch| batch.epoch);
+        let previous_offset = at.value().checked_sub(1).map(Offset::new);
+        let previous_batch = previous_offset.and_then(|offset| self.log.at(offset));
+        let last_epoch = previous_batch.map(|batch| batch.epoch);
         let from = if self.rng.chance(1, 20) { OWN } else { PEER };
         let leader_epoch = self.replica().view().partition.leader_epoch;
-        let knows = (self.random_offset(), self.log.start);
+        let known_high_watermark = self.random_offset();
+        let knows = (known_high_watermark, self.log.start);
         let fetch = Fetch { session: self.session(from), leader_epoch, at, last_epoch, knows };
         self.narrate(&fetch);
         self.replicas.handle_message(self.now, from, Message::Fetch(vec![(self.partition, fetch)]));
@@ -46,8 +51,7 @@ impl World {
         let answer = match self.rng.below(40) {
             0 => Answer::OutOfRange { start: self.random_offset() },
             1 if self.rng.chance(1, 10) => Answer::OutOfRange { start: Offset::new(u64::MAX - 5) },
-            // This offset asks only for the start of the log.
-            _ if fetch.at == Offset::new(u64::MAX) => Answer::OutOfRange { start: self.log.start },
+            _ if fetch.at == LOG_START_QUERY => Answer::OutOfRange { start: self.log.start },
             2..7 => {
                 Answer::Diverges { epoch: fetch.last_epoch.unwrap_or_default(), end: self.random_offset() }
             }
@@ -59,15 +63,19 @@ impl World {
     fn deliver_batches(&mut self, fetch: Fetch) {
         let mut batches = Vec::new();
         for _ in 0..self.rng.below(6) {
-            batches.push(self.random_batch(batches.last().map_or(fetch.at, Batch::end), fetch.leader_epoch));
+            let first_offset = batches.last().map_or(fetch.at, Batch::end);
+            batches.push(self.random_batch(first_offset, fetch.leader_epoch));
         }
         let mut expected = self.log.clone();
+        // One wrong checksum invalidates the whole response. Otherwise, the batches before the first invalid one count.
         let mut is_valid = batches.iter().all(|batch| records::is_sound(&batch.records));
         for batch in &batches {
-            is_valid &= batch.epoch <= fetch.leader_epoch && expected.is_continued_by(batch);
-            if is_valid {
-                expected.apply(self.now, &What::Append(batch.clone()));
+            let continues_log = batch.epoch <= fetch.leader_epoch && expected.is_continued_by(batch);
+            if !is_valid || !continues_log {
+                is_valid = false;
+                break;
             }
+            expected.apply(self.now, &What::Append(batch.clone()));
         }
         let high_watermark = if self.rng.chance(1, 2) { expected.end } else { self.random_offset() };
         let start = if self.rng.chance(1, 8) { self.random_offset() } else { self.log.start };

@@ -8,7 +8,8 @@ use super::{Mark, World};
 
 impl World {
     pub(super) fn check_reply(&mut self, request: RequestId, answer: &Result<Answer, PartitionRequestError>) {
-        match (self.pending.remove(&request).expect("a request gets one reply"), answer) {
+        let partition_request = self.pending.remove(&request).expect("a request gets one reply");
+        match (partition_request, answer) {
             (PartitionRequest::Produce(produce), Ok(Answer::Produced { first })) => match first {
                 Some(first) => self.check_acknowledged(&produce, *first),
                 None => assert_eq!(produce.acks, Acks::None, "an acknowledgment has no offset"),

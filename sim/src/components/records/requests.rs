@@ -16,12 +16,15 @@ use super::{Mark, OWN, World};
 /// Number of producers that a partition is documented to remember.
 const PRODUCERS_MAX: u64 = 4096;
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Length of the checksum with which encoded records begin.
+const CHECKSUM_BYTES: usize = 8;
 
 impl World {
     pub(super) fn produce(&mut self) {
         let produce = self.random_produce();
         let is_valid = self.is_valid(&produce);
-        let is_full = self.pending.len() - self.consumers() >= self.settings.waiting_max;
+        let waiting_producers = self.pending.len() - self.consumers();
+        let is_full = waiting_producers >= self.settings.waiting_max;
         let is_in_sequence = produce.stamp.is_none_or(|stamp| {
             self.log.sequences.get(&stamp.producer).is_none_or(|next| *next == stamp.sequence)
         });
@@ -63,13 +66,16 @@ impl World {
         match self.rng.below(20) {
             0 => produce.count = self.pick(&[0, count - 1, count + 1, u32::MAX]),
             1 => produce.records = self.damage(&produce.records),
-            2 => {
-                let rest = &produce.records[8..to_usize(self.rng.between(8, to_u64(produce.records.len())))];
-                produce.records = [&records::checksum(rest).to_le_bytes(), rest].concat().into();
-            }
+            2 => produce.records = self.truncate_with_valid_checksum(&produce.records),
             _ => {}
         }
         produce
+    }
+
+    fn truncate_with_valid_checksum(&mut self, encoded: &[u8]) -> Bytes {
+        let end = to_usize(self.rng.between(to_u64(CHECKSUM_BYTES), to_u64(encoded.len())));
+        let body = &encoded[CHECKSUM_BYTES..end];
+        [&records::checksum(body).to_le_bytes(), body].concat().into()
     }
 
     /// Validates a batch with the decoders of consumers, which the node does not use.
@@ -84,6 +90,7 @@ impl World {
         is_readable && has_valid_size && has_valid_acks
     }
 
+    /// Draws up to three records, and returns their count and their encoding.
     pub(super) fn random_records(&mut self) -> (u32, Bytes) {
         let count = self.pick(&[1, 2, 3]);
         let record = |_| Record {
@@ -173,8 +180,11 @@ impl World {
         self.narrate(&(self.last_request, &partition_request));
         self.pending.insert(self.last_request, partition_request.clone());
         self.replicas.handle_ask(self.now, self.last_request, (self.partition, None), partition_request);
-        self.drain()
-            .into_iter()
-            .find_map(|output| if let Output::Reply { answer, .. } = output { answer.err() } else { None })
+        for output in self.drain() {
+            if let Output::Reply { answer: Err(error), .. } = output {
+                return Some(error);
+            }
+        }
+        None
     }
 }

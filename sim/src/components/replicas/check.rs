@@ -3,6 +3,7 @@
 use rivven_cluster::id::NodeId;
 use rivven_cluster::partition::replica::Replica;
 
+use super::host::Log;
 use super::marks::Mark;
 use super::step::host_of;
 use super::world::World;
@@ -19,11 +20,11 @@ impl World {
         }
         for offset in log.start..end {
             let Some(record) = log.at(offset) else { continue };
-            let known = *self.committed.entry(offset).or_insert_with(|| {
+            if !self.committed.contains_key(&offset) {
+                self.committed.insert(offset, record);
                 self.marks.add(Mark::Committed, 1);
-                record
-            });
-            assert_eq!(known, record, "offset {offset} was committed with another record");
+            }
+            assert_eq!(self.committed[&offset], record, "offset {offset} was committed with another record");
         }
     }
 
@@ -80,7 +81,7 @@ impl World {
     }
 
     /// Checks that every replica that may be elected has all committed records on its disk. A node that returned with
-    /// another disk is not the one in the metadata until it has registered.
+    /// another disk is exempt until it has registered that disk.
     fn check_candidates(&self) {
         let record = self.record();
         for node in record.in_sync.iter().chain(&record.eligible) {
@@ -114,20 +115,22 @@ impl World {
     /// Checks the log matching property: if two logs have a record of the same epoch at the same offset, they are
     /// equal up to there.
     pub(super) fn check_logs_match(&self) {
-        let later = |position: usize| self.hosts.iter().skip(position + 1);
-        let pairs =
-            self.hosts.iter().enumerate().flat_map(|(position, a)| later(position).map(move |b| (a, b)));
-        for (a, b) in pairs {
-            let from = a.log.start.max(b.log.start);
-            let until = a.log.end().min(b.log.end());
-            let agree = |offset: &u64| {
-                a.log.at(*offset).map(|record| record.epoch) == b.log.at(*offset).map(|record| record.epoch)
-            };
-            if let Some(last) = (from..until).rev().find(agree) {
-                for offset in from..=last {
-                    assert_eq!(a.log.at(offset), b.log.at(offset), "the logs differ before {last}");
-                }
+        for (position, host) in self.hosts.iter().enumerate() {
+            for other in &self.hosts[position + 1..] {
+                check_common_prefix(&host.log, &other.log);
             }
         }
+    }
+}
+
+/// Checks that two logs are equal up to the last offset at which their records have the same epoch.
+fn check_common_prefix(a: &Log, b: &Log) {
+    let overlap_start = a.start.max(b.start);
+    let overlap_end = a.end().min(b.end());
+    let has_same_epoch =
+        |offset: &u64| a.at(*offset).map(|record| record.epoch) == b.at(*offset).map(|record| record.epoch);
+    let Some(last_match) = (overlap_start..overlap_end).rev().find(has_same_epoch) else { return };
+    for offset in overlap_start..=last_match {
+        assert_eq!(a.at(offset), b.at(offset), "the logs differ before {last_match}");
     }
 }

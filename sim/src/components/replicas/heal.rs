@@ -34,6 +34,7 @@ impl World {
                 last = Some(self.last_value);
             }
             for host in 0..self.hosts.len() {
+                // The first call may only start the sync, and the second completes it.
                 self.sync(host);
                 self.sync(host);
                 self.fetch(host);
@@ -73,6 +74,7 @@ impl World {
         }
     }
 
+    /// Crashes a host permanently, unless the partition needs it or another host is already lost.
     fn lose(&mut self, host: usize) {
         let node = self.hosts[host].node;
         let record = self.record();

@@ -107,6 +107,7 @@ fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
 /// A sync in progress, with the state at its start.
 #[derive(Clone, Hash)]
 pub(super) struct PendingSync {
+    /// What the replica is told when the sync completes.
     pub(super) mark: Mark,
     pub(super) log: Log,
     pub(super) high_watermark: u64,
@@ -135,7 +136,7 @@ pub(super) struct Host {
     pub(super) is_dirty: bool,
     /// High watermark that was stored with the last sync.
     pub(super) checkpoint: u64,
-    /// Leader epoch of the last fetch that it has answered for each follower.
+    /// For each follower, the leader epoch of the last fetch that this node has answered.
     pub(super) fetches: SortedMap<NodeId, LeaderEpoch>,
 }
 

@@ -43,7 +43,7 @@ pub const BUDGETS: [Budget; 3] = [
     Budget { records: 1, crashes: 1, ..NOTHING },
 ];
 
-/// An event that can happen.
+/// An event that can happen. A `usize` is the index of a node's host.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// A producer sends a record to this node.
@@ -57,9 +57,19 @@ pub enum Event {
     /// The disk of this node starts or completes a sync.
     Sync(usize),
     /// This node applies the metadata up to this view.
-    Hear(usize, usize),
-    /// This node crashes. The flag selects whether the write in progress reached the disk.
-    Crash(usize, bool),
+    ApplyMetadata {
+        /// Index of the host.
+        host: usize,
+        /// Index of the view in the history.
+        view: usize,
+    },
+    /// This node crashes.
+    Crash {
+        /// Index of the host.
+        host: usize,
+        /// Whether the sync in progress reaches the disk.
+        completes_sync: bool,
+    },
     /// The disk of this node is replaced with an empty one.
     LoseDisk(usize),
     /// This node starts and registers.
@@ -94,9 +104,9 @@ impl Small {
         let node = &world.hosts[host];
         let last = world.history.len() - 1;
         if node.is_up && node.session.is_some() && node.applied_view < last {
-            events.push(Event::Hear(host, last));
+            events.push(Event::ApplyMetadata { host, view: last });
             if node.applied_view + 1 < last {
-                events.push(Event::Hear(host, node.applied_view + 1));
+                events.push(Event::ApplyMetadata { host, view: node.applied_view + 1 });
             }
         }
         if let Some(replica) = &node.replica {
@@ -117,9 +127,9 @@ impl Small {
             }
         }
         if node.is_up && remaining.crashes > 0 {
-            events.push(Event::Crash(host, false));
+            events.push(Event::Crash { host, completes_sync: false });
             if node.syncing.is_some() {
-                events.push(Event::Crash(host, true));
+                events.push(Event::Crash { host, completes_sync: true });
             }
         }
         if !node.is_up && remaining.disks > 0 {
@@ -173,8 +183,8 @@ impl SmallWorld for Small {
                 world.produce(host, Acks::All, 1, Duration::from_secs(3600));
             }
             Event::Fetch(host) => world.fetch(host),
-            Event::Deliver(packet) | Event::Repeat(packet) => {
-                let position = world.wire.iter().position(|other| other.fingerprint() == packet);
+            Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
+                let position = world.wire.iter().position(|packet| packet.fingerprint() == packet_hash);
                 let packet = world.wire.swap_remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
                     remaining.repeats -= 1;
@@ -183,8 +193,8 @@ impl SmallWorld for Small {
                 world.deliver(packet.into_inner());
             }
             Event::Sync(host) => world.sync(host),
-            Event::Hear(host, view) => world.observe(host, view),
-            Event::Crash(host, completes_sync) => {
+            Event::ApplyMetadata { host, view } => world.observe(host, view),
+            Event::Crash { host, completes_sync } => {
                 remaining.crashes -= 1;
                 world.crash_with(host, completes_sync);
             }

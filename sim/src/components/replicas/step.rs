@@ -53,8 +53,9 @@ impl World {
     /// Decides whether a fault spares this host. In every second run, faults mostly spare the leader, so that more
     /// happens in one epoch.
     fn spares(&mut self, host: usize) -> bool {
-        let is_leader = self.record().leader == Some(self.hosts[host].node);
-        self.spares_leader && (is_leader || self.record().leader.is_none()) && self.rng.chance(9, 10)
+        let leader = self.record().leader;
+        let may_lead = leader.is_none_or(|leader| leader == self.hosts[host].node);
+        self.spares_leader && may_lead && self.rng.chance(9, 10)
     }
 
     /// Sends records to the leader in four of five cases, and otherwise to any host.
@@ -126,7 +127,8 @@ impl World {
             }
             self.duplicates.push(packet.clone());
         }
-        if !self.rng.chance(1, 20) {
+        let is_lost = self.rng.chance(1, 20);
+        if !is_lost {
             self.deliver(packet);
         }
         while self.wire.len() > WIRE_MAX {
@@ -135,6 +137,7 @@ impl World {
         }
     }
 
+    /// Removes a random one of the delayed copies, and returns it.
     fn pick_duplicate(&mut self) -> Option<Packet> {
         if self.duplicates.is_empty() {
             return None;
@@ -170,9 +173,10 @@ impl World {
             Packet::Fetched { to, fetched, records } => {
                 let host = &mut *self.hosts[to];
                 let Some(replica) = &mut host.replica else { return };
-                let last = host.log.end().checked_sub(1).and_then(|last| host.log.at(last));
-                let is_stale = match (last, fetched.fetch.last_epoch) {
-                    (Some(last), Some(fetched_after)) => last.epoch != fetched_after,
+                let last_record =
+                    host.log.end().checked_sub(1).and_then(|last_offset| host.log.at(last_offset));
+                let is_stale = match (last_record, fetched.fetch.last_epoch) {
+                    (Some(last_record), Some(fetched_after)) => last_record.epoch != fetched_after,
                     _ => false,
                 };
                 let is_used = replica.fetched(&fetched, records);
@@ -205,8 +209,8 @@ impl World {
                 node.checkpoint = high_watermark;
                 replica.written(mark);
                 let end = node.synced.end();
-                let node = node.node;
-                self.narrate(|| format!("  node {node} has synced up to {end}"));
+                let node_id = node.node;
+                self.narrate(|| format!("  node {node_id} has synced up to {end}"));
             }
             None if node.is_dirty => {
                 let high_watermark = replica.high_watermark().value();
@@ -245,6 +249,7 @@ impl World {
         }
     }
 
+    /// Crashes a host in two cases of five. It usually loses its disk too, if the topic can survive that.
     fn fail(&mut self, host: usize) {
         if self.hosts[host].is_up && self.rng.chance(2, 5) {
             self.crash(host);
@@ -261,10 +266,11 @@ impl World {
             Packet::Alter(alteration) => alteration.in_sync.iter().map(|(node, _)| *node).find(is_out),
             Packet::Fetch { .. } | Packet::Fetched { .. } | Packet::Refused { .. } => None,
         });
-        proposed.map(host_of).filter(|host| self.hosts[*host].is_up)
+        let host = host_of(proposed?);
+        self.hosts[host].is_up.then_some(host)
     }
 
-    /// Replaces a process, and its disk if one may be lost, by another one that is active at once.
+    /// Restarts a process and unfences it at once. It loses its disk, if the topic can survive that.
     fn replace_process(&mut self, host: usize) {
         self.crash(host);
         if self.losses_left > 0 {
@@ -321,15 +327,19 @@ impl World {
         if moves && self.rng.chance(1, 2) {
             let view = self.history.last().expect("the topic is there");
             let is_below_min_isr = view.partition.in_sync.len() < view.min_in_sync;
-            let done = self.commit_metadata(Command::CancelReassignment { partition, epoch });
-            self.has_discarded_copies |= is_below_min_isr && done.is_ok();
-            self.marks.add(Mark::Cancelled, u64::from(done.is_ok()));
+            if self.commit_metadata(Command::CancelReassignment { partition, epoch }).is_ok() {
+                self.marks.add(Mark::Cancelled, 1);
+                if is_below_min_isr {
+                    self.has_discarded_copies = true;
+                }
+            }
             return;
         }
         if !self.rng.chance(2, 5) {
             return;
         }
         let mut target: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
+        // A partial Fisher-Yates shuffle.
         for position in 0..usize::from(REPLICATION_FACTOR) {
             let other = position + below(&mut self.rng, target.len() - position);
             target.swap(position, other);
@@ -349,9 +359,10 @@ impl World {
             return;
         }
         let node = self.hosts[host].node;
-        let Some(record) = self.metadata.node(node).filter(|record| record.state == NodeState::Active) else {
+        let Some(record) = self.metadata.node(node) else { return };
+        if record.state != NodeState::Active {
             return;
-        };
+        }
         let epoch = record.epoch;
         let seen = record.changed;
         if self.rng.chance(1, 3) {

@@ -34,14 +34,34 @@ pub(super) const REPLICATION_FACTOR: u16 = 3;
 pub(super) const SETTINGS: Settings =
     Settings { lag_max: Duration::from_millis(600), proposal_timeout: Duration::from_millis(400) };
 
-/// A message in flight.
+/// A message in flight. `from` and `to` are indexes of hosts.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Packet {
-    Fetch { from: usize, to: usize, fetch: Fetch },
-    Fetched { to: usize, fetched: Fetched, records: Vec<Batch> },
+    Fetch {
+        from: usize,
+        to: usize,
+        fetch: Fetch,
+    },
+    Fetched {
+        to: usize,
+        fetched: Fetched,
+        records: Vec<Batch>,
+    },
+    /// A leader's proposal to change the ISR.
     Alter(Alteration),
-    Refused { to: usize, leader_epoch: LeaderEpoch, epoch: PartitionEpoch, refusal: Refusal },
+    /// The rejection of such a proposal.
+    Refused {
+        to: usize,
+        leader_epoch: LeaderEpoch,
+        epoch: PartitionEpoch,
+        refusal: Refusal,
+    },
 }
+
+/// The `min_in_sync` of the clusters without random events.
+const SCRIPTED_MIN_IN_SYNC: u16 = 2;
+/// Number of disks that these clusters may lose.
+const SCRIPTED_DISK_LOSSES: u64 = 1;
 
 /// A producer's request that has not been answered.
 #[derive(Clone)]
@@ -57,6 +77,7 @@ pub(super) struct World {
     pub(super) now: Instant,
     /// Metadata; copied only when it changes, since other simulated clusters may share it.
     pub(super) metadata: Rc<Metadata>,
+    /// Index of the last metadata command.
     index: LogIndex,
     pub(super) partition: PartitionId,
     /// Views of the partition, one after each command that changed the metadata.
@@ -96,6 +117,7 @@ pub(super) struct World {
     /// Whether all faults have ended.
     pub(super) is_fault_free: bool,
     pub(super) marks: Counts,
+    /// Hash of the effects so far.
     pub(super) trace: u64,
     /// Whether to print what happens.
     pub(super) narrates: bool,
@@ -119,13 +141,20 @@ impl World {
     /// records each.
     pub(super) fn scripted(narrates: bool) -> World {
         let rng = Seed::new(0).stream("replicas", 0);
-        World { narrates, is_fault_free: true, ..World::of(NODES, rng, 2, 1) }
+        World {
+            narrates,
+            is_fault_free: true,
+            ..World::of(NODES, rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
+        }
     }
 
-    /// Creates the same cluster with no other nodes than the replicas.
+    /// Creates a cluster like [`World::scripted`], with only the nodes that have a replica.
     pub(super) fn small() -> World {
         let rng = Seed::new(0).stream("replicas", 0);
-        World { is_fault_free: true, ..World::of(REPLICATION_FACTOR.into(), rng, 2, 1) }
+        World {
+            is_fault_free: true,
+            ..World::of(REPLICATION_FACTOR.into(), rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
+        }
     }
 
     fn of(nodes: u64, rng: Stream, min_in_sync: u16, losses_left: u64) -> World {
@@ -333,8 +362,8 @@ impl World {
         let registered = self.commit_metadata(Command::RegisterNode(registration));
         let Ok(Outcome::Registered(session)) = registered else { panic!("not registered: {registered:?}") };
         self.hosts[host].session = Some(session);
-        if let Some(last) = self.history.len().checked_sub(1) {
-            self.observe(host, last);
+        if !self.history.is_empty() {
+            self.observe(host, self.history.len() - 1);
         }
     }
 
@@ -388,6 +417,7 @@ impl World {
         self.replace_disk(host, end);
     }
 
+    /// Replaces a disk with one that has only the records before the offset `end`.
     pub(super) fn replace_disk(&mut self, host: usize, end: u64) {
         let node = &mut *self.hosts[host];
         node.log.truncate(end);

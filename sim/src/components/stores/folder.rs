@@ -19,14 +19,16 @@ use crate::kit::runtime::turns::Turns;
 pub(super) struct ProcessFaults {
     /// Number of calls until the process ends.
     pub(super) ends_after: u64,
+    /// How the process ends, and what that does to the unsynced writes.
     pub(super) cut: Cut,
     /// Number of calls until a sync fails, if one does.
     pub(super) fails_after: Option<u64>,
+    /// Whether the failed sync discards the dirty pages.
     pub(super) drops_pages: bool,
     pub(super) rng: Stream,
 }
 
-/// What all threads of a process share.
+/// A simulated directory that may switch threads at each call. All threads of a process share it.
 #[derive(Clone)]
 pub(super) struct TurnFolder {
     pub(super) folder: SimFolder,
@@ -42,7 +44,7 @@ pub(super) struct Counts {
     pub(super) trace: AtomicU64,
     /// Number of jobs that create files at present.
     pub(super) jobs: AtomicU64,
-    /// Number of all such jobs.
+    /// Number of jobs that were started to create files.
     pub(super) begun_jobs: AtomicU64,
     /// Number of times that a batch waited for such a job.
     pub(super) waits: AtomicU64,
@@ -121,13 +123,13 @@ impl Folder for TurnFolder {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        // The log holds the lock of its spare files.
+        // The caller holds the lock on the spare files of the log, so it must keep the turn.
         self.count_call(&format!("rename {from} to {to}"));
         self.folder.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        // As above.
+        // The caller holds a lock here too, as in `rename`.
         self.count_call(&format!("remove {name}"));
         self.folder.remove(name)
     }

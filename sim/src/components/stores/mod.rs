@@ -29,7 +29,7 @@ pub use super::Outcome;
 use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
 use crate::kit::runtime::panics::caught;
 
-/// One seed in this many plays redb.
+/// One seed in this many tests redb.
 const REDB_ONE_IN: u64 = 8;
 
 /// Runs one seed, and prints what happens if `narrates` is set.

@@ -29,6 +29,7 @@ pub(super) struct Processes {
     seed: Seed,
     rng: Stream,
     disk: SimFolder,
+    /// Generates the operations of the node, and knows what is durable.
     life: Life,
     /// The batch that the last process had not finished.
     in_flight: Option<Step>,
@@ -54,7 +55,7 @@ struct PendingSave {
 struct Process {
     folder: TurnFolder,
     store: SegmentStorage<TurnFolder>,
-    /// `None` while it works.
+    /// `None` while the thread that saves a snapshot has it.
     saver: Option<Box<dyn SnapshotSaver>>,
     saving: Option<PendingSave>,
 }
@@ -132,8 +133,9 @@ impl Processes {
 
     /// Opens the store, and carries out operations.
     fn work(&mut self, number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
-        let mut store =
-            SegmentStorage::resume_sized(folder.clone(), &owner(), 77 + number, SEGMENT_BYTES, |_| {})?;
+        // Each process has another salt.
+        let salt = 77 + number;
+        let mut store = SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, |_| {})?;
         if folder.has_ended() {
             return Err(ProcessError::Ended);
         }
@@ -213,7 +215,7 @@ impl Processes {
         Ok(())
     }
 
-    /// Starts to save the snapshot that the node wants to save, unless another one is being saved.
+    /// Starts to save the snapshot that the node wants to save, unless a save is in progress.
     fn save(&mut self, process: &mut Process) {
         let snapshot = self.life.take_saved();
         let Some(mut saver) = process.saver.take() else { return };
@@ -226,7 +228,7 @@ impl Processes {
         });
     }
 
-    /// Tells the node that its snapshot is saved, if it is. The next batch refers to it.
+    /// If the save has finished, tells the node that its snapshot is saved. The next batch refers to that snapshot.
     fn take_saved(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         let Some(saving) = process.saving.take() else { return Ok(()) };
         let Some(Saved { result, saver }) = lock(&saving.outcome).take() else {

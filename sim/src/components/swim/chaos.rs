@@ -20,9 +20,10 @@ use core::time::Duration;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
+use rivven_cluster::time::Instant;
 
 use super::theory::{is_whole, is_whole_without_suspects};
-use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
+use super::world::{NARRATES, SEED_MEMBERS, Setting, World, id_of, is_death, slot_of};
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::below;
@@ -32,6 +33,11 @@ use crate::kit::runtime::panics::caught;
 const FAULT_DURATION: Duration = Duration::from_secs(60);
 /// Maximum time until all members agree: the longest suspicion, twice, and some periods.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// Time between two checks of whether the members agree.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of members, including those that join.
+const MEMBERS_MAX: usize = 16;
 
 /// Maximum number of faults that a tape decides.
 const TAPE_FAULTS_MAX: usize = 10;
@@ -77,7 +83,10 @@ fn play_extra(seed: u64, trace: &mut u64) -> Option<String> {
 #[must_use]
 pub fn play_tape(tape: &[u8]) -> Outcome {
     let mut trace = 0;
-    let (seed, tape) = tape.split_first().map_or((0, tape), |(seed, rest)| (u64::from(*seed), rest));
+    let (seed, tape) = match tape {
+        [first_byte, rest @ ..] => (u64::from(*first_byte), rest),
+        [] => (0, tape),
+    };
     let mut rng = Seed::new(seed).stream("chaos", 0).behind(tape);
     let violation = catch_violation(|| {
         let members = rng.between(3, 7);
@@ -97,13 +106,16 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
 
 /// Returns the violation that a run found, or the message of its panic.
 fn catch_violation(play: impl FnOnce() -> Option<String>) -> Option<String> {
-    caught(play).unwrap_or_else(Some)
+    match caught(play) {
+        Ok(violation) => violation,
+        Err(panic_message) => Some(panic_message),
+    }
 }
 
 fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String> {
     let members = rng.between(3, 12);
     let mut world = start(members, &mut rng, seed);
-    while world.now().as_nanos() < u64::try_from(FAULT_DURATION.as_nanos()).expect("a minute") {
+    while world.now() < Instant::ORIGIN + FAULT_DURATION {
         world.run_for(Duration::from_millis(rng.between(50, 4000)));
         inject_fault(&mut world, &mut rng);
         *trace = world.trace();
@@ -127,7 +139,7 @@ fn start(members: u64, rng: &mut Stream, seed: u64) -> World {
 /// Ends the faults, and waits until the members agree.
 fn finish(mut world: World, trace: &mut u64) -> Option<String> {
     end_faults(&mut world);
-    let elapsed = world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, agrees);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees);
     *trace = world.trace();
     if let Some(violation) = false_alarm(&world) {
         return Some(violation);
@@ -135,6 +147,7 @@ fn finish(mut world: World, trace: &mut u64) -> Option<String> {
     elapsed.is_none().then(|| describe(&world))
 }
 
+/// Describes the first report of a duplicate ID, unless a corrupted datagram may have caused it.
 fn false_alarm(world: &World) -> Option<String> {
     if world.has_forged() {
         return None;
@@ -143,7 +156,7 @@ fn false_alarm(world: &World) -> Option<String> {
     Some(format!("{report:?}, but no id is used twice"))
 }
 
-/// Clones the machine of a member that is stopped, and starts both.
+/// Clones the host of a member that is stopped, and starts both.
 fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("clone", 0);
     let members = rng.between(2, 12);
@@ -163,21 +176,21 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let copy = world.start_clone(original);
     world.run_for(Duration::from_millis(rng.between(0, 20_000)));
     world.restart(original);
-    let reported_after = world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, |world| {
-        !world.reported_events.is_empty()
-    });
+    let reported_after =
+        world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, |world| !world.reported_events.is_empty());
     world.run_for(Duration::from_secs(60));
     *trace = world.trace();
     let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
     let fenced = [original, copy].map(is_fenced);
-    if reported_after.is_none() || fenced == [true, true] {
+    let [is_original_fenced, is_copy_fenced] = fenced;
+    if reported_after.is_none() || (is_original_fenced && is_copy_fenced) {
         return Some(format!(
             "slots {original} and {copy} have one id; reported after {reported_after:?}, fenced: {fenced:?}"
         ));
     }
     // The operator stops the fenced member, or the copy if none was fenced.
-    world.crash(if fenced[0] { original } else { copy });
-    let elapsed = world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, is_whole);
+    world.crash(if is_original_fenced { original } else { copy });
+    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, is_whole);
     *trace = world.trace();
     elapsed.is_none().then(|| describe(&world))
 }
@@ -203,8 +216,7 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.reunite();
-    let elapsed =
-        world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, is_whole_without_suspects);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, is_whole_without_suspects);
     *trace = world.trace();
     if let Some(death) = world.reported_events.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
@@ -217,10 +229,12 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
     let slots = world.slots();
     let member = below(rng, slots);
     let is_up = world.swim(member).is_some();
+    let is_seed = member < SEED_MEMBERS;
     match rng.below(12) {
-        0 if member >= 3 => world.crash(member),
+        0 if !is_seed => world.crash(member),
         1 | 2 if !is_up => world.restart(member),
         3 => world.pause(member, Duration::from_millis(rng.between(100, 20_000))),
+        // A partition cuts off about a third of the members.
         4 => {
             for other in 0..slots {
                 let side = if rng.chance(1, 3) { 1 } else { 0 };
@@ -228,10 +242,10 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
             }
         }
         5 | 6 => world.reunite(),
-        7 if slots < 16 => {
+        7 if slots < MEMBERS_MAX => {
             world.join();
         }
-        8 if is_up && member >= 3 => world.send_input(member, Input::Leave),
+        8 if is_up && !is_seed => world.send_input(member, Input::Leave),
         9 if is_up => {
             let mut metadata = vec![0; to_usize(rng.below(100))];
             rng.fill(&mut metadata);
@@ -243,7 +257,8 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
                 world.swap(member, other);
             }
         }
-        11 if is_up && member >= 3 => {
+        // The member leaves, and returns with a clock that was set back.
+        11 if is_up && !is_seed => {
             world.send_input(member, Input::Leave);
             world.run_for(Duration::from_secs(3));
             world.crash(member);
@@ -278,8 +293,8 @@ fn agrees(world: &World) -> bool {
         let state_of = |slot: usize| swim.member(id_of(slot)).map(|known| known.state);
         let all_known =
             world.running().all(|(slot, _)| matches!(state_of(slot), Some(State::Alive | State::Left)));
-        let live = swim.members().filter(|known| known.state.is_live());
-        let none_made_up = live.into_iter().all(|known| world.swim(slot_of(known.record.id)).is_some());
+        let mut live_members = swim.members().filter(|known| known.state.is_live());
+        let none_made_up = live_members.all(|known| world.swim(slot_of(known.record.id)).is_some());
         let keeps_itself = state_of(observer) == Some(State::Alive);
         all_known && none_made_up && keeps_itself && knows_metadata(world, swim)
     })
@@ -294,23 +309,22 @@ fn knows_metadata(world: &World, swim: &Swim) -> bool {
     })
 }
 
+/// Describes the table of one member.
+fn describe_table(slot: usize, swim: &Swim) -> String {
+    let mut entries = Vec::new();
+    for member in swim.members() {
+        let id = member.record.id;
+        let incarnation = member.record.epoch.incarnation();
+        let metadata_bytes = swim.metadata(id).len();
+        entries.push(format!(
+            "{id}:{:?}@{incarnation} for {} s, {metadata_bytes} bytes",
+            member.state, member.since
+        ));
+    }
+    format!("{} ({:?}, {}): {}", id_of(slot), swim.lifecycle(), swim.size(), entries.join(", "))
+}
+
 fn describe(world: &World) -> String {
-    let known = |(slot, swim): (usize, &Swim)| {
-        let others: Vec<String> = swim
-            .members()
-            .map(|known| {
-                let id = known.record.id;
-                let epoch = known.record.epoch.incarnation();
-                format!(
-                    "{id}:{:?}@{epoch} for {} s, {} bytes",
-                    known.state,
-                    known.since,
-                    swim.metadata(id).len()
-                )
-            })
-            .collect();
-        format!("{} ({:?}, {}): {}", id_of(slot), swim.lifecycle(), swim.size(), others.join(", "))
-    };
-    let all: Vec<String> = world.running().map(known).collect();
+    let all: Vec<String> = world.running().map(|(slot, swim)| describe_table(slot, swim)).collect();
     format!("no agreement within {AGREEMENT_TIMEOUT:?}:\n  {}", all.join("\n  "))
 }

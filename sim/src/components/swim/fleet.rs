@@ -1,6 +1,6 @@
 //! Situations in which many members start, fail or change at once, each checked against the promise of the manual.
 //!
-//! Each function plays one seed, and returns the broken promise, if any.
+//! Each function runs one seed, and returns the broken promise, if any.
 
 use core::net::{Ipv6Addr, SocketAddr};
 use core::time::Duration;
@@ -12,7 +12,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, State};
 
 use super::theory::{is_whole, mass_failure_limit, suspicion_longest};
-use super::world::{Setting, World, address_of, id_of, is_death};
+use super::world::{SEED_MEMBERS, Setting, World, address_of, id_of, is_death};
 
 const STEP: Duration = Duration::from_millis(250);
 /// Maximum time until groups merge: the names are resolved again within 35 s, and then the tables are compared.
@@ -20,27 +20,31 @@ const MERGE_MAX: Duration = Duration::from_secs(90);
 /// Maximum time until all members have all metadata after the last change.
 const FETCH_MAX: Duration = Duration::from_secs(6);
 
+/// Draws from `low..high`, which excludes `high`.
 fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
     to_usize(rng.between(to_u64(low), to_u64(high)))
 }
 
-/// Starts two or three groups that cannot reach each other, with one DNS name as their seed. They must merge.
+/// Starts two groups that cannot reach each other, with one DNS name as their seed. They must merge.
 ///
-/// The name may have addresses of the other family too, may list the other groups only later, and may be one of several
+/// The name may have addresses of the other family too, may list the other group only later, and may be one of several
 /// seeds.
 pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("start apart", 0);
+    // The result is always 2. The draw stays, because the later draws of each seed depend on it.
     let groups = between(&mut rng, 2, 3);
     let size = between(&mut rng, 2, 6);
     let members = groups * size;
     let name: PeerName = "service:7946".parse().expect("a name");
     let mut seeds = vec![name.clone()];
-    // The further seeds are the addresses of hosts that do not exist, and rarely that of the first member.
-    let further_count = [0, 0, 1, 2, 2, 3][between(&mut rng, 0, 5)];
-    let further = [99, 98, 0].into_iter().take(further_count);
+    // Up to two further seeds are the addresses of hosts that do not exist.
+    let further_count = [0, 0, 1, 2, 2][between(&mut rng, 0, 5)];
+    let further = [99, 98].into_iter().take(further_count);
     seeds.extend(further.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
+    // The members use IPv4, so they cannot dial these addresses.
+    let ipv6_address_count = rng.below(2) * 10;
     let undialable =
-        (0..rng.below(2) * 10).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
+        (0..ipv6_address_count).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
     let addresses_of =
         |slots: core::ops::Range<usize>| undialable.clone().chain(slots.map(address_of)).collect();
     let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(members, seed) });
@@ -64,12 +68,14 @@ pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
         .then(|| format!("{groups} groups of {size} behind one name did not merge within {MERGE_MAX:?}"))
 }
 
-/// Crashes at least half of the members at once. All survivors must declare them dead in time, and no other member.
+/// Crashes more than half of the members at once. All survivors must declare them dead in time, and no other member.
 pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("vanish", 0);
     let members = between(&mut rng, 8, 40);
-    let survivors_max = if rng.chance(1, 2) { 2 } else { members / 2 };
-    let survivors = between(&mut rng, 1, survivors_max);
+    // In half of the runs, only one member survives.
+    let survivors_bound = if rng.chance(1, 2) { 2 } else { members / 2 };
+    let survivors = between(&mut rng, 1, survivors_bound);
+    // Half of the runs have no loss.
     let loss_ppm = rng.below(2) * rng.below(50_000);
     let mut world =
         World::new(Setting { loss_ppm, zones: between(&mut rng, 1, 3), ..Setting::new(members, seed) });
@@ -91,13 +97,14 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
     })
 }
 
-/// Cuts off one or two members, to which that looks like a mass failure.
+/// Cuts off one member, to which that looks like a mass failure.
 ///
-/// If that lasts less than half of the maximum suspicion timeout, they suspect only the members that they have probed.
-/// If it lasts less than the whole timeout, they declare no member dead.
+/// If that lasts less than two fifths of the maximum suspicion timeout, it suspects only the members that it has probed.
+/// If it lasts less than the whole timeout, it declares no member dead.
 pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("cut off", 0);
     let members = between(&mut rng, 12, 30);
+    // The result is always 1. The draw stays, because the later draws of each seed depend on it.
     let isolated = between(&mut rng, 1, 2);
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
@@ -110,7 +117,8 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     let failed: u64 =
         (0..isolated).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
     let suspected = world.reported_events.iter().filter(|report| report.member == 0).count();
-    if duration < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
+    let is_short = duration < longest * 2 / 5;
+    if is_short && to_u64(suspected) > failed {
         return Some(format!("{suspected} suspects after {failed} failed probes in {duration:?}"));
     }
     world.reunite();
@@ -140,8 +148,9 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     let mut read = SortedMap::new();
     for round in 1..=12_u8 {
         for slot in 0..world.slots() {
-            let length = [1, 64, 65, 200, 5000][between(&mut rng, 0, 4)];
-            let is_seed = slot < 3;
+            // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
+            let length = [1, 64, 65, 200][between(&mut rng, 0, 4)];
+            let is_seed = slot < SEED_MEMBERS;
             let may_restart = has_restarts && !is_seed && round % 4 == 1;
             if may_restart && rng.chance(1, 8) {
                 world.restart_with(slot, vec![round; length]);
@@ -175,7 +184,7 @@ struct MetadataView {
     owner: usize,
 }
 
-/// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous one.
+/// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous read.
 fn find_older_value(world: &World, read: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slots() {

@@ -2,7 +2,7 @@
 //!
 //! [`world`] runs the production state machines on a queue of events. [`theory`] measures what the literature
 //! promises, and reports where it is not met. [`chaos`] searches for an order of events that breaks a small cluster.
-//! [`fleet`] plays what happens to many members at once. [`small`] tries all orders of a few events.
+//! [`fleet`] simulates what happens to many members at once. [`small`] tries all orders of a few events.
 //! `solo` gives one member drawn settings, invalid messages and floods. `over_quic` adds the driver and the transport.
 //!
 //! `rivven-sim component swim` has two modes:

@@ -20,7 +20,7 @@ use crate::kit::runtime::choice::pick;
 
 /// Time in which the members must agree: the longest suspicion, and some periods.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of the misconfigured member. The others are below it.
+/// The number of the misconfigured member. The regular members have lower numbers.
 const STRANGER: u8 = 6;
 
 struct World {
@@ -96,7 +96,7 @@ impl World {
         SwimNode::start_on(&config, environment, Box::new(self.wire.clone()))
     }
 
-    /// Starts a member or does something to it, and waits until all know that.
+    /// Starts, crashes or stops a member, or changes its metadata. Then waits until all members agree.
     async fn change(&mut self, number: u8) {
         match (self.members.remove(&number), self.rng.below(4)) {
             (None, _) => {
@@ -130,38 +130,46 @@ impl World {
     async fn agree(&self) -> bool {
         let mut agree = true;
         for Member { node: observer, .. } in self.members.values() {
-            let mut known = observer.members().await.expect("a member runs");
-            known.retain(|member| !matches!(member.state, State::Dead | State::Left));
-            agree &= known.len() == self.members.len();
-            for Member { node: member, metadata } in self.members.values() {
-                agree &= known.iter().any(|it| it.record.id == member.id() && it.state == State::Alive);
-                agree &= observer.metadata(member.id()).await.is_ok_and(|found| found == *metadata);
+            let mut live_members = observer.members().await.expect("a member runs");
+            live_members.retain(|member| !matches!(member.state, State::Dead | State::Left));
+            agree &= live_members.len() == self.members.len();
+            for Member { node: subject, metadata } in self.members.values() {
+                let is_alive = live_members
+                    .iter()
+                    .any(|member| member.record.id == subject.id() && member.state == State::Alive);
+                let has_metadata =
+                    observer.metadata(subject.id()).await.is_ok_and(|observed| observed == *metadata);
+                agree &= is_alive && has_metadata;
             }
         }
         agree
     }
 
+    /// Starts a second process with the certificate of member 1. One of the two must report the conflict.
     async fn clone_member(&mut self) {
         let credentials = self.config(1, self.is_ipv6).credentials;
         let config = SwimConfig { credentials, ..self.config(STRANGER + 1, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
         let (first, second) = tokio::join!(events(&clone), events(&self.members[&1].node));
         let is_reported = [first, second].concat().contains(&Event::IdConflict(clone.id()));
-        // Only a third member can tell the two of each other.
+        // The two processes can learn of each other only through a third member.
         assert!(is_reported || self.members.len() == 1, "two processes share an ID, and neither reports it");
     }
 
+    /// Starts a member with one mistake in its configuration, and checks that the mistake is reported.
     async fn misconfigure(&mut self) {
         let mut config = self.config(STRANGER, self.is_ipv6);
         let other_family = self.config(STRANGER, !self.is_ipv6);
         let caller = Caller::Node(node_id(STRANGER.into()));
         let mut expected = None;
+        // A member does not start with the mistakes 0 to 3. With the others, it starts and cannot dial its peers.
         let mistake = self.rng.below(7);
         match mistake {
             0 => config.node_id = 1,
             1 => config.cluster = "other".to_owned(),
             2 => config.advertise_addr = Some(wildcard(config.bind_addr)),
             3 => config.bind_addr = other_family.bind_addr,
+            // The certificate is from another authority.
             4 => {
                 config.credentials = Some(credentials(caller, 1));
                 expected = Some(DialFailure::OtherAuthority);

@@ -130,8 +130,8 @@ impl Hash for Slot {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.boot, self.now, self.highest_epoch, self.left_at).hash(state);
         let Some(swim) = &self.swim else { return };
-        let known = table(swim).map(|known| known.map(|(epoch, state)| (epoch, rank(state))));
-        (known, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
+        let ranked_table = table(swim).map(|claim| claim.map(|(epoch, state)| (epoch, rank(state))));
+        (ranked_table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
     }
 }
 
@@ -167,6 +167,7 @@ impl Small {
             wire: Vec::new(),
             remaining: budget,
         };
+        // The timers whose messages are lost do not count against the budget.
         small.remaining.timers = budget.lost;
         for _ in 0..budget.lost {
             small.happen(&Event::Timer(0));
@@ -292,8 +293,8 @@ impl SmallWorld for Small {
                 slot.now = slot.now.max(due.expect("a timer is set"));
                 self.step(member, |swim, now| swim.handle_timeout(now));
             }
-            Event::Deliver(packet) | Event::Repeat(packet) => {
-                let position = self.wire.iter().position(|other| other.fingerprint() == packet);
+            Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
+                let position = self.wire.iter().position(|packet| packet.fingerprint() == packet_hash);
                 let packet = self.wire.remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
                     self.remaining.repeats -= 1;
@@ -315,6 +316,7 @@ impl SmallWorld for Small {
                 }
                 slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
                 slot.swim = Some(swim);
+                // This step has no input. It only sends the first outputs.
                 self.step(member, |_, _| ());
             }
             Event::Describe(member) => {
@@ -374,11 +376,12 @@ fn slot_at(address: SocketAddr) -> usize {
     (0..MEMBERS).find(|member| address_of(*member) == address).expect("the address of a member")
 }
 
-/// Returns the ID of a request at its receiver, which also contains the requester.
+/// Returns the ID of a request at its receiver, whose lowest byte is the ID of the requester.
 fn combine_call_id(requester: usize, call: CallId) -> CallId {
     CallId(call.0 << 8 | id_of(requester).value())
 }
 
+/// Returns the requester and its own ID of the request. This inverts [`combine_call_id`].
 fn split_call_id(call: CallId) -> (usize, CallId) {
     let requester = NodeId::new(call.0 & 0xff).expect("it was put there");
     (slot_of(requester), CallId(call.0 >> 8))

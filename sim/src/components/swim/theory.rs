@@ -19,7 +19,7 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Caution, Input, State, Stats};
 
-use super::world::{Setting, World, id_of, is_death};
+use super::world::{SEED_MEMBERS, Setting, World, id_of, is_death};
 
 /// One measured quantity.
 #[derive(Clone, Debug)]
@@ -35,6 +35,7 @@ pub struct Gate {
 }
 
 impl Gate {
+    /// Requires the measured value to be within a relative tolerance of the expected value.
     fn near(name: &str, expected: f64, share: f64, measured: f64) -> Gate {
         Gate {
             name: name.to_owned(),
@@ -44,6 +45,7 @@ impl Gate {
         }
     }
 
+    /// Requires a measured value that does not exceed a limit.
     fn below(name: &str, limit_value: f64, unit: &str, measured: Option<f64>) -> Gate {
         Gate {
             name: name.to_owned(),
@@ -53,6 +55,7 @@ impl Gate {
         }
     }
 
+    /// Requires something to have happened within a number of seconds.
     fn within(name: &str, seconds: f64, elapsed: Option<Duration>) -> Gate {
         Gate::below(name, seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
     }
@@ -98,14 +101,15 @@ pub fn quiet_load(members: usize, seed: u64) -> Gate {
 /// Checks that every running member considers exactly the running members alive.
 #[must_use]
 pub fn is_whole(world: &World) -> bool {
-    let running = world.running().count();
-    let mut hashes = world.running().map(|(_, swim)| (swim.size(), swim.membership_hash()));
-    let Some(first) = hashes.next() else { return true };
-    let (size, _) = first;
-    size == running && hashes.all(|hash| hash == first)
+    let running_count = world.running().count();
+    let mut members = world.running();
+    let Some((_, first)) = members.next() else { return true };
+    let first_hash = first.membership_hash();
+    first.size() == running_count
+        && members.all(|(_, swim)| swim.size() == running_count && swim.membership_hash() == first_hash)
 }
 
-/// Checks that the cluster is whole, and that the tables hold only members that are alive.
+/// Checks that [`is_whole`] holds, and that the tables hold only members that are alive.
 pub(super) fn is_whole_without_suspects(world: &World) -> bool {
     is_whole(world)
         && world.running().all(|(_, swim)| swim.members().all(|known| known.state == State::Alive))
@@ -143,7 +147,8 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
         let elapsed = world.run_until_done(Duration::from_millis(200), longest, done);
         last.extend(elapsed.map(|elapsed| elapsed.as_secs_f64()));
         for victim in &victims {
-            let pings = world.pings_to_crashed.range((*victim, 0)..(*victim + 1, 0)).map(|(_, at)| *at);
+            let keys_of_victim = (*victim, 0)..(*victim + 1, 0);
+            let pings = world.pings_to_crashed.range(keys_of_victim).map(|(_, at)| *at);
             let Some(first) = pings.min() else { continue };
             let wait = first.saturating_since(crashed).as_secs_f64();
             waits.push(wait);
@@ -156,10 +161,12 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
     // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
     // mean.
     let error = 3.0 / float(to_u64(rounds.len())).sqrt();
-    let (of_rounds, of_waits) = match (members > 5000, rounds.len() >= 1500) {
-        (true, _) => (0.15, 0.15),
-        (false, true) => (0.05, 0.05),
-        (false, false) => (0.6 * error, error),
+    let (of_rounds, of_waits) = if members > 5000 {
+        (0.15, 0.15)
+    } else if rounds.len() >= 1500 {
+        (0.05, 0.05)
+    } else {
+        (0.6 * error, error)
     };
     let mut gates = vec![
         Gate::near("first detection, rounds", theory, of_rounds, mean(&rounds)),
@@ -233,7 +240,8 @@ pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
         }
         world.run_for(Duration::from_secs(5));
     }
-    let limit = rumor_rounds(members) * 0.2;
+    let gossip_interval_seconds = 0.2;
+    let limit = rumor_rounds(members) * gossip_interval_seconds;
     Gate::below("news known to 99.99 %, median", limit, "s", Some(quantile(&times, 0.5)))
 }
 
@@ -293,10 +301,11 @@ pub fn join(members: usize, seed: u64) -> Vec<Gate> {
     let size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
     let knows_all = world.run_until_done(TICK, Duration::from_secs(60), |world| size(world) > members);
     let whole = world.run_until_done(TICK, Duration::from_secs(60), is_whole);
+    let total_time = knows_all.zip(whole).map(|(first_phase, second_phase)| first_phase + second_phase);
     let limit = if members <= 1000 { 3.0 } else { 10.0 };
     vec![
         Gate::within("a newcomer knows all", limit, knows_all),
-        Gate::within("and is known to all", limit, knows_all.zip(whole).map(|(a, b)| a + b)),
+        Gate::within("and is known to all", limit, total_time),
     ]
 }
 
@@ -366,6 +375,7 @@ pub fn lifeguard(seed: u64) -> Vec<Gate> {
     }]
 }
 
+/// Pauses different numbers of members again and again, and counts the false deaths of the other members.
 fn slow_members(caution: Caution, seed: u64) -> u64 {
     let mut deaths = 0;
     for slow in [1, 4, 16, 32_usize] {
@@ -395,16 +405,17 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     world.run_for(Duration::from_secs(3));
     let each_second = (members / 20 / 60).max(1);
     let mut down = SortedMap::<u64, Vec<usize>>::new();
-    let mut next = 3;
+    let mut next = SEED_MEMBERS;
     for second in 0..minutes * 60 {
         for _ in 0..each_second {
             if world.swim(next).is_some() {
                 world.crash(next);
                 down.entry(second + 30).or_default().push(next);
             }
-            next = 3 + (next - 2) % (members - 3);
+            // The members crash in turn, except for the seeds.
+            next = SEED_MEMBERS + (next + 1 - SEED_MEMBERS) % (members - SEED_MEMBERS);
         }
-        for member in down.remove(&second).into_iter().flatten() {
+        for member in down.remove(&second).unwrap_or_default() {
             world.restart(member);
         }
         world.run_for(Duration::from_secs(1));

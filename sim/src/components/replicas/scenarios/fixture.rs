@@ -184,7 +184,7 @@ impl Fixture {
 
     /// Lets a node receive metadata again.
     pub(super) fn restore_metadata(&mut self, node: u64) {
-        self.without_metadata.retain(|without_metadata| *without_metadata != node);
+        self.without_metadata.retain(|other| *other != node);
     }
 
     /// Cuts the connection between two nodes.
@@ -210,18 +210,23 @@ impl Fixture {
 
     /// Returns the result of a write.
     pub(super) fn outcome(&self, value: u64) -> WriteOutcome {
-        match self.world.answers.iter().find(|(request, _)| request.value() == value) {
-            None => WriteOutcome::Open,
-            Some((_, Ok(_))) => WriteOutcome::Written,
-            Some((_, Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }))) => {
+        // The ID of a request is the value of its record.
+        let Some((_, result)) = self.world.answers.iter().find(|(request_id, _)| request_id.value() == value)
+        else {
+            return WriteOutcome::Open;
+        };
+        match result {
+            Ok(_) => WriteOutcome::Written,
+            Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
                 WriteOutcome::Refused
             }
-            Some((_, Err(_))) => WriteOutcome::Ambiguous,
+            Err(_) => WriteOutcome::Ambiguous,
         }
     }
 
     /// Syncs everything in a node's log to its disk.
     pub(super) fn sync(&mut self, node: u64) {
+        // The first call may only start the sync, and the second completes it.
         self.world.sync(host_index(node));
         self.world.sync(host_index(node));
         self.world.check();
@@ -260,7 +265,7 @@ impl Fixture {
         self.deliver_all_except(|_| false);
     }
 
-    /// Delivers the same messages except those for which `is_held` returns true, and returns these.
+    /// Works like [`Self::deliver_all`], but holds back the messages for which `is_held` is true, and returns them.
     pub(super) fn deliver_all_except(&mut self, is_held: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let mut held = Vec::new();
         while !self.world.wire.is_empty() {

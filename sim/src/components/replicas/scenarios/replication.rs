@@ -65,8 +65,8 @@ pub(super) fn shrink_lost(fixture: &mut Fixture) {
 }
 
 /// Node 3 is fenced while the proposal to add it is in flight, so the proposal is rejected. A second copy of it
-/// arrives when node 3 is unfenced again. Node 3 counts as long as that copy may be accepted. The proposal that makes
-/// it void arrives before or after it.
+/// arrives when node 3 is unfenced again. The leader waits for node 3 as long as that copy may be accepted. The
+/// proposal that voids the copy arrives before or after the copy.
 pub(super) fn refused_expansion_twice(fixture: &mut Fixture) {
     for is_void_first in [false, true] {
         drop_3_from_isr(fixture);
@@ -142,16 +142,17 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
     fixture.run_rounds();
     assert_eq!(fixture.outcome(written), WriteOutcome::Written);
     for node in [1, 2, 3] {
+        let expected_truncations = if node == 1 { 1 } else { 0 };
         assert_eq!(fixture.values(node), [kept, written]);
         assert_eq!(
             (fixture.stats(node).cut, fixture.stats(node).answers_malformed),
-            (u64::from(node == 1), 0)
+            (expected_truncations, 0)
         );
     }
 }
 
-/// A new leader does not know the latest high watermark. A follower that has no more than the records below the known
-/// one is not added to the ISR yet.
+/// A new leader does not know the latest high watermark. A follower that has only reached the outdated high watermark
+/// is not added to the ISR yet.
 pub(super) fn old_watermark(fixture: &mut Fixture) {
     fixture.write(1);
     fixture.run_rounds();

@@ -32,6 +32,7 @@ pub(super) struct Driver {
     pub(super) config: Config,
     pub(super) peers: Peers,
     pub(super) now: Instant,
+    /// The open requests of the member, oldest first.
     pub(super) calls: Vec<Call>,
     /// A member of another cluster, which parses the datagrams and then drops them.
     parser: Swim,
@@ -44,8 +45,8 @@ impl Driver {
         let mut rng = seed.stream("solo", 0);
         let config = config::random(&mut rng);
         let start = |config| {
-            let start = Start { wall: WallSeconds(WALL), remembered: None, seed };
-            Swim::start(config, start, Instant::ORIGIN).expect("a valid configuration")
+            let initial_state = Start { wall: WallSeconds(WALL), remembered: None, seed };
+            Swim::start(config, initial_state, Instant::ORIGIN).expect("a valid configuration")
         };
         Driver {
             swim: start(config.clone()),
@@ -70,7 +71,8 @@ impl Driver {
         let is_request = matches!(input, Input::Asked { .. }) && !self.is_silent();
         self.swim.handle(self.now, input);
         let mut answers = self.poll(usize::MAX);
-        assert_eq!(answers.len(), usize::from(is_request), "each request has one response");
+        let expected_count = if is_request { 1 } else { 0 };
+        assert_eq!(answers.len(), expected_count, "each request has one response");
         answers.pop()
     }
 

@@ -10,9 +10,9 @@ mod peers;
 
 use core::time::Duration;
 
-use rivven_cluster::rng::Seed;
+use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{
-    Answer, CallId, Card, Input, Kind, Lifecycle, METADATA_MAX, Question, State, WallSeconds,
+    Answer, CallId, Card, Input, Kind, Lifecycle, METADATA_MAX, Question, Record, State, WallSeconds,
 };
 
 use self::driver::Driver;
@@ -24,6 +24,52 @@ use crate::kit::runtime::choice::{below, pick};
 const STEPS_MAX: u64 = 1200;
 /// Size of the table above which a run ends early, because its steps are expensive.
 const TABLE_SIZE_MAX: usize = 2000;
+
+/// Number of datagrams at once that exceeds the rate limit for one peer.
+const FLOOD_DATAGRAMS: usize = 4001;
+/// Maximum number of requests that a member opens to peers that it has just met.
+const OPEN_REQUESTS_MAX: usize = 64;
+/// Maximum number of claims that a member reads from one datagram.
+const CLAIMS_MAX: usize = 128;
+/// Number of dead members that even a small table may hold.
+const DEAD_MEMBERS_ALLOWED: usize = 4096;
+
+/// What is wrong with a datagram.
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    /// It ends in the header or in the body.
+    Truncated,
+    LastByteMissing,
+    Oversized,
+    /// The magic, the cluster, the kind or the source is wrong.
+    WrongHeaderField,
+    OtherMajorVersion,
+}
+
+impl Damage {
+    /// Draws the damage of a datagram. Most have none.
+    fn random(rng: &mut Stream) -> Option<Damage> {
+        match rng.below(40) {
+            0 => Some(Damage::Truncated),
+            1 => Some(Damage::LastByteMissing),
+            2 => Some(Damage::Oversized),
+            3 => Some(Damage::WrongHeaderField),
+            4 => Some(Damage::OtherMajorVersion),
+            _ => None,
+        }
+    }
+
+    fn apply(self, rng: &mut Stream, bytes: &mut Vec<u8>) {
+        const MAJOR_VERSION_POSITION: usize = 2;
+        match self {
+            Damage::Truncated => bytes.truncate(*pick(rng, &[0, 1, 2, 49, 51])),
+            Damage::LastByteMissing => _ = bytes.pop(),
+            Damage::Oversized => bytes.resize(65_001, 0xff),
+            Damage::WrongHeaderField => bytes[*pick(rng, &[0, 4, 8, 10])] ^= 0x80,
+            Damage::OtherMajorVersion => bytes[MAJOR_VERSION_POSITION] += 1,
+        }
+    }
+}
 
 /// Runs one seed, and returns a hash of its result. Panics if a rule is violated.
 pub(super) fn play(seed: u64) -> u64 {
@@ -79,25 +125,25 @@ impl Driver {
         let source = peers.record(&self.swim, from);
         let kind = *pick(&mut peers.rng, &KINDS);
         let mut bytes = peers.datagram(&source, kind, &claims);
-        let damage = peers.rng.below(40);
-        match damage {
-            0 => bytes.truncate(*pick(&mut peers.rng, &[0, 1, 2, 49, 51])),
-            1 => _ = bytes.pop(),
-            2 => bytes.resize(65_001, 0xff),
-            // The magic, the cluster, the kind or the source.
-            3 => bytes[*pick(&mut peers.rng, &[0, 4, 8, 10])] ^= 0x80,
-            // The major version.
-            4 => bytes[2] += 1,
-            _ => {}
+        let damage = Damage::random(&mut peers.rng);
+        if let Some(damage) = damage {
+            damage.apply(&mut peers.rng, &mut bytes);
         }
-        let is_valid = damage > 4 || (damage == 4 && kind == Kind::VersionMismatch);
+        let is_valid = match damage {
+            None => true,
+            // Every version understands the report of a version mismatch.
+            Some(Damage::OtherMajorVersion) => kind == Kind::VersionMismatch,
+            Some(
+                Damage::Truncated | Damage::LastByteMissing | Damage::Oversized | Damage::WrongHeaderField,
+            ) => false,
+        };
         let should_accept = is_valid && from != self.config.id && !self.is_silent();
         let before = self.swim.stats().clone();
         let hash = self.swim.membership_hash();
         self.receive(from, bytes);
         let is_accepted = self.swim.stats().received != before.received;
         let is_flood = self.swim.stats().flooding > before.flooding;
-        assert_eq!(is_accepted, should_accept && !is_flood, "acceptance of {kind:?} with damage {damage}");
+        assert_eq!(is_accepted, should_accept && !is_flood, "acceptance of {kind:?} with damage {damage:?}");
         assert!(is_accepted || self.swim.membership_hash() == hash, "a dropped datagram changes the table");
     }
 
@@ -105,7 +151,8 @@ impl Driver {
         let from = self.peers.random_member();
         let question = self.peers.question(&self.swim);
         let is_forged = from == self.config.id && question != Question::Ping;
-        let is_inert = is_forged || matches!(&question, Question::Join(card) if card.record.id != from);
+        let joins_as_other_member = matches!(&question, Question::Join(card) if card.record.id != from);
+        let is_inert = is_forged || joins_as_other_member;
         let flooding = self.swim.stats().flooding;
         let hash = self.swim.membership_hash();
         let Some(answer) = self.handle(Input::Asked { call: CallId(0), from, question }) else { return };
@@ -146,21 +193,8 @@ impl Driver {
         let source = first_record(self.peers.random_peer());
         self.check();
         match self.peers.rng.below(40) {
-            0 | 1 => {
-                let bytes = self.peers.datagram(&source, Kind::Gossip, &[]);
-                let before = self.swim.stats().flooding;
-                for _ in 0..4001 {
-                    self.receive(source.id, bytes.clone());
-                }
-                assert!(self.swim.stats().flooding > before, "a peer exceeds the rate limit");
-            }
-            2..=5 => {
-                for _ in 0..400 {
-                    let source = first_record(self.peers.random_peer());
-                    let bytes = self.peers.datagram(&source, Kind::PingReq, &[]);
-                    self.receive(source.id, bytes);
-                }
-            }
+            0 | 1 => self.flood_gossip(&source),
+            2..=5 => self.flood_ping_requests(),
             6 => self.flood_claims(State::Dead, 4400),
             7 => self.flood_table(),
             8..=17 => {
@@ -168,30 +202,53 @@ impl Driver {
                 let count = below(&mut self.peers.rng, 600);
                 self.flood_claims(state, count);
             }
-            _ => {
-                let before = self.calls.len();
-                for id in (1000..1070).map(id_of) {
-                    self.handle(Input::Met { id, address: first_record(id).address });
-                }
-                assert!(self.calls.len() <= before + 64, "too many requests are open");
-                self.calls.truncate(before);
-            }
+            _ => self.flood_new_peers(),
         }
         self.check();
+    }
+
+    fn flood_gossip(&mut self, source: &Record) {
+        let bytes = self.peers.datagram(source, Kind::Gossip, &[]);
+        let rate_limited_before = self.swim.stats().flooding;
+        for _ in 0..FLOOD_DATAGRAMS {
+            self.receive(source.id, bytes.clone());
+        }
+        assert!(self.swim.stats().flooding > rate_limited_before, "a peer exceeds the rate limit");
+    }
+
+    fn flood_ping_requests(&mut self) {
+        for _ in 0..400 {
+            let source = first_record(self.peers.random_peer());
+            let bytes = self.peers.datagram(&source, Kind::PingReq, &[]);
+            self.receive(source.id, bytes);
+        }
+    }
+
+    /// Lets the member meet more unknown peers than it may send requests to.
+    fn flood_new_peers(&mut self) {
+        let open_requests_before = self.calls.len();
+        for id in (1000..1070).map(id_of) {
+            self.handle(Input::Met { id, address: first_record(id).address });
+        }
+        assert!(self.calls.len() <= open_requests_before + OPEN_REQUESTS_MAX, "too many requests are open");
+        self.calls.truncate(open_requests_before);
     }
 
     /// Makes the same claim about many members, with more claims in each datagram than a member reads.
     fn flood_claims(&mut self, state: State, count: usize) {
         let claims: Vec<_> = (1..count).map(|slot| (state, first_record(id_of(slot)))).collect();
         let source = first_record(self.peers.random_peer());
-        for claims in claims.chunks(130) {
-            let bytes = self.peers.datagram(&source, Kind::Gossip, claims);
+        for chunk in claims.chunks(CLAIMS_MAX + 2) {
+            let bytes = self.peers.datagram(&source, Kind::Gossip, chunk);
             let before = self.swim.size();
             self.receive(source.id, bytes);
-            assert!(self.swim.size() <= before + 128, "too many claims of one datagram are applied");
+            assert!(self.swim.size() <= before + CLAIMS_MAX, "too many claims of one datagram are applied");
         }
         let dead = self.swim.members().count() - self.swim.size();
-        assert!(dead <= 4096.max(4 * self.swim.size()), "the table holds {dead} dead members");
+        assert!(
+            dead <= DEAD_MEMBERS_ALLOWED.max(4 * self.swim.size()),
+            "the table holds {dead} dead members"
+        );
     }
 
     /// Pushes more records than one response may list, and compares the tables.

@@ -12,6 +12,8 @@ use crate::kit::runtime::choice::{below, pick};
 
 /// Wall clock at the start, in seconds.
 pub(super) const WALL: u32 = 200_000_000;
+/// The upper half of an epoch is its generation, and the lower half its incarnation.
+const GENERATION_SHIFT: u32 = 32;
 /// The kinds of datagrams, in the order of their numbers.
 pub(super) const KINDS: [Kind; 10] = [
     Kind::Ping,
@@ -25,6 +27,7 @@ pub(super) const KINDS: [Kind; 10] = [
     Kind::WrongNode,
     Kind::VersionMismatch,
 ];
+/// The states to draw from. `Alive` is twice as likely as the others.
 pub(super) const STATES: [State; 5] = [State::Alive, State::Alive, State::Suspect, State::Dead, State::Left];
 
 /// The other members, which exist only as the senders and subjects of messages.
@@ -38,13 +41,13 @@ pub(super) struct Peers {
     pub(super) sequence: [u8; 4],
 }
 
-/// Returns the first record of a member. Every other member uses IPv6, and the first few share a failure domain.
+/// Returns the first record of a member. Members with even IDs use IPv6, and the first few share a failure domain.
 pub(super) fn first_record(id: NodeId) -> Record {
     let mut address = address_of(slot_of(id));
     if id.value().is_multiple_of(2) {
         address = SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(id.value())), 7946));
     }
-    let epoch = Epoch::new(u64::from(WALL) << 32);
+    let epoch = Epoch::new(u64::from(WALL) << GENERATION_SHIFT);
     let zone = if id.value() < 8 { 1 } else { 0 };
     Record { id, epoch, address, boot: 1, zone, metadata_version: 0, metadata_hash: 0 }
 }
@@ -62,10 +65,13 @@ impl Peers {
     pub(super) fn record(&mut self, swim: &Swim, id: NodeId) -> Record {
         let mut record = first_record(id);
         let held = swim.member(id).map_or(record.epoch, |held| held.record.epoch);
-        record.epoch =
-            Epoch::new(held.value() - 1 + *pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 1 + (1 << 32)]));
+        let previous_epoch = held.value() - 1;
+        // The result is the previous, the same or the next incarnation, or is in the next generation.
+        let increment = *pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 1 + (1 << GENERATION_SHIFT)]);
+        record.epoch = Epoch::new(previous_epoch + increment);
         match self.rng.below(24) {
             0 => record.epoch = Epoch::new(u64::MAX),
+            // An implausible jump of the incarnation.
             1 => record.epoch = Epoch::new(held.value() + (1 << 21)),
             2 => record.address.set_port(0),
             3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
@@ -126,21 +132,28 @@ impl Peers {
 
     /// Encodes a valid datagram with these claims. It refers to the member's last ping.
     pub(super) fn datagram(&mut self, source: &Record, kind: Kind, claims: &[(State, Record)]) -> Vec<u8> {
-        let mut bytes = b"Rv\x01\0".to_vec();
-        bytes.extend(&xxh3_64(b"swim").to_le_bytes()[..4]);
-        let number = KINDS.iter().position(|known| *known == kind).expect("all kinds are listed");
-        bytes.push(u8::try_from(number).expect("a few kinds"));
-        bytes.push(*pick(&mut self.rng, &[0, 1, 2]));
+        let magic_and_version = b"Rv\x01\0";
+        let cluster_hash = &xxh3_64(b"swim").to_le_bytes()[..4];
+        let kind_number = KINDS.iter().position(|listed| *listed == kind).expect("all kinds are listed");
+        let flags = *pick(&mut self.rng, &[0, 1, 2]);
+        let any_destination = [0; 8];
+        let membership_hash = [0; 8];
+        let mut bytes = magic_and_version.to_vec();
+        bytes.extend(cluster_hash);
+        bytes.push(u8::try_from(kind_number).expect("a few kinds"));
+        bytes.push(flags);
         bytes.extend(source.id.value().to_le_bytes());
         bytes.extend(source.epoch.value().to_le_bytes());
         bytes.extend(source.boot.to_le_bytes());
-        bytes.extend([0; 8]);
+        bytes.extend(any_destination);
         bytes.extend(self.sequence);
-        bytes.extend([0; 8]);
+        bytes.extend(membership_hash);
         // The body of a ping-req fits every kind, because a reader skips the fields that it does not know.
-        bytes.push(10);
+        let body_length = 10;
+        let nack_after_ms = 400_u16;
+        bytes.push(body_length);
         bytes.extend(self.pinged.value().to_le_bytes());
-        bytes.extend(400_u16.to_le_bytes());
+        bytes.extend(nack_after_ms.to_le_bytes());
         for (state, record) in claims {
             bytes.extend(encode_claim(source, *state, record));
         }
@@ -148,33 +161,38 @@ impl Peers {
     }
 }
 
+/// Encodes a claim as its tag, its length and its payload.
 fn encode_claim(source: &Record, state: State, record: &Record) -> Vec<u8> {
-    let mut bytes = vec![0, 0];
-    bytes.extend(record.id.value().to_le_bytes());
-    let distance = record.epoch.generation().wrapping_sub(source.epoch.generation()).cast_signed();
-    push_varint(&mut bytes, ((distance << 1) ^ (distance >> 31)).cast_unsigned());
-    push_varint(&mut bytes, record.epoch.incarnation());
-    bytes[0] = match state {
+    let mut payload = record.id.value().to_le_bytes().to_vec();
+    let generation_delta = record.epoch.generation().wrapping_sub(source.epoch.generation()).cast_signed();
+    let zigzag_delta = ((generation_delta << 1) ^ (generation_delta >> 31)).cast_unsigned();
+    push_varint(&mut payload, zigzag_delta);
+    push_varint(&mut payload, record.epoch.incarnation());
+    match state {
         State::Alive => {
             match record.address.ip() {
-                IpAddr::V4(ip) => bytes.extend(ip.octets()),
-                IpAddr::V6(ip) => bytes.extend(ip.octets()),
+                IpAddr::V4(ip) => payload.extend(ip.octets()),
+                IpAddr::V6(ip) => payload.extend(ip.octets()),
             }
-            bytes.extend(record.address.port().to_le_bytes());
-            bytes.extend(record.boot.to_le_bytes());
-            push_varint(&mut bytes, record.zone.into());
-            push_varint(&mut bytes, record.metadata_version);
-            bytes.extend(record.metadata_hash.to_le_bytes());
-            if record.address.is_ipv6() { 1 } else { 0 }
+            payload.extend(record.address.port().to_le_bytes());
+            payload.extend(record.boot.to_le_bytes());
+            push_varint(&mut payload, record.zone.into());
+            push_varint(&mut payload, record.metadata_version);
+            payload.extend(record.metadata_hash.to_le_bytes());
         }
-        State::Suspect => {
-            bytes.extend(source.id.value().to_le_bytes());
-            2
-        }
+        // The source is the accuser.
+        State::Suspect => payload.extend(source.id.value().to_le_bytes()),
+        State::Dead | State::Left => {}
+    }
+    let tag = match state {
+        State::Alive if record.address.is_ipv4() => 0,
+        State::Alive => 1,
+        State::Suspect => 2,
         State::Dead => 3,
         State::Left => 4,
     };
-    bytes[1] = u8::try_from(bytes.len() - 2).expect("a short claim");
+    let mut bytes = vec![tag, u8::try_from(payload.len()).expect("a short claim")];
+    bytes.extend(payload);
     bytes
 }
 

@@ -1,7 +1,7 @@
-//! Rules that must hold after every step of a member, whatever happens to it (SWIM §4.2, and ours).
+//! Rules that must hold after every step of a member, whatever happens to it (SWIM §4.2, and this library's own rules).
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::swim::State;
+use rivven_cluster::swim::{Epoch, State};
 
 use super::{World, slot_of};
 
@@ -20,8 +20,7 @@ impl World {
                 let has_returned = !old_state.is_live() && known.state.is_live();
                 assert!(!has_returned || epoch > old_epoch, "{id} came back without a word of its own");
                 let has_rejoined = old_state == State::Left && known.state.is_live();
-                // The upper half of an epoch is its generation.
-                let is_new_generation = epoch >> 32 > old_epoch >> 32;
+                let is_new_generation = Epoch::new(epoch).generation() > Epoch::new(old_epoch).generation();
                 assert!(!has_rejoined || is_new_generation, "{id} came back in the life that it left");
             }
             if let Some(highest) = self.highest_epoch(id) {

@@ -36,6 +36,8 @@ thread_local! {
     pub(super) static NARRATES: Cell<bool> = const { Cell::new(false) };
 }
 
+/// Number of members whose addresses are the default seeds. They have the first slots.
+pub(super) const SEED_MEMBERS: usize = 3;
 /// Maximum number of events that wait in the socket of a paused member. Further ones are lost.
 const SOCKET_MAX: usize = 4096;
 /// Wall clock at the start of the simulation, in seconds.
@@ -44,15 +46,25 @@ const WALL: u32 = 200_000_000;
 /// An event at a member.
 enum MemberEvent {
     Input(Box<Input>),
-    Datagram { from: NodeId, via: SocketAddr, bytes: Vec<u8> },
-    Asked { requester: usize, call: CallId, input: Box<Input> },
+    Datagram {
+        from: NodeId,
+        via: SocketAddr,
+        bytes: Vec<u8>,
+    },
+    /// A request arrives on a stream.
+    Asked {
+        requester: usize,
+        call: CallId,
+        input: Box<Input>,
+    },
+    /// A pause ends, or the member continues with the events that have waited.
     Resume,
 }
 
 /// Slot of a member, which remains when the member crashes.
 struct Slot {
     swim: Option<Box<Swim>>,
-    /// ID of the member. It belongs to this slot, unless the machine was cloned from another one.
+    /// ID of the member. It belongs to this slot, unless the host is a clone of another member's host.
     id: NodeId,
     /// Address at which the member is reached.
     address: SocketAddr,
@@ -66,6 +78,7 @@ struct Slot {
     /// Highest epoch of its earlier processes.
     highest_earlier_epoch: u64,
     paused_until: Option<Instant>,
+    /// Events that have arrived during a pause.
     socket: VecDeque<MemberEvent>,
     /// Number of waiting events that it handles at once after a pause.
     events_per_resume: usize,
@@ -98,7 +111,7 @@ pub struct World {
     slots: Vec<Slot>,
     /// Slot that is reached at the original address of each slot: the same one, unless two members swapped addresses.
     address_owners: Vec<usize>,
-    /// Slots of the cloned machines.
+    /// Slots of the cloned hosts.
     clones: Vec<usize>,
     /// Future events, each with the slot of its member.
     queue: Queue<(usize, MemberEvent)>,
@@ -129,6 +142,7 @@ pub struct World {
     pub events: u64,
     /// Number of datagrams sent.
     pub datagrams: u64,
+    /// Hash of the datagrams and the reported events so far.
     trace: u64,
 }
 
@@ -202,7 +216,7 @@ impl World {
         };
         for _ in 0..world.setting.members {
             let slot = world.add_slot();
-            world.start(slot, !world.setting.is_warm && slot == 0);
+            world.start(slot);
         }
         if world.setting.is_warm {
             world.introduce_all();
@@ -245,10 +259,13 @@ impl World {
         }
     }
 
-    /// Starts the member of a slot, or restarts it. The very first member needs no seeds.
-    fn start(&mut self, member: usize, is_first: bool) {
+    /// Starts the member of a slot, or restarts it.
+    fn start(&mut self, member: usize) {
         let slot = &mut self.slots[member];
         slot.boot += 1;
+        // The very first process needs no seeds, and neither do members that know each other from the start.
+        let needs_no_seeds =
+            if self.setting.is_warm { self.now == Instant::ORIGIN } else { member == 0 && slot.boot == 1 };
         let cluster = "swim".parse().expect("a name");
         let mut config = Config::new(slot.id, cluster, slot.address, slot.boot);
         config.timing = self.setting.timing;
@@ -257,10 +274,10 @@ impl World {
         config.metadata.clone_from(&slot.metadata);
         config.seeds = if !self.setting.seeds.is_empty() {
             self.setting.seeds.clone()
-        } else if is_first || self.setting.is_warm && self.now == Instant::ORIGIN {
+        } else if needs_no_seeds {
             Vec::new()
         } else {
-            (0..3.min(self.setting.members)).map(name_of).collect()
+            (0..SEED_MEMBERS.min(self.setting.members)).map(name_of).collect()
         };
         let seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
         let start = Start {
@@ -322,7 +339,7 @@ impl World {
     /// Adds a member that knows only the first three.
     pub fn join(&mut self) -> usize {
         let slot = self.add_slot();
-        self.start(slot, false);
+        self.start(slot);
         slot
     }
 
@@ -340,7 +357,7 @@ impl World {
 
     /// Restarts a crashed member, without any memory.
     pub fn restart(&mut self, member: usize) {
-        self.start(member, false);
+        self.start(member);
     }
 
     /// Passes an input to a member.
@@ -390,21 +407,33 @@ impl World {
     /// Runs until `end`.
     pub fn run_until(&mut self, end: Instant) {
         loop {
-            let event = self.queue.next_at();
-            let timer = self.timers.first().filter(|(at, _)| event.is_none_or(|event| *at <= event));
-            let Some(next) = timer.map(|(at, _)| at).or(event) else { break };
-            if next > end.as_nanos() {
-                break;
-            }
-            self.now = Instant::from_nanos(next);
-            self.events += 1;
-            if let Some((_, member)) = timer {
+            let next_event_ns = self.queue.next_at();
+            // A timer fires before an event with the same time.
+            if let Some((due_ns, member)) = self.timers.first()
+                && next_event_ns.is_none_or(|event_ns| due_ns <= event_ns)
+            {
+                if due_ns > end.as_nanos() {
+                    break;
+                }
+                self.begin_event(due_ns);
                 self.wake(member);
-            } else if let Some((_, (member, member_event))) = self.queue.pop() {
+            } else if let Some(event_ns) = next_event_ns
+                && event_ns <= end.as_nanos()
+            {
+                self.begin_event(event_ns);
+                let (_, (member, member_event)) = self.queue.pop().expect("the queue has a next event");
                 self.dispatch(member, member_event);
+            } else {
+                break;
             }
         }
         self.now = end;
+    }
+
+    /// Advances the clock to the time of an event or a timer, and counts it.
+    fn begin_event(&mut self, at_ns: u64) {
+        self.now = Instant::from_nanos(at_ns);
+        self.events += 1;
     }
 
     /// Runs for some time.
@@ -507,6 +536,7 @@ impl World {
                 swim.handle(now, Input::Datagram { from, via, bytes });
             }
             MemberEvent::Asked { requester, call, mut input } => {
+                // The member gets an ID of its own for the request, because the IDs of different requesters collide.
                 let own = CallId(slot.next_call);
                 slot.next_call += 1;
                 slot.incoming_calls.insert(own, RemoteCall { requester, call });
@@ -567,12 +597,14 @@ impl World {
             }
             Output::Resolve(name) => {
                 let listed = self.slots[member].names.get(&name).cloned();
+                // A name without a record resolves only if it is an address.
                 let addresses = listed.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
                 let at = self.now + self.latency();
                 let input = Box::new(Input::Resolved { name, addresses });
                 self.push(at, member, MemberEvent::Input(input));
             }
             Output::Event(event) => {
+                // The low byte marks a reported event in the trace.
                 self.mix(to_u64(member) << 8 ^ 0xee);
                 if NARRATES.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));

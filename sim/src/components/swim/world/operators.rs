@@ -1,4 +1,4 @@
-//! Actions of operators: swapped addresses, clocks that are set back, cloned machines, DNS records.
+//! Actions of operators: swapped addresses, clocks that are set back, cloned hosts, DNS records.
 
 use core::net::SocketAddr;
 
@@ -41,14 +41,14 @@ impl World {
         self.slots[member].names.insert(name.clone(), addresses);
     }
 
-    /// Starts a copy of the machine of a stopped member at its own address, and returns its slot. When the original
+    /// Starts a copy of the host of a stopped member at its own address, and returns its slot. When the original
     /// member restarts, both have the same ID and the same boot number.
     pub fn start_clone(&mut self, member: usize) -> usize {
         let copy = self.add_slot();
         self.slots[copy].id = self.slots[member].id;
         self.slots[copy].boot = self.slots[member].boot;
         self.clones.push(copy);
-        self.start(copy, false);
+        self.start(copy);
         copy
     }
 

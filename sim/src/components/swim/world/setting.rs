@@ -16,7 +16,7 @@ pub struct Setting {
     pub timing: Timing,
     /// Safeguards of the members.
     pub caution: Caution,
-    /// Minimum and maximum latency of a datagram.
+    /// Range of the latency of a datagram: its minimum, and its exclusive upper bound.
     pub latency: (Duration, Duration),
     /// Datagrams per million that are lost.
     pub loss_ppm: u64,

@@ -7,6 +7,7 @@
 
 /// Position of a member that has no timer.
 const NO_POSITION: usize = usize::MAX;
+/// Number of children of a node in the heap.
 const BRANCHES: usize = 4;
 
 #[derive(Clone, Copy)]
@@ -31,7 +32,13 @@ impl Timers {
 
     /// Returns the time of a member's timer.
     pub(super) fn of(&self, member: usize) -> Option<u64> {
-        self.heap.get(*self.positions.get(member)?).map(|timer| timer.at)
+        self.position_of(member).map(|position| self.heap[position].at)
+    }
+
+    /// Returns the position of a member's timer in the heap, if it has a timer.
+    fn position_of(&self, member: usize) -> Option<usize> {
+        let position = *self.positions.get(member)?;
+        (position != NO_POSITION).then_some(position)
     }
 
     /// Sets or resets the timer of a member.
@@ -49,10 +56,7 @@ impl Timers {
 
     /// Removes the timer of a member.
     pub(super) fn clear(&mut self, member: usize) {
-        let Some(position) = self.positions.get(member).copied().filter(|position| *position != NO_POSITION)
-        else {
-            return;
-        };
+        let Some(position) = self.position_of(member) else { return };
         self.positions[member] = NO_POSITION;
         self.heap.swap_remove(position);
         if position < self.heap.len() {
