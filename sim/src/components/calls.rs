@@ -28,6 +28,8 @@ use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
 const STEPS: u64 = 400;
+/// Number of addresses that the client starts with.
+const KNOWN_NODES: u64 = 3;
 const TIMEOUT_MILLIS_MAX: u64 = 3000;
 /// Upper bound of the long timeouts, which outlast two silent attempts.
 const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
@@ -46,7 +48,7 @@ marks! {
     Ignored "a late or duplicated outcome was ignored",
 }
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut world = World {
@@ -54,7 +56,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         narrates,
         marks: Counts::default(),
         now: Instant::ORIGIN,
-        client: ClientMachine::new(Nodes::new((0..3).map(address).collect()), Seed::new(seed)),
+        client: ClientMachine::new(Nodes::new((0..KNOWN_NODES).map(address).collect()), Seed::new(seed)),
         session: LogIndex::new(1),
         lifetimes: SortedMap::new(),
         pending: SortedMap::new(),
@@ -76,7 +78,7 @@ struct World {
     lifetimes: SortedMap<LogIndex, Duration>,
     pending: SortedMap<u64, Pending>,
     in_flight: Vec<Attempt>,
-    /// The request that has each number of each session.
+    /// The ID of the request that has used each sequence number of each session.
     number_owners: SortedMap<(LogIndex, u64), u64>,
 }
 
@@ -85,12 +87,14 @@ enum Kind {
     Query,
     /// Opens a session with this lifetime.
     Open(Duration),
+    /// A command outside a session.
     Command,
     InSession,
     /// The renewal or the end of a session.
     Lease,
 }
 
+/// The model of a request that has not completed.
 struct Pending {
     kind: Kind,
     until: Instant,
@@ -98,7 +102,7 @@ struct Pending {
     awaited_attempt: Option<u64>,
     /// Time at which that attempt counts as silent.
     silent_at: Option<Instant>,
-    /// Numbers of the attempts that were silent. A success of theirs still counts.
+    /// Numbers of the attempts that were silent. A late success still completes the request.
     silent_attempts: Vec<u64>,
     /// Time by which another attempt must follow a silent one.
     retry_deadline: Option<Instant>,
@@ -118,16 +122,20 @@ struct Attempt {
     kind: Kind,
 }
 
+impl Pending {
+    /// Returns whether the client still acts on the outcome of this attempt.
+    fn accepts_outcome_of(&self, attempt: u64, is_final: bool) -> bool {
+        let completes_late = is_final && self.silent_attempts.contains(&attempt);
+        self.awaited_attempt == Some(attempt) || completes_late
+    }
+}
+
 impl World {
     fn run(&mut self) {
         for id in 0..STEPS {
             match self.rng.below(40) {
                 0..10 => self.start_request(id),
-                10 => {
-                    let id = id.saturating_sub(self.rng.below(10));
-                    self.pending.remove(&id);
-                    self.handle(ClientInput::Cancel { id });
-                }
+                10 => self.cancel_recent_request(id),
                 11..32 if !self.in_flight.is_empty() => self.complete_attempt(),
                 _ => {
                     let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
@@ -138,6 +146,12 @@ impl World {
         }
         self.advance_millis(LONG_TIMEOUT_MILLIS_MAX);
         assert_eq!(self.client.deadline(), None, "a timer outlasts its request");
+    }
+
+    fn cancel_recent_request(&mut self, newest_id: u64) {
+        let id = newest_id.saturating_sub(self.rng.below(10));
+        self.pending.remove(&id);
+        self.handle(ClientInput::Cancel { id });
     }
 
     fn start_request(&mut self, id: u64) {
@@ -155,6 +169,7 @@ impl World {
                 let lifetime = Duration::from_millis(self.rng.between(1, 2000));
                 (Kind::Open(lifetime), single_request(Request::Propose(Proposal::Open { lifetime })))
             }
+            // An empty command only renews the session.
             7..9 => (Kind::Lease, execute(Bytes::new())),
             9 => (Kind::Lease, ClientInput::End { id, session, until }),
             10 if self.rng.chance(1, 20) => (Kind::InSession, execute(vec![0; TOO_LARGE].into())),
@@ -189,8 +204,7 @@ impl World {
         }
         let is_final = !matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown));
         if let Some(pending) = self.pending.get_mut(&id)
-            && (pending.awaited_attempt == Some(attempt)
-                || is_final && pending.silent_attempts.contains(&attempt))
+            && pending.accepts_outcome_of(attempt, is_final)
         {
             self.marks.add(Mark::Late, u64::from(pending.awaited_attempt != Some(attempt)));
             if is_final {
@@ -221,7 +235,7 @@ impl World {
 
     fn random_outcome(&mut self, kind: Kind) -> Result<Reply, Failure> {
         // The client does not know the last of these addresses.
-        let other = address(self.rng.below(4));
+        let other = address(self.rng.below(KNOWN_NODES + 1));
         Ok(match self.rng.below(22) {
             0 => return Err(Failure::NotSent(format!("{other} is unreachable"))),
             1 => return Err(Failure::Refused("unknown issuer".to_owned())),
@@ -250,13 +264,14 @@ impl World {
 
     fn advance_millis(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
-        let overdue =
-            self.pending.iter().filter(|(_, it)| it.retry_deadline.is_some_and(|by| by <= self.now));
-        let overdue = Vec::from_iter(overdue.map(|(id, _)| *id));
+        let is_overdue =
+            |pending: &Pending| pending.retry_deadline.is_some_and(|deadline| deadline <= self.now);
+        let overdue_ids: Vec<u64> =
+            self.pending.iter().filter(|(_, pending)| is_overdue(pending)).map(|(id, _)| *id).collect();
         self.record_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain();
-        for id in overdue {
+        for id in overdue_ids {
             let is_repeated = self.pending.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
             assert!(is_repeated, "request {id} stays at a silent node");
             self.marks.add(Mark::Silent, 1);
@@ -278,8 +293,9 @@ impl World {
         }
     }
 
-    /// Returns how long the first attempt of a request may be silent, unless the request waits until its deadline.
+    /// Returns how long the first attempt of a request may be silent, or `None` if it waits until its deadline.
     fn silence_timeout_of(&self, request: &Request) -> Option<Duration> {
+        // Number 0 marks a renewal, which must succeed well within the lifetime.
         if let Request::Propose(Proposal::Once { ticket: Ticket { session, number: 0, .. }, .. }) = request {
             return self.lifetimes.get(session).map(|lifetime| SILENCE_TIMEOUT.min(*lifetime / 4));
         }
@@ -306,7 +322,8 @@ impl World {
     fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
         let silence = self.silence_timeout_of(request);
         let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
-        pending.silent_at = silence.map(|first| self.now + first * (1 << pending.silent_attempts.len()));
+        // The timeout doubles with each silent attempt.
+        pending.silent_at = silence.map(|timeout| self.now + timeout * (1 << pending.silent_attempts.len()));
         assert_eq!(pending.awaited_attempt, None, "request {id} has two attempts in flight");
         pending.awaited_attempt = Some(attempt);
         assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");

@@ -27,6 +27,7 @@ use crate::kit::runtime::event_queue::Queue;
 
 /// Maximum number of inputs in one turn, as in the production driver.
 const INPUTS_PER_TURN: u32 = 1024;
+const WALL_CLOCK_START: WallSeconds = WallSeconds(1_800_000_000);
 
 /// Something that a process has to do.
 pub(super) enum Work {
@@ -41,7 +42,7 @@ pub(super) struct Process<M> {
     /// Time until which it works or is paused.
     pub(super) busy_until: Instant,
     /// Distinguishes it from the earlier processes of its host.
-    number: u64,
+    incarnation: u64,
     queue: Queue<Work>,
     /// Its requests without a reply.
     pub(super) pending: BTreeSet<RequestId>,
@@ -100,7 +101,7 @@ pub(super) trait Driver {
 
     /// Lets a process do the work that is due.
     fn run_turn(&mut self, host: Self::Host) {
-        let number = self.processes().process_mut(host).number;
+        let incarnation = self.processes().process_mut(host).incarnation;
         let mut inputs = 0;
         while inputs < INPUTS_PER_TURN
             && let Some(work) = self.processes().take_due(host)
@@ -110,8 +111,8 @@ pub(super) trait Driver {
                 Work::Task(task) => self.run_task(host, task),
                 Work::Job(job) => self.run_job(host, job),
             };
-            // A world may let time pass during a job.
-            if self.processes().running.get(&host).is_none_or(|process| process.number != number) {
+            // A world may let time pass during a job, so the process may have ended or restarted.
+            if self.processes().running.get(&host).is_none_or(|process| process.incarnation != incarnation) {
                 return;
             }
             self.processes().handle(host, input);
@@ -128,18 +129,30 @@ pub(super) trait Driver {
         let end = self.processes().now + timeout;
         while !condition(self) {
             let processes = self.processes();
-            let Some((at, host)) = processes.next_turn().filter(|(at, _)| *at <= end) else {
+            if let Some((turn_at, host)) = processes.next_turn()
+                && turn_at <= end
+            {
+                processes.now = processes.now.max(turn_at);
+                self.run_turn(host);
+            } else {
                 processes.now = processes.now.max(end);
                 return false;
-            };
-            processes.now = processes.now.max(at);
-            self.run_turn(host);
+            }
         }
         true
     }
 
     fn run_for(&mut self, time: Duration) {
         self.run_until(time, |_| false);
+    }
+}
+
+impl<M: StateMachine> Process<M> {
+    /// Returns when queued work or a timer is due and the process is free, or `None` if it has neither.
+    fn next_turn_at(&self) -> Option<Instant> {
+        let work_at = self.queue.next_at().map(Instant::from_nanos);
+        let due_at = [work_at, self.machine.deadline()].into_iter().flatten().min()?;
+        Some(due_at.max(self.busy_until))
     }
 }
 
@@ -153,13 +166,13 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         }
     }
 
-    /// Starts a process. What was due for an earlier one of the host is lost.
+    /// Starts a process. The queued work of the host's previous process is lost.
     pub(super) fn start(&mut self, host: H, machine: NodeMachine<M>) {
         self.starts += 1;
         let process = Process {
             machine,
             busy_until: self.now,
-            number: self.starts,
+            incarnation: self.starts,
             queue: Queue::default(),
             pending: BTreeSet::new(),
         };
@@ -185,10 +198,10 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     pub(super) fn wall(&self) -> WallSeconds {
-        WallSeconds(1_800_000_000).plus(self.now.saturating_since(Instant::ORIGIN))
+        WALL_CLOCK_START.plus(self.now.saturating_since(Instant::ORIGIN))
     }
 
-    /// Returns the input for a new request. Its ID is then the last one.
+    /// Registers a new request, and returns its input. Its ID is left in `last_request_id`.
     pub(super) fn request(&mut self, host: H, from: impl Into<Sender>, request: Request) -> NodeInput {
         self.last_request = self.last_request.next();
         if let Some(process) = self.running.get_mut(&host) {
@@ -217,18 +230,14 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         if queue.next_at()? <= now { queue.pop().map(|(_, work)| work) } else { None }
     }
 
+    /// Returns the time and the host of the earliest turn.
     fn next_turn(&self) -> Option<(Instant, H)> {
-        let next = |(host, process): (&H, &Process<M>)| {
-            let queued = process.queue.next_at().map(Instant::from_nanos);
-            let due = queued.into_iter().chain(process.machine.deadline()).min()?;
-            Some((due.max(process.busy_until), *host))
-        };
-        self.running.iter().filter_map(next).min()
+        self.running.iter().filter_map(|(host, process)| Some((process.next_turn_at()?, *host))).min()
     }
 }
 
 impl<M: StateMachine> Processes<NodeId, M> {
-    /// Connects the new process of one of the three nodes. Its peers learn that the earlier one is gone.
+    /// Connects the new process of one of the three nodes. Its peers learn that the previous process is gone.
     pub(super) fn connect(&mut self, node: NodeId) {
         for peer in peers(node) {
             self.schedule(node, Duration::ZERO, Work::Input(link_to(peer)));

@@ -29,7 +29,11 @@ pub(super) const HAS_SEEN: u8 = 2;
 
 #[derive(Clone, Copy, Serialize)]
 pub(super) enum ExportRequest {
-    Begin { includes: LogIndex },
+    /// Opens an export of a state that includes at least this log index.
+    Begin {
+        includes: LogIndex,
+    },
+    /// Requests the fragment with this number.
     Read(u64),
     End,
 }
@@ -46,11 +50,13 @@ pub(super) enum ExportResult {
 impl ExportResult {
     pub(super) fn decode(answer: &[u8]) -> ExportResult {
         let decoded = codec::decode_prefix::<([u8; 3], u64, ExportResult)>(&answer[PREFIX.len()..]);
-        let ((_header, _key, result), _) = decoded.expect("the export of a state in memory does not fail");
+        let ((_header, _key, result), _rest) =
+            decoded.expect("the export of a state in memory does not fail");
         result
     }
 }
 
+/// Returns the request that asks a node whether it has seen this name or certificate.
 pub(super) fn has_seen(subject: &Revocation) -> Request {
     request(ACCESS, &(HAS_SEEN, subject))
 }

@@ -54,9 +54,9 @@ struct State {
     delay: Duration,
     /// Longest time for which a packet waits.
     queue_delay_max: Duration,
-    /// For each direction of the link, the time until which it is busy.
+    /// Time until which the link is busy toward the near network, and toward the far one.
     busy_until: [Instant; 2],
-    /// Bytes that were sent to the link.
+    /// Bytes that were sent to the link, including dropped ones.
     sent: SortedMap<Flow, u64>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
     datagrams: u64,
@@ -86,11 +86,13 @@ struct Datagram {
 struct Socket {
     wire: Wire,
     address: SocketAddr,
+    /// The address that the socket reports as its own, which may be a wildcard.
     bound: SocketAddr,
+    /// Wakes the receiver when the next datagram arrives.
     timer: Mutex<Pin<Box<Sleep>>>,
 }
 
-/// Returns whether an address is in the far network.
+/// Returns whether an address is in the far network, whose third octet is 1.
 fn is_far(address: SocketAddr) -> bool {
     matches!(address.ip(), IpAddr::V4(ip) if ip.octets()[2] == 1)
 }
@@ -138,7 +140,7 @@ impl Wire {
         lock(&self.0).sent.iter().filter(|(flow, _)| flow.to_far == to_far).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Returns the part of those bytes that belongs to one near host.
+    /// Like [`Wire::sent_bytes`], but only for the traffic from or to one host of the near network.
     pub(super) fn sent_of(&self, to_far: bool, near: IpAddr) -> u64 {
         lock(&self.0).sent.get(&Flow { to_far, near_host: near }).copied().unwrap_or_default()
     }
@@ -173,9 +175,11 @@ impl State {
     /// Returns when a packet arrives on the other side, unless it is dropped.
     fn transmit(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
         let now = Instant::now();
+        // At 1 Mbit/s, a byte takes 8,000 ns.
         let time_of = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits);
         let busy_until = &mut self.busy_until[usize::from(to_far)];
-        if bytes > MTU_BYTES || *busy_until > now + time_of(QUEUE_BYTES) + self.queue_delay_max {
+        let is_queue_full = *busy_until > now + time_of(QUEUE_BYTES) + self.queue_delay_max;
+        if bytes > MTU_BYTES || is_queue_full {
             return None;
         }
         *busy_until = now.max(*busy_until) + time_of(bytes);

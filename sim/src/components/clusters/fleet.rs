@@ -33,6 +33,7 @@ pub(super) struct Fleet {
     pub(super) processes: Processes<u64, Journal>,
     /// The links of each process.
     pub(super) links: SortedMap<u64, SortedMap<PeerName, Link>>,
+    /// The host to which each name resolves.
     pub(super) dns: SortedMap<PeerName, u64>,
     /// The hosts on one side of a network partition.
     pub(super) isolated: BTreeSet<u64>,
@@ -44,6 +45,7 @@ pub(super) struct Fleet {
     sends_lineage_in_streams: bool,
     /// The lineage that each process names in its streams.
     stream_lineages: SortedMap<u64, Lineage>,
+    /// Each command is the next byte, so that no command is proposed twice.
     last_command: u8,
     /// The host that is sampled more often than the others.
     favorite: u64,
@@ -88,6 +90,7 @@ impl Fleet {
     /// Draws the ID of an installed node, or sometimes any low one.
     pub(super) fn random_node(&mut self) -> NodeId {
         let mut nodes: Vec<NodeId> = self.hosts.values().map(|host| host.config.id).collect();
+        // The node on the favorite host counts twice.
         nodes.extend(self.hosts.get(&self.favorite).map(|host| host.config.id));
         nodes.extend(NodeId::new(self.rng.between(1, 12)));
         self.pick(&nodes)
@@ -95,6 +98,10 @@ impl Fleet {
 
     pub(super) fn node(&self, host: u64) -> &NodeMachine<Journal> {
         self.processes.node(host)
+    }
+
+    pub(super) fn is_running(&self, host: u64) -> bool {
+        self.links.contains_key(&host)
     }
 
     pub(super) fn running(&self) -> Vec<u64> {
@@ -220,8 +227,14 @@ impl Fleet {
     }
 
     fn update_links(&mut self, host: u64) {
-        let changes = self.links[&host].iter().filter_map(|(name, link)| self.link_change(host, name, *link));
-        for (name, link) in Vec::from_iter(changes) {
+        let mut changes = Vec::new();
+        for (name, link) in &self.links[&host] {
+            let next_link = self.next_link_state(host, name, *link);
+            if next_link != *link {
+                changes.push((name.clone(), next_link));
+            }
+        }
+        for (name, link) in changes {
             let state = match link {
                 Link::Up(peer) => LinkState::Up { node: self.hosts[&peer].config.id },
                 Link::Dialing | Link::Down => LinkState::Down { reason: "no answer".to_owned() },
@@ -236,14 +249,12 @@ impl Fleet {
         self.drain(host);
     }
 
-    /// Returns the next state of a link if it changes. A connection outlasts the DNS record that it was made with.
-    fn link_change(&self, host: u64, name: &PeerName, link: Link) -> Option<(PeerName, Link)> {
+    /// Returns the next state of a link. A connection outlasts the DNS record that it was made with.
+    fn next_link_state(&self, host: u64, name: &PeerName, link: Link) -> Link {
         let peer = if let Link::Up(peer) = link { Some(peer) } else { self.dns.get(name).copied() };
-        let is_reached = |peer: &u64| {
-            self.links.contains_key(peer) && self.isolated.contains(peer) == self.isolated.contains(&host)
-        };
-        let next = peer.filter(is_reached).map_or(Link::Down, Link::Up);
-        (next != link).then(|| (name.clone(), next))
+        let Some(peer) = peer else { return Link::Down };
+        let is_on_same_side = self.isolated.contains(&peer) == self.isolated.contains(&host);
+        if self.is_running(peer) && is_on_same_side { Link::Up(peer) } else { Link::Down }
     }
 
     /// Sends a message over the first link that fits, whichever cluster that leads to.
@@ -267,6 +278,7 @@ impl Fleet {
         self.processes.schedule(peer, TICK, Work::Input(input));
     }
 
+    /// Returns the input that tells the node on `host` the lineage of the sender of its next message.
     fn lineage_input(&self, host: u64, lineage: Option<Lineage>) -> NodeInput {
         let node = self.node(host).id();
         Input::peer_lineage(node, lineage).into()
@@ -287,8 +299,8 @@ impl Fleet {
     fn resolve(&mut self, host: u64, name: PeerName) {
         let all = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
         let parsed = all.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));
-        let possible =
-            parsed.filter(|candidate| name.as_str().starts_with("host") || !candidate.ip().is_loopback());
+        let is_host_name = name.as_str().starts_with("host");
+        let possible = parsed.filter(|candidate| is_host_name || !candidate.ip().is_loopback());
         let mut addresses = Vec::new();
         for address in possible {
             if self.rng.chance(1, 3) {
@@ -320,8 +332,12 @@ impl Driver for Fleet {
     fn handle_output(&mut self, host: u64, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => self.send(host, &to, &message),
-            NodeOutput::Dial(name) => _ = self.links.entry(host).or_default().insert(name, Link::Dialing),
-            NodeOutput::HangUp(name) => _ = self.links.entry(host).or_default().remove(&name),
+            NodeOutput::Dial(name) => {
+                self.links.entry(host).or_default().insert(name, Link::Dialing);
+            }
+            NodeOutput::HangUp(name) => {
+                self.links.entry(host).or_default().remove(&name);
+            }
             NodeOutput::Store(task) => self.processes.schedule(host, TICK, Work::Task(task)),
             NodeOutput::Job(job) => self.processes.schedule(host, TICK, Work::Job(job)),
             NodeOutput::Gossip(swim::Output::Resolve(name)) => self.resolve(host, name),

@@ -28,6 +28,8 @@ pub(super) fn heal(fleet: &mut Fleet) {
 }
 
 /// Each leader commits a command or yields. Of two connected clusters with different initial voters, at most one commits.
+///
+/// Returns the violation, if there is one.
 fn check_leaders(fleet: &mut Fleet) -> Option<String> {
     let proposals: Vec<_> =
         fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
@@ -36,6 +38,7 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
     for (host, id) in proposals {
         let Some(process) = fleet.processes.running.get(&host) else { continue };
         let version = process.machine.cluster_state().rules().map_or(1, |rules| rules.version);
+        let supports_version = fleet.hosts[&host].binary.rules.versions().contains(&version);
         match fleet.replies.get(&id) {
             Some(Reply::Done { .. }) => {
                 fleet.history.marks.add(Mark::Served, 1);
@@ -44,7 +47,7 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
             Some(Reply::Rejected(Rejection::YoungerCluster { .. })) => {
                 fleet.history.marks.add(Mark::Yielded, 1)
             }
-            _ if !fleet.hosts[&host].binary.rules.versions().contains(&version) => {}
+            _ if !supports_version => {}
             reply => return Some(format!("the leader on host {host} replies {reply:?}")),
         }
     }
@@ -78,13 +81,18 @@ fn accepts_peer(fleet: &Fleet, host: u64, peer: u64) -> bool {
 }
 
 /// Each request has its reply, and a connected quorum that agrees on its members has a leader.
+///
+/// Returns the violation, if there is one.
 fn check_members(fleet: &Fleet) -> Option<String> {
     for (host, process) in &fleet.processes.running {
         if let Some(id) = process.pending.first() {
             return Some(format!("host {host} does not reply to {id:?}"));
         }
         let node = &process.machine;
-        let Some(members) = node.membership().filter(|members| members.is_voter(node.id())) else { continue };
+        let Some(members) = node.membership() else { continue };
+        if !members.is_voter(node.id()) {
+            continue;
+        }
         let agrees = |peer: &u64| {
             let other = fleet.node(*peer);
             let is_same_cluster = other.lineage() == node.lineage()
@@ -96,8 +104,8 @@ fn check_members(fleet: &Fleet) -> Option<String> {
         };
         let voters: BTreeSet<_> =
             fleet.running().into_iter().filter(agrees).map(|peer| fleet.node(peer).id()).collect();
-        if members.is_quorum(&voters) && node.standing().is_some_and(|soft_state| soft_state.leader.is_none())
-        {
+        let is_leaderless = node.standing().is_some_and(|soft_state| soft_state.leader.is_none());
+        if members.is_quorum(&voters) && is_leaderless {
             return Some(format!("host {host} has a quorum, but no leader: {:?}", node.status().peers));
         }
     }
@@ -112,12 +120,15 @@ fn follows_other_machine(fleet: &Fleet, host: u64, peer: u64) -> bool {
     leaders.any(|leader| !fleet.hosts[&host].binary.is_same_machine(&fleet.hosts[&leader].binary))
 }
 
+/// Returns whether a node's directory lists the peer, and no other node, at the peer's address.
 fn knows_address(fleet: &Fleet, host: u64, peer: u64) -> bool {
-    let listed = fleet.node(host).cluster_state().directory().iter();
-    listed
+    let directory = fleet.node(host).cluster_state().directory();
+    let nodes_at_address: Vec<_> = directory
+        .iter()
         .filter(|(_, record)| record.address == address(peer))
         .map(|(node, _)| node)
-        .eq([fleet.node(peer).id()])
+        .collect();
+    nodes_at_address == [fleet.node(peer).id()]
 }
 
 fn initial_voters(fleet: &Fleet, host: u64) -> Option<VoterSet> {

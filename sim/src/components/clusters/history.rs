@@ -19,10 +19,10 @@ pub(super) struct History {
     pub(super) lineages: Vec<Lineage>,
     /// Nodes that have reached themselves at their own addresses.
     pub(super) self_verified: BTreeSet<NodeId>,
-    /// Each node with the voters to which it has durably pledged.
+    /// Each node with the initial voters to which it has durably agreed.
     pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
     removed: BTreeSet<NodeId>,
-    /// The command that was applied before each command.
+    /// The command that was applied before each command, or `None` for the first of a log.
     predecessors: SortedMap<u8, Option<u8>>,
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Host {
     pub(super) expected_lineage: Option<Lineage>,
 }
 
-/// The command that begins a generation.
+/// The operator's command that begins a new generation of a cluster: `recover` from a disk, or `restore` from a backup.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Succession {
     Recover,

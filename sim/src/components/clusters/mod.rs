@@ -36,7 +36,7 @@ use crate::kit::runtime::panics::caught;
 /// Silence after which a joining node replaces a member.
 const REPLACEMENT_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_MILLIS)]).enter();

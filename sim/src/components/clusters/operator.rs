@@ -29,12 +29,18 @@ const LEADERLESS_STEPS_MAX: usize = 6;
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Request,
+    /// Sends a request about join tokens.
     Enroll,
+    /// Sends messages of nodes that run on no host.
     Strangers,
     Join,
+    /// Starts another cluster with one voter.
     Found,
+    /// Begins or heals a network partition.
     Isolate,
+    /// Points a host's DNS record at a random host.
     Misdirect,
+    /// Pauses all processes.
     Pause,
     Kill,
     Leave,
@@ -45,7 +51,9 @@ enum Action {
 #[derive(Clone, Copy, Debug)]
 enum Edit {
     Nothing,
+    /// The configured peers change.
     Peers,
+    /// A binary with another state machine or other versions is installed.
     Binary,
     Wipe,
     Damage,
@@ -77,7 +85,7 @@ struct Operator<'a> {
     fleet: &'a mut Fleet,
     /// What the operator means to install on each host.
     template: Host,
-    /// Percentage of the settings that differ from it.
+    /// Percentage of the settings that differ from the template.
     mistake_percent: u64,
     used_ids: BTreeSet<NodeId>,
     tokens: Tokens,
@@ -102,7 +110,8 @@ pub(super) fn operate(fleet: &mut Fleet) {
         operator.fleet.dns.insert(address(1), target);
     }
     operator.bootstrap(1, initial_voters);
-    for host in initial_voters + 1..=initial_voters + operator.fleet.rng.below(3) {
+    let joiner_count = operator.fleet.rng.below(3);
+    for host in initial_voters + 1..=initial_voters + joiner_count {
         operator.set_up(host, operator.next_id(), [address(1)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
@@ -147,12 +156,12 @@ impl Operator<'_> {
             return self.restart(host, Edit::Nothing);
         }
         let contact = fleet.pick(&contacts);
-        let spare = (1..=HOSTS).find(|host| !fleet.links.contains_key(host));
+        let spare = (1..=HOSTS).find(|host| !fleet.is_running(*host));
         if fleet.rng.chance(1, 3) {
             fleet.propose(contact);
         }
-        // That input may have ended its graceful shutdown.
-        if !fleet.links.contains_key(&contact) {
+        // The proposal may have let the contact finish a graceful shutdown.
+        if !fleet.is_running(contact) {
             return;
         }
         fleet.narrate(host, format_args!("{action:?}"));
@@ -189,6 +198,7 @@ impl Operator<'_> {
         node_id(self.used_ids.last().map_or(1, |last| last.value() + 1))
     }
 
+    /// Installs the initial voters of a cluster on a range of hosts.
     fn bootstrap(&mut self, first: u64, last: u64) {
         for host in first..=last {
             self.set_up(
@@ -268,7 +278,8 @@ impl Operator<'_> {
             Edit::Recover | Edit::Restore if has_lineage => {
                 let succession =
                     if matches!(edit, Edit::Recover) { Succession::Recover } else { Succession::Restore };
-                fleet.begin_generation(&mut edited, succession, false);
+                let is_independent = false;
+                fleet.begin_generation(&mut edited, succession, is_independent);
                 if fleet.rng.chance(1, 2) {
                     fleet.isolated = [host].into();
                 }
@@ -311,8 +322,8 @@ fn random_template(fleet: &mut Fleet) -> Host {
 }
 
 fn random_rules(fleet: &mut Fleet) -> Rules {
-    match fleet.pick(&["", "other", "journal", "journal", "journal"]) {
-        "" => Rules::default(),
-        name => Rules::new(name, fleet.pick(&[1..=1, 1..=2, 1..=3, 2..=3])),
+    match fleet.pick(&[None, Some("other"), Some("journal"), Some("journal"), Some("journal")]) {
+        None => Rules::default(),
+        Some(name) => Rules::new(name, fleet.pick(&[1..=1, 1..=2, 1..=3, 2..=3])),
     }
 }

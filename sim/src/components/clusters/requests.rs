@@ -56,28 +56,31 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
             let from = fleet.node(host).metadata().feature_level();
             Command::SetFeatureLevel { from, to: from + 1 }
         }
-        _ => {
-            let mut nodes: Vec<NodeId> = fleet
-                .node(host)
-                .metadata()
-                .nodes()
-                .filter(|(_, record)| record.state == NodeState::Active)
-                .map(|(node, _)| node)
-                .collect();
-            nodes.retain(|_| fleet.rng.chance(3, 4));
-            let replicas = nodes.len().try_into().expect("a few");
-            let name = format!("topic{}", fleet.rng.below(3));
-            let spec = TopicSpec {
-                name,
-                replicas,
-                min_in_sync: 1,
-                recovery: Recovery::Manual,
-                retention: Retention::default(),
-            };
-            Command::CreateTopic { spec, assignments: vec![nodes] }
-        }
+        _ => random_topic(fleet, host),
     };
     Request::Propose(Proposal::Metadata(Box::new(command)))
+}
+
+/// Draws a command that creates a topic with one partition on most of the active nodes.
+fn random_topic(fleet: &mut Fleet, host: u64) -> Command {
+    let mut nodes: Vec<NodeId> = fleet
+        .node(host)
+        .metadata()
+        .nodes()
+        .filter(|(_, record)| record.state == NodeState::Active)
+        .map(|(node, _)| node)
+        .collect();
+    nodes.retain(|_| fleet.rng.chance(3, 4));
+    let replicas = nodes.len().try_into().expect("a fleet has few nodes");
+    let name = format!("topic{}", fleet.rng.below(3));
+    let spec = TopicSpec {
+        name,
+        replicas,
+        min_in_sync: 1,
+        recovery: Recovery::Manual,
+        retention: Retention::default(),
+    };
+    Command::CreateTopic { spec, assignments: vec![nodes] }
 }
 
 fn random_step(fleet: &mut Fleet) -> Step {
@@ -96,12 +99,12 @@ fn random_step(fleet: &mut Fleet) -> Step {
 fn is_invalid(fleet: &Fleet, host: u64, from: Caller, request: &Request) -> bool {
     let Some(members) = fleet.node(host).membership() else { return true };
     if let Request::ChangeMembers(steps) = request {
-        let is_invalid = |step: &Step| match *step {
+        let is_invalid_step = |step: &Step| match *step {
             Step::Remove(node) => from != Caller::Operator && from != Caller::Node(node),
             Step::Promote(node) | Step::Demote(node) => from != Caller::Operator || !members.contains(node),
             Step::AddLearner(_) | Step::Suspend(_) => true,
         };
-        steps.iter().any(is_invalid)
+        steps.iter().any(is_invalid_step)
     } else if let Request::AddMember { node, .. } = request {
         let is_used = members.contains(*node) || members.removed().contains(node);
         from != Caller::Operator || is_used || is_revoked(fleet, host, *node)

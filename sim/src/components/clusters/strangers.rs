@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_cluster::directory::Listing;
 use rivven_cluster::formation::{self, FormationState, Refusal, VoterSet};
 use rivven_cluster::id::{BootId, LogIndex, NodeId, Token};
-use rivven_cluster::node::{CallId, Life, Message, Notice, Reply};
+use rivven_cluster::node::{CallId, Life, Lineage, Message, Notice, Reply};
 use rivven_cluster::raft::{self, Body, Entry, Position};
 use rivven_cluster::session::ClusterTime;
 use rivven_cluster::wire::codec;
@@ -18,10 +18,13 @@ use crate::cluster::world::identities::node_id;
 
 /// The first ID that no host gets.
 const STRANGER: u64 = 1000;
-/// More nodes than a node remembers.
+/// Number of senders in a flood, which is more than a node remembers.
 const FLOOD_SENDERS: u64 = 66;
-/// The temporary peers, and the addresses of the hosts.
+/// Maximum number of links of a node: one for each temporary peer, and one for each host.
 const LINKS_MAX: usize = 32 + 6;
+
+/// A lineage that no cluster of the fleet has.
+const UNRELATED_LINEAGE: &str = "00000000beef.0.0";
 
 // The tags of the private messages.
 const CONTROL: u32 = 6;
@@ -31,12 +34,19 @@ const SUPERSEDED: u32 = 66;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
+    /// The hello of a node with other initial voters.
     Founders,
+    /// The hello of a node with another lineage.
     Lineage,
+    /// A Raft heartbeat of a later term.
     Heartbeat,
+    /// A member record, from a node that claims to be a member.
     Announcement,
+    /// A notice that an older cluster of the same name exists.
     Verdict,
+    /// A notice that a lineage has superseded the recipient's, although it is no later generation.
     Superseded,
+    /// A notice that the recipient was removed, from a node that is no other member.
     Dismissal,
 }
 
@@ -59,6 +69,7 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
         Kind::Lineage if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
         Kind::Founders | Kind::Lineage | Kind::Heartbeat | Kind::Announcement => {
             let count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDERS]);
+            // The first sender repeats its message at the end.
             (0..count).chain([0]).map(|number| node_id(STRANGER + number)).collect()
         }
         Kind::Verdict | Kind::Superseded => vec![fleet.random_node()],
@@ -114,7 +125,7 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Opt
     let dialed = address(host);
     let address = address(from.value());
     let mut lineages = fleet.history.lineages.clone();
-    lineages.push("00000000beef.0.0".parse().expect("a valid lineage"));
+    lineages.push(UNRELATED_LINEAGE.parse().expect("a valid lineage"));
     Some(match kind {
         Kind::Founders => {
             let formed = FormationState::Formed(VoterSet::new([from].into())?);
@@ -143,16 +154,23 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Opt
         Kind::Heartbeat if !is_leader => return None,
         Kind::Heartbeat => {
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
-            let to = if fleet.rng.chance(1, 100) { from } else { to };
+            let is_misaddressed = fleet.rng.chance(1, 100);
+            let to = if is_misaddressed { from } else { to };
             Message::Raft(raft::Message { to, term: term?.next(), body })
         }
         Kind::Announcement => {
             let record = Listing { address, token: Token::default(), votes: true };
             Message::Announce { listing: record, life: Life::Member, proves: None }
         }
-        Kind::Verdict => extension(from, OLDER_CLUSTER, &(fleet.random_node(), fleet.rng.chance(1, 2))),
+        Kind::Verdict => {
+            let older_node = fleet.random_node();
+            let is_final = fleet.rng.chance(1, 2);
+            extension(from, OLDER_CLUSTER, &(older_node, is_final))
+        }
         Kind::Superseded => {
-            lineages.retain(|lineage| own.is_none_or(|own| *lineage == own || !lineage.continues(&own)));
+            let is_successor =
+                |lineage: &Lineage| own.is_some_and(|own| *lineage != own && lineage.continues(&own));
+            lineages.retain(|lineage| !is_successor(lineage));
             extension(from, SUPERSEDED, &fleet.pick(&lineages))
         }
         Kind::Dismissal => Message::Dismissed { node: to },

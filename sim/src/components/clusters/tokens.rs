@@ -30,6 +30,10 @@ const TOKEN: Key = {
     key
 };
 
+/// The ID by which an operator revokes [`TOKEN`].
+const TOKEN_ID: &str = "01000000";
+const INVALID_SIGNATURE: [u8; 64] = [7; 64];
+
 #[derive(Debug, Serialize)]
 enum Request {
     Change(Change),
@@ -37,6 +41,7 @@ enum Request {
     Tokens,
     Uncertified,
     Preview(JoiningNode),
+    /// An admission with the signature that proves possession of the token.
     AdmitProved(JoiningNode, Vec<u8>),
 }
 
@@ -49,6 +54,7 @@ enum Response {
     Admitted(NodeId),
     Tokens,
     Uncertified,
+    /// The member that the joining node would replace, if any.
     Preview(Option<NodeId>),
     NeedsProof,
 }
@@ -57,6 +63,7 @@ enum Response {
 pub(super) struct Tokens {
     /// Hosts that have confirmed the creation of the token.
     created_at: BTreeSet<u64>,
+    /// The host of the previous joining node.
     last_host: Option<u64>,
 }
 
@@ -100,18 +107,19 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
     let replaces = fleet.pick(&[None, Some(node), Some(node)]);
     let joiner = JoiningNode { token: TOKEN, key, address: address(host).to_string(), replaces };
     match fleet.rng.below(40) {
-        0 => Request::Change(Change::Revoke(fleet.pick(&["01000000", "unknown"]).to_owned())),
+        0 => Request::Change(Change::Revoke(fleet.pick(&[TOKEN_ID, "unknown"]).to_owned())),
         1 => Request::Change(Change::Admit(node, joiner)),
         2 | 3 => Request::Change(Change::Certify(node, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])])),
         4 => Request::Tokens,
         5..=7 => Request::Uncertified,
         8..=10 => Request::Admit(joiner),
-        11 | 12 => Request::AdmitProved(joiner, vec![7; 64]),
+        11 | 12 => Request::AdmitProved(joiner, INVALID_SIGNATURE.to_vec()),
         13..=22 => Request::Preview(joiner),
         _ => Request::AdmitProved(joiner, proof()),
     }
 }
 
+/// Returns the signature that [`TOKEN`] accepts for every statement.
 fn proof() -> Vec<u8> {
     [TOKEN, [0; 32]].concat()
 }

@@ -17,7 +17,7 @@ use rivven_cluster::time::WallSeconds;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::history::{Batches, read_all, read_logs};
+use super::history::{Batches, is_gap, read_all, read_logs};
 use super::marks::Mark;
 use super::run::Run;
 use crate::cluster::storage::folder::SimFolder;
@@ -25,6 +25,8 @@ use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::{below, pick};
 
 const HEADER_BYTES: usize = 12;
+/// Position of the format's number in the header.
+const FORMAT_OFFSET: usize = 8;
 const CHUNK_HEADER_BYTES: usize = 16;
 const WALL: WallSeconds = WallSeconds(200_000_000);
 
@@ -32,12 +34,15 @@ const WALL: WallSeconds = WallSeconds(200_000_000);
 #[derive(serde::Deserialize, serde::Serialize)]
 enum Chunk {
     Head(Box<Head>),
+    /// Changes that rebuild the logs of partitions.
     Part(Vec<Change>),
     End(u64),
     Database(Bytes),
+    /// Begins a backup that has the records of all partitions.
     OfCluster,
     Snapshot(Bytes),
     Entries(Vec<Entry>),
+    /// The topics that were copied, and the gaps. Both lists stay empty here.
     Copied(Vec<u64>, Vec<u64>),
 }
 
@@ -77,7 +82,7 @@ pub(super) fn play<S: Storage>(
     open: impl Fn() -> Result<S, StorageError>,
 ) -> Result<(), StorageError> {
     let batches = read_all(&mut open()?)?;
-    let has_gaps = batches.iter().any(|(_, batch)| batch.records.is_empty());
+    let has_gaps = batches.iter().any(|(_, batch)| is_gap(batch));
     let database_bytes = verify_database(&open()?.recover()?, &mut KeyValue::default());
     assert!(matches!(database_bytes, Ok(0)), "a state in memory has a database: {database_bytes:?}");
     let folder = SimFolder::default();
@@ -111,7 +116,9 @@ fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
     let node = *pick(&mut run.rng, &[1, 1, 1, 1, 2, 3]);
     let cluster =
         if run.rng.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
-    let may_restore = cluster == owner().cluster && (node == 1 || (node == 2 && is_of_cluster));
+    // Node 1 has written the backup. Node 2 is another member, and node 3 is no member.
+    let is_eligible_node = node == 1 || (node == 2 && is_of_cluster);
+    let may_restore = cluster == owner().cluster && is_eligible_node;
     let target = Owner { cluster, node: NodeId::new(node).expect("not 0") };
     run.narrate(format_args!("{target:?} restores a backup: {corruption:?}, of a cluster: {is_of_cluster}"));
 
@@ -191,7 +198,9 @@ fn populate_directory(rng: &mut Stream, disk: &SimFolder) -> Result<bool, Backup
     if rng.chance(1, 3) {
         let name = *pick(rng, &["lock", "lost+found", "notes.txt", "checkpoint"]);
         disk.create(name)?;
-        is_vacant &= matches!(name, "lock" | "lost+found");
+        if !matches!(name, "lock" | "lost+found") {
+            is_vacant = false;
+        }
     }
     disk.settle();
     Ok(is_vacant)
@@ -223,13 +232,14 @@ fn corrupted_copy(rng: &mut Stream, intact: &[u8], corruption: Corruption, is_of
     }
     // The checksums begin with the number of the format, minus one.
     let mut file = header.to_vec();
-    let mut checksum = u64::from(header[8] - 1);
+    let mut checksum = u64::from(header[FORMAT_OFFSET] - 1);
     for body in chunks.iter().map(codec::encode) {
         checksum = xxh3_64_with_seed(&body, checksum);
         file.extend(to_u64(body.len()).to_le_bytes());
         file.extend(checksum.to_le_bytes());
         file.extend(body);
     }
+    // Half of the damage hits the headers at the start.
     let end = *pick(rng, &[HEADER_BYTES + CHUNK_HEADER_BYTES, file.len()]);
     let at = below(rng, end);
     match corruption {
@@ -240,12 +250,15 @@ fn corrupted_copy(rng: &mut Stream, intact: &[u8], corruption: Corruption, is_of
     file
 }
 
+/// Empties a batch, swaps two changes, or removes a change.
 fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
     let other = below(rng, changes.len());
     let at = if rng.chance(1, 2) { other.min(1) } else { below(rng, changes.len()) };
     match (rng.below(3), &mut changes[at].what) {
         (0, What::Append(batch)) => batch.count = 0,
         (1, _) => changes.swap(at, other),
-        _ => _ = changes.remove(at),
+        _ => {
+            changes.remove(at);
+        }
     }
 }

@@ -17,8 +17,11 @@ const SEGMENTS_MAX: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 enum Operation {
+    /// The next operation of the generator.
     Advance,
-    Append { bytes: usize },
+    Append {
+        bytes: usize,
+    },
     Install,
     Tidy,
 }
@@ -45,6 +48,7 @@ fn crash_at_each_point(
 ) -> Result<(), StorageError> {
     let Some((operation, later)) = operations.split_first() else { return Ok(()) };
     check_missing_segment(run, disk, history);
+    // A point is the number of changes of the disk that precede the crash.
     for point in 0.. {
         let copy = disk.duplicate();
         let mut history = history.clone();
@@ -54,7 +58,9 @@ fn crash_at_each_point(
             Operation::Advance => history.advance(&mut store)?,
             Operation::Append { bytes } => history.append(&mut store, 1, bytes)?,
             Operation::Install => history.install(&mut store, 0)?,
-            Operation::Tidy => _ = store.tidy()?,
+            Operation::Tidy => {
+                store.tidy()?;
+            }
         }
         if point > copy.pending() {
             break;

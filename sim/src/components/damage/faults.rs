@@ -5,14 +5,19 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::layout::{self, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
-use super::run::Run;
+use super::run::{Run, pick_if_any};
 use crate::cluster::storage::folder::SimFolder;
 use crate::kit::runtime::choice::{below, pick};
+
+// Positions in the header of a segment, which ends with its checksum.
+const FORMAT_OFFSET: usize = 8;
+const OWNER_OFFSET: usize = 32;
+const CHECKSUM_BYTES: usize = 4;
 
 /// The errors that damage may cause. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Severity {
-    /// Nothing.
+    /// No error.
     #[default]
     Harmless,
     /// Reads and verifications may report damage.
@@ -27,15 +32,24 @@ pub(super) enum Severity {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fault {
+    /// One bit of a batch flips, which the store can correct.
     PayloadBit,
+    /// One byte of a batch is inverted.
     Payload,
+    /// One byte of a header is inverted, which the store can correct.
     HeaderByte,
+    /// The whole header of a record is overwritten.
     Header,
+    /// Any bit of a file flips.
     Bit,
     Zeros,
+    /// Bytes from elsewhere in the same file overwrite a range.
     Misdirected,
+    /// The file gets a valid header of another format or owner.
     Foreign,
+    /// The content of a random segment overwrites the file.
     Swapped,
+    /// A sector becomes unreadable.
     Sector,
     Shortened,
     Missing,
@@ -78,9 +92,11 @@ impl Fault {
 pub(super) struct Faults {
     /// The kinds of damage in this run.
     pub(super) kinds: Vec<Fault>,
+    /// Whether the log is that of a release whose writes had no seal, the checksum that survives a damaged payload.
     pub(super) lacks_seals: bool,
     /// The worst damage that is not known to be repaired.
     pub(super) worst_severity: Severity,
+    /// The faults in each file.
     pub(super) files: SortedMap<String, Vec<Fault>>,
 }
 
@@ -103,7 +119,8 @@ impl Faults {
         let Some((name, at)) = random_target(run, disk, fault) else { return };
         let Some(old) = disk.content(&name) else { return };
         let end = if name == newest { tail } else { old.len() };
-        if at >= end || (name == newest && fault.severity() == Severity::Files) {
+        let destroys_last_write = name == newest && fault.severity() == Severity::Files;
+        if at >= end || destroys_last_write {
             return;
         }
         let rng = &mut run.rng;
@@ -115,11 +132,11 @@ impl Faults {
             Fault::Zeros => write(&vec![0; 1 << rng.below(14)]),
             Fault::Misdirected => write(&old[below(rng, old.len())..]),
             Fault::Foreign => {
-                let Some(mut header) = old.get(..SEGMENT_HEADER_BYTES - 4).map(<[u8]>::to_vec) else {
+                let Some(mut header) = old.get(..SEGMENT_HEADER_BYTES - CHECKSUM_BYTES).map(<[u8]>::to_vec)
+                else {
                     return;
                 };
-                // The format, or the owner.
-                header[*pick(rng, &[8, 32])] ^= 1;
+                header[*pick(rng, &[FORMAT_OFFSET, OWNER_OFFSET])] ^= 1;
                 header.extend(layout::crc32c(&header));
                 write(&header);
             }
@@ -159,16 +176,17 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
     let rng = &mut run.rng;
     if matches!(fault, Fault::PayloadBit | Fault::Payload) {
         let live = run.history.live();
-        let (_, batch) = live.get(below(rng, live.len().max(1)))?;
+        let (_, batch) = pick_if_any(rng, &live)?;
         let (name, start) = disk.locate(&batch.records, 0)?;
         return Some((name, start + below(rng, batch.records.len())));
     }
     let part = *pick(rng, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
     let mut names = layout::names(disk, "");
     names.retain(|name| name.contains(part) && !name.starts_with("damaged"));
-    let name = names.get(below(rng, names.len().max(1)))?.clone();
+    let name = pick_if_any(rng, &names)?.clone();
     let bytes = disk.content(&name)?;
     let records = layout::records(&bytes);
+    // `None` stands for a place that need not be in a record.
     let record = records.get(below(rng, records.len() + 1));
     let at = match (fault, record) {
         (Fault::HeaderByte, _) if records.is_empty() || part != "log-" => return None,
@@ -177,6 +195,7 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
         (Fault::Foreign | Fault::Swapped, _) => 0,
         (Fault::Header, Some(record)) => record.start,
         (_, Some(record)) => record.start + below(rng, record.len()),
+        // The shift moves half of these faults near the start of the file.
         (_, None) => below(rng, bytes.len().max(1)) >> *pick(rng, &[0, 8]),
     };
     Some((name, at))

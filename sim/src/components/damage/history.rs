@@ -24,11 +24,13 @@ pub(super) type Batches = Vec<(PartitionId, Batch)>;
 
 #[derive(Clone)]
 pub(super) struct History {
+    /// Generates the writes, and models the state that they lead to.
     pub(super) life: Life,
     /// The state before the last write, while a crash can undo that write.
     pub(super) before_last_write: Option<Life>,
     /// Every batch that was ever appended, as its leader wrote it.
     pub(super) written: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
+    /// Epoch of the next batch. It grows whenever offsets may be reused.
     epoch: LeaderEpoch,
 }
 
@@ -132,7 +134,7 @@ impl History {
         live
     }
 
-    /// Reads from a replica that has not truncated any of the batches.
+    /// Returns the batches of a range as an intact replica has them, which has not truncated any.
     pub(super) fn copies(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
         let own = self.life.records.read(&Read { partition, from, until, bytes: usize::MAX });
         own.iter().map(|batch| self.written[&(partition, batch.epoch, batch.first)].clone()).collect()
@@ -141,7 +143,7 @@ impl History {
     /// Checks that each live batch was found or reported as lost, and that nothing else was found.
     pub(super) fn check_batches(&self, found: &Batches) {
         let live = self.live();
-        let (lost, intact): (Vec<_>, Vec<_>) = found.iter().partition(|(_, batch)| batch.records.is_empty());
+        let (lost, intact): (Vec<_>, Vec<_>) = found.iter().partition(|(_, batch)| is_gap(batch));
         let is_lost = |(partition, batch): &(PartitionId, Batch)| {
             lost.iter()
                 .any(|(id, gap)| id == partition && gap.first < batch.end() && batch.end() <= gap.end())
@@ -160,6 +162,11 @@ impl History {
     }
 }
 
+/// Returns whether a batch stands for records that the store has lost.
+pub(super) fn is_gap(batch: &Batch) -> bool {
+    batch.records.is_empty()
+}
+
 /// Recovers a store, and reads all of its batches.
 pub(super) fn read_all(store: &mut impl Storage) -> Result<Batches, StorageError> {
     let logs = store.recover()?.logs;
@@ -173,6 +180,7 @@ pub(super) fn read_logs(store: &mut impl Storage, logs: &Logs<()>) -> Result<Bat
         found.push((partition, batch));
         true
     })?;
+    // A visitor that returns `false` ends the read.
     let mut visits = 0;
     store.read_all(logs, &mut |_, _| {
         visits += 1;

@@ -11,6 +11,14 @@ use crate::cluster::storage::folder::SimFolder;
 pub(super) const SEGMENT_HEADER_BYTES: usize = 44;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 const FIRST_RECORD: usize = 4096;
+/// Each record starts at a multiple of this.
+pub(super) const RECORD_ALIGNMENT: usize = 8;
+/// The segment's number and salt in its header.
+const NUMBER_AND_SALT: Range<usize> = 16..32;
+/// The part of a record's header that its checksums cover.
+const COVERED_FIELDS: Range<usize> = 8..20;
+/// The reversed polynomial of CRC-32C.
+const CASTAGNOLI: u32 = 0x82F6_3B78;
 
 // The checksums in the header of a record: that of the record, that of the previous record, and that of the header.
 const CHECKSUM: Range<usize> = 4..8;
@@ -36,7 +44,7 @@ pub(super) fn remove(disk: &SimFolder, name: &str) {
     disk.settle();
 }
 
-/// Returns the records of a segment, up to the first invalid header.
+/// Returns the byte ranges of the records of a segment, up to the first invalid header.
 pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
     let mut records = Vec::new();
     let mut at = FIRST_RECORD;
@@ -50,19 +58,19 @@ pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
         }
         previous = Some(&header[CHECKSUM]);
         records.push(at..end);
-        at = end.next_multiple_of(8);
+        at = end.next_multiple_of(RECORD_ALIGNMENT);
     }
     records
 }
 
 /// Rewrites an intact log as a release without seals would have written it.
 pub(super) fn remove_seals(disk: &SimFolder) {
-    // With another topic, a seal is only the high watermark of a log that does not exist.
+    // A seal is encoded as the high watermark of a reserved partition of topic 0. With topic 1, it has no effect.
     let seal = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
     let mut previous = [0; 4];
     for name in names(disk, "log-") {
         let mut bytes = disk.content(&name).expect("the file is listed").to_vec();
-        let number_and_salt = bytes[16..32].to_vec();
+        let number_and_salt = bytes[NUMBER_AND_SALT].to_vec();
         for record in records(&bytes) {
             let offset = to_u64(record.start).to_le_bytes();
             let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
@@ -70,7 +78,7 @@ pub(super) fn remove_seals(disk: &SimFolder) {
                 body[at] = 1;
             }
             header[PREVIOUS_CHECKSUM].copy_from_slice(&previous);
-            let location = [&number_and_salt[..], &offset, &header[8..20], &[0; 4]].concat();
+            let location = [&number_and_salt[..], &offset, &header[COVERED_FIELDS], &[0; 4]].concat();
             previous = crc32c(&[&location[..], body].concat());
             header[CHECKSUM].copy_from_slice(&previous);
             let own = crc32c(&[&location[..], &to_u64(body.len()).to_le_bytes(), &previous].concat());
@@ -86,7 +94,7 @@ pub(super) fn crc32c(bytes: &[u8]) -> [u8; 4] {
     for byte in bytes {
         crc ^= u32::from(*byte);
         for _ in 0..8 {
-            crc = (crc >> 1) ^ ((crc & 1) * 0x82F6_3B78);
+            crc = (crc >> 1) ^ ((crc & 1) * CASTAGNOLI);
         }
     }
     (!crc).to_le_bytes()

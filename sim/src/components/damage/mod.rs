@@ -27,7 +27,7 @@ use self::run::Run;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut run = Run::new(seed, narrates);

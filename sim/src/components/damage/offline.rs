@@ -18,6 +18,9 @@ use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::below;
 
+/// The prefix of the names of a store that is not quarantined.
+pub(super) const NO_PREFIX: &str = "";
+
 pub(super) fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
     SegmentStorage::resume_sized(folder, &owner(), 0, SEGMENT_BYTES, |_| {})
 }
@@ -30,18 +33,20 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     }
     run.narrate(format_args!("an operator inspects {:?}", layout::names(&copy, "")));
     let result = match run.rng.below(5) {
-        0 => return salvage(run, &copy, faults, ""),
+        0 => return salvage(run, &copy, faults, NO_PREFIX),
         1 => return start_on_partial_copy(run, &copy),
-        2 => SegmentStorage::open(ReadOnly(copy), &owner(), 0).and_then(|mut store| store.recover()).map(
-            |found| {
-                assert!(found == run.history.life.durable, "a full replay finds another state");
-            },
-        ),
+        2 => replay_fully(run, copy),
         _ => verify(run, copy),
     };
     if let Err(error) = result {
         faults.assert_explains(&error, Severity::Records);
     }
+}
+
+fn replay_fully(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
+    let found = SegmentStorage::open(ReadOnly(copy), &owner(), 0)?.recover()?;
+    assert!(found == run.history.life.durable, "a full replay finds another state");
+    Ok(())
 }
 
 fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
@@ -50,7 +55,7 @@ fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
     run.history.check_start(&durable);
     let found = read_logs(&mut store, &durable.logs)?;
     run.history.check_batches(&found);
-    let counted: u64 = store.survey()?.sizes.values().map(|(batches, _)| batches).sum();
+    let counted: u64 = store.survey()?.sizes.values().map(|(batch_count, _)| batch_count).sum();
     assert!(found == run.history.live(), "a verification overlooks lost records");
     assert_eq!(counted, to_u64(found.len()), "a verification miscounts the batches");
     Ok(())
@@ -145,7 +150,7 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 /// Backs up the store, or what a salvage finds in it, and restores the backup.
 pub(super) fn back_up(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let result = if faults.worst_severity <= Severity::Records && run.rng.chance(1, 3) {
-        backups::play(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), ""))
+        backups::play(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), NO_PREFIX))
     } else {
         backups::play(run, || resume(ReadOnly(disk.attach())))
     };

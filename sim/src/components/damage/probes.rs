@@ -7,11 +7,11 @@ use rivven_cluster::partition::upkeep::Upkeep;
 use super::faults::{Faults, Severity};
 use super::history::read_all;
 use super::layout;
-use super::offline::resume;
-use super::run::Run;
+use super::offline::{NO_PREFIX, resume};
+use super::run::{Run, pick_if_any};
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::owner;
-use crate::kit::runtime::choice::{below, pick};
+use crate::kit::runtime::choice::pick;
 
 /// Runs a drawn probe, if the store is intact.
 pub(super) fn play(run: &mut Run, disk: &SimFolder, faults: &Faults) {
@@ -35,14 +35,14 @@ fn end_at_gap(copy: &SimFolder) -> Result<(), StorageError> {
         layout::remove(copy, name);
     }
     assert!(resume(copy.attach()).is_err(), "a log that ends with a gap starts");
-    let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), "");
+    let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_PREFIX);
     assert_eq!(salvage.is_ok(), gap > 0, "a salvage misjudges the segments before a gap");
     Ok(())
 }
 
 /// Checks that a salvage returns no records that decay after it has listed them.
 fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
-    let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), "")?;
+    let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_PREFIX)?;
     let names = layout::names(copy, "log-");
     corrupt_record(run, copy, &names);
     match read_all(&mut salvage) {
@@ -70,8 +70,8 @@ fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErro
     let mut failing = copy.disk_faults();
     failing.fails_next_sync = !is_full;
     copy.set_disk_faults(failing);
-    let scrubbed = (0..names.len() + 4).try_for_each(|_| store.upkeep(&Upkeep::Scrub).map(drop));
-    let result = scrubbed.and_then(|()| store.write(&WriteBatch::default()));
+    // A few more steps than there are segments complete a pass.
+    let result = scrub_and_write(&mut store, names.len() + 4);
     assert!(is_full || result.is_err(), "a failed sync is not reported");
     if result.is_ok() {
         run.history.check_batches(&read_all(&mut store)?);
@@ -79,12 +79,19 @@ fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErro
     Ok(())
 }
 
+fn scrub_and_write(store: &mut impl Storage, step_count: usize) -> Result<(), StorageError> {
+    for _ in 0..step_count {
+        store.upkeep(&Upkeep::Scrub)?;
+    }
+    store.write(&WriteBatch::default())
+}
+
 /// Overwrites the second half of a gap, or all but the header of a record, in one of these files.
 fn corrupt_record(run: &mut Run, copy: &SimFolder, names: &[String]) {
     let name = pick(&mut run.probe_rng, names);
     let bytes = copy.content(name).unwrap_or_default();
     let records = layout::records(&bytes);
-    let range = match records.get(below(&mut run.probe_rng, records.len().max(1))) {
+    let range = match pick_if_any(&mut run.probe_rng, &records) {
         Some(record) => record.start + layout::RECORD_HEADER_BYTES..record.end,
         None => bytes.len() / 2..bytes.len(),
     };

@@ -2,6 +2,7 @@
 
 use redb::{ReadableTable as _, StorageBackend, TableDefinition, WriteTransaction};
 use rivven_cluster::driver::{Owner, RedbStorage, Storage, StorageError};
+use rivven_cluster::id::Offset;
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
@@ -12,10 +13,22 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::backups;
 use super::history::QUIET;
 use super::marks::Mark;
-use super::run::Run;
+use super::run::{Run, pick_if_any};
 use crate::cluster::storage::block_device::Device;
 use crate::cluster::storage::suite::{knows_its_owner, owner};
 use crate::kit::runtime::choice::below;
+
+/// Length of the checksum with which each value begins.
+const CHECKSUM_BYTES: usize = 8;
+/// Length above which a batch is distinctive enough to be found among the bytes of the device.
+const DISTINCTIVE_BYTES: usize = 32;
+
+/// Whether a row may be removed, because the store can detect its absence.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Removal {
+    Allowed,
+    Forbidden,
+}
 
 pub(super) fn play(run: &mut Run) {
     let device = Device::default();
@@ -51,8 +64,8 @@ fn open(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
 /// Checks that a damaged batch fails only its own reads, and that a repair restores the state from before the damage.
 fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(), StorageError> {
     let mut live = run.history.live();
-    live.retain(|(_, batch)| batch.records.len() > 32);
-    let Some((partition, batch)) = live.get(below(&mut run.rng, live.len().max(1))).cloned() else {
+    live.retain(|(_, batch)| batch.records.len() > DISTINCTIVE_BYTES);
+    let Some((partition, batch)) = pick_if_any(&mut run.rng, &live).cloned() else {
         return Ok(());
     };
     let start = run.history.life.records.get(partition).expect("the batch is live").start();
@@ -72,7 +85,7 @@ fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(),
     // The store reads the damaged page only after other data has displaced it from the cache.
     run.history.append(store, 400, 30_000)?;
     let end = run.history.life.records.get(QUIET).expect("it was just written").end();
-    store.read(&Read { partition: QUIET, from: Default::default(), until: end, bytes: usize::MAX })?;
+    store.read(&Read { partition: QUIET, from: Offset::default(), until: end, bytes: usize::MAX })?;
 
     let read = Read { partition, from: start, until: batch.end(), bytes: usize::MAX };
     match store.read(&read) {
@@ -108,9 +121,9 @@ fn damage(rng: &mut Stream, device: &Device) -> Result<(), redb::Error> {
     let database = redb::Builder::new().create_with_backend(device.attach())?;
     let transaction = database.begin_write()?;
     match rng.below(5) {
-        0 => damage_row::<u64>(rng, &transaction, "log", false)?,
-        1 => damage_row::<(u64, u64, u64)>(rng, &transaction, "snapshots", true)?,
-        _ => damage_row::<(u64, u32, u64)>(rng, &transaction, "partition batches", true)?,
+        0 => damage_row::<u64>(rng, &transaction, "log", Removal::Forbidden)?,
+        1 => damage_row::<(u64, u64, u64)>(rng, &transaction, "snapshots", Removal::Allowed)?,
+        _ => damage_row::<(u64, u32, u64)>(rng, &transaction, "partition batches", Removal::Allowed)?,
     }
     Ok(transaction.commit()?)
 }
@@ -119,7 +132,7 @@ fn damage_row<K: redb::Key + 'static>(
     rng: &mut Stream,
     transaction: &WriteTransaction,
     name: &str,
-    may_remove: bool,
+    removal: Removal,
 ) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(TableDefinition::<K, &[u8]>::new(name))?;
     let mut rows = Vec::new();
@@ -127,12 +140,15 @@ fn damage_row<K: redb::Key + 'static>(
         let (key, value) = row?;
         rows.push((K::as_bytes(&key.value()).as_ref().to_vec(), value.value().to_vec()));
     }
-    rows.retain(|(_, value)| value.len() > 8);
-    let Some((mut key, mut value)) = rows.get(below(rng, rows.len().max(1))).cloned() else {
+    rows.retain(|(_, value)| value.len() > CHECKSUM_BYTES);
+    let Some((mut key, mut value)) = pick_if_any(rng, &rows).cloned() else {
         return Ok(());
     };
     match rng.below(5) {
-        0 | 1 if may_remove => return Ok(table.remove(K::from_bytes(&key)).map(drop)?),
+        0 | 1 if removal == Removal::Allowed => {
+            table.remove(K::from_bytes(&key))?;
+            return Ok(());
+        }
         2 => value.truncate(below(rng, 12)),
         3 => {
             let at = below(rng, value.len());
@@ -142,8 +158,9 @@ fn damage_row<K: redb::Key + 'static>(
             // A copy under another key, with a checksum that is valid there.
             let at = below(rng, key.len());
             key[at] ^= 0x40;
-            let checksum = xxh3_64(&[&to_u64(key.len()).to_le_bytes(), &key[..], &value[8..]].concat());
-            value[..8].copy_from_slice(&checksum.to_le_bytes());
+            let checksum =
+                xxh3_64(&[&to_u64(key.len()).to_le_bytes(), &key[..], &value[CHECKSUM_BYTES..]].concat());
+            value[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
         }
     }
     table.insert(K::from_bytes(&key), &value[..])?;

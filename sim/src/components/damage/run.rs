@@ -4,6 +4,7 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::history::History;
 use crate::components::Counts;
+use crate::kit::runtime::choice::below;
 
 pub(super) struct Run {
     pub(super) rng: Stream,
@@ -32,4 +33,9 @@ impl Run {
             println!("{event}");
         }
     }
+}
+
+/// Picks a random item, unless there is none. It makes a draw in both cases.
+pub(super) fn pick_if_any<'a, T>(rng: &mut Stream, items: &'a [T]) -> Option<&'a T> {
+    items.get(below(rng, items.len().max(1)))
 }

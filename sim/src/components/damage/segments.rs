@@ -21,6 +21,13 @@ const PASSES: usize = 5;
 
 type Store = SegmentStorage<SimFolder>;
 
+/// Which of the damaged batches that a scrub finds are repaired.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Repairs {
+    All,
+    RandomHalf,
+}
+
 struct Node<'a> {
     run: &'a mut Run,
     disk: SimFolder,
@@ -63,13 +70,8 @@ pub(super) fn play(run: &mut Run) {
 
 impl Node<'_> {
     fn resume<F: Folder>(&mut self, folder: F) -> Result<SegmentStorage<F>, StorageError> {
-        SegmentStorage::resume_sized(
-            folder,
-            &owner(),
-            self.run.rng.below(u64::MAX),
-            self.segment_bytes,
-            |_| {},
-        )
+        let salt = self.run.rng.below(u64::MAX);
+        SegmentStorage::resume_sized(folder, &owner(), salt, self.segment_bytes, |_| {})
     }
 
     fn fill(&mut self) -> Result<(), StorageError> {
@@ -84,7 +86,7 @@ impl Node<'_> {
         }
         if self.segment_bytes == LARGE_SEGMENT_BYTES {
             self.run.history.install(&mut store, 17 * 1024 * 1024)?;
-            while !self.scrub(&mut store, true)? {}
+            self.finish_scrub_pass(&mut store)?;
             self.run.history.install(&mut store, 0)?;
             self.run.history.append(&mut store, 4, 300 * 1024)?;
         }
@@ -95,12 +97,13 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// Makes the last operation final.
+    /// Makes the last operation durable, so that no crash can undo it.
     fn commit_last_operation(&mut self) {
         self.disk.settle();
         self.run.history.before_last_write = None;
     }
 
+    /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start(&mut self) -> Option<Store> {
         self.run.narrate(format_args!("a process starts on {:?}", layout::names(&self.disk, "")));
         self.disk.limit(None);
@@ -110,7 +113,13 @@ impl Node<'_> {
         let opened = self.resume(self.disk.attach());
         assert_eq!(opened.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
         let severity = if is_verified { Severity::Records } else { Severity::Store };
-        let mut store = opened.inspect_err(|error| self.faults.assert_explains(error, severity)).ok()?;
+        let mut store = match opened {
+            Ok(store) => store,
+            Err(error) => {
+                self.faults.assert_explains(&error, severity);
+                return None;
+            }
+        };
         let found = store.recover().expect("the store is open");
         self.run.history.check_start(&found);
         self.commit_last_operation();
@@ -132,7 +141,9 @@ impl Node<'_> {
             let files = layout::names(&self.disk, "log-");
             match self.run.rng.below(40) {
                 0..5 => self.damage(store)?,
-                5..17 => _ = self.scrub(store, false)?,
+                5..17 => {
+                    self.scrub(store, Repairs::RandomHalf)?;
+                }
                 17..20 => self.read(store),
                 20 | 21 => self.offer_any_batch(store)?,
                 22 | 23 => offline::inspect(self.run, &self.disk, &self.faults),
@@ -146,6 +157,7 @@ impl Node<'_> {
                 }
                 _ => self.run.history.advance(store)?,
             }
+            // Sometimes the process crashes right after it has added or removed a segment.
             if files != layout::names(&self.disk, "log-") && self.run.rng.chance(1, 8) {
                 return Ok(());
             }
@@ -170,7 +182,8 @@ impl Node<'_> {
         let name = self.newest_segment();
         let new = self.disk.content(&name).unwrap_or_default();
         let unchanged = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-        self.faults.inflict(self.run, &self.disk, &name, unchanged / 8 * 8);
+        let last_write_offset = unchanged - unchanged % layout::RECORD_ALIGNMENT;
+        self.faults.inflict(self.run, &self.disk, &name, last_write_offset);
         Ok(())
     }
 
@@ -194,8 +207,18 @@ impl Node<'_> {
         Ok(())
     }
 
+    /// Scrubs until the current pass ends, and repairs all that it finds.
+    fn finish_scrub_pass(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        loop {
+            let ends_pass = self.scrub(store, Repairs::All)?;
+            if ends_pass {
+                return Ok(());
+            }
+        }
+    }
+
     /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
-    fn scrub(&mut self, store: &mut Store, repairs_all: bool) -> Result<bool, StorageError> {
+    fn scrub(&mut self, store: &mut Store, repairs: Repairs) -> Result<bool, StorageError> {
         let UpkeepResult::Scrubbed(found) = store.upkeep(&Upkeep::Scrub)? else {
             panic!("the log declines a scrub")
         };
@@ -206,7 +229,7 @@ impl Node<'_> {
         );
         for (partition, offsets) in found.damaged {
             let mut batches = self.run.history.copies(partition, offsets.start, offsets.end);
-            if !repairs_all {
+            if repairs == Repairs::RandomHalf {
                 batches.retain(|_| self.run.rng.chance(1, 2));
             }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
@@ -251,7 +274,7 @@ impl Node<'_> {
         self.run.narrate(format_args!("all damage is repaired"));
         self.disk.limit(None);
         for _ in 0..PASSES {
-            while !self.scrub(store, true)? {}
+            self.finish_scrub_pass(store)?;
             while store.tidy()? {}
             self.commit_last_operation();
         }

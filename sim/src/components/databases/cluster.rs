@@ -31,6 +31,12 @@ use crate::kit::runtime::panics::caught;
 
 /// Seconds after the last fault within which all nodes must serve a new write.
 const HEALING_SECONDS: u64 = 200;
+const NETWORK_DELAY_MILLIS: u64 = 10;
+const STORE_TASK_MILLIS: u64 = 2;
+/// Duration of a job that stalls.
+const STALL_MILLIS: u64 = 35_000;
+/// ID of a node that is no member.
+const STRANGER_ID: u64 = 9;
 
 pub(super) struct Cluster {
     pub(super) rng: Stream,
@@ -39,13 +45,13 @@ pub(super) struct Cluster {
     pub(super) processes: Processes<NodeId, Stored>,
     /// Percentage of the messages of transfers that meet a fault.
     pub(super) fault_percent: u64,
-    /// What happens during a slow read. `None` if all jobs are fast.
+    /// The step that the world takes in the middle of a slow read. `None` if all jobs are fast.
     pub(super) on_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
     pub(super) reader: Option<NodeId>,
     /// An earlier disk of some node.
     pub(super) stale_disk: Disk,
-    /// Earlier messages of transfers, by their kind.
+    /// Earlier messages of transfers, by the `length` of their parcels, which encodes their kind.
     sent: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
     served: SortedMap<NodeId, LogIndex>,
@@ -157,7 +163,9 @@ impl Cluster {
         for id in self.processes.leaders() {
             for number in 0..count {
                 let command = command(&mut self.rng, bytes_max);
-                self.send_request(id, number / 8 * 100, Request::Propose(Proposal::Command(command)));
+                // The commands arrive in bursts of eight.
+                let delay_millis = number / 8 * 100;
+                self.send_request(id, delay_millis, Request::Propose(Proposal::Command(command)));
             }
         }
     }
@@ -175,7 +183,7 @@ impl Cluster {
         self.processes.schedule(id, Duration::from_millis(millis), work);
     }
 
-    /// Lets time pass. It may stop early while a node installs a copy, so that the next step meets that.
+    /// Lets time pass. It may stop early while a node installs a copy, so that the next fault hits the installation.
     pub(super) fn run_for_millis(&mut self, millis: u64) {
         self.run_until(Duration::from_millis(millis), |cluster| {
             for host in cluster.hosts.values() {
@@ -194,13 +202,13 @@ impl Cluster {
         let steps = self.rng.between(1, 10);
         self.on_read = None;
         self.reader = Some(id);
-        let placeholder = Cluster::new(self.rng.clone(), false);
+        let placeholder = Cluster::new(self.rng.clone(), self.narrates);
         let shared = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
         let shared_with_job = Arc::clone(&shared);
         disk.state().on_read = Some(Box::new(move || {
             let (cluster, result_of_steps) = &mut *lock(&shared_with_job);
             cluster.narrate(format_args!("a read of node {id} takes {steps} steps"));
-            // The node would take a violation for a panic of its database.
+            // A violation must not unwind through the job, because the node would treat it as a panic of its database.
             *result_of_steps = caught(|| {
                 for _ in 0..steps {
                     step(cluster);
@@ -224,36 +232,33 @@ impl Cluster {
             assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
             return;
         };
-        if self.hosts[&from].is_isolated
-            || self.hosts[&to].is_isolated
-            || !self.processes.running.contains_key(&to)
-        {
-            return self.schedule(from, 10, Work::Input(NodeInput::unreachable(to)));
+        let is_partitioned = self.hosts[&from].is_isolated || self.hosts[&to].is_isolated;
+        if is_partitioned || !self.processes.running.contains_key(&to) {
+            return self.schedule(from, NETWORK_DELAY_MILLIS, Work::Input(NodeInput::unreachable(to)));
         }
+        // A parcel without a position belongs to the transfer of a database, not to a Raft snapshot.
         if let Message::Transfer(SnapshotMessage::Part { parcel, bytes, .. }) = &mut message
             && parcel.at == Position::default()
         {
-            let sent = self.sent.entry(parcel.length).or_default();
-            sent.push(bytes.clone());
-            let recent = sent.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
+            let earlier_payloads = self.sent.entry(parcel.length).or_default();
+            earlier_payloads.push(bytes.clone());
+            let replay_start = earlier_payloads.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
             if self.rng.chance(self.fault_percent, 100) {
                 match self.rng.below(8) {
+                    // The message is lost.
                     0 => return,
-                    1 => from = NodeId::new(9).expect("it is not zero"),
+                    1 => from = NodeId::new(STRANGER_ID).expect("it is not zero"),
                     2 => bytes.truncate(below(&mut self.rng, bytes.len() + 1)),
                     3 => {
-                        let millis = self.rng.between(10, 30);
-                        self.schedule(
-                            to,
-                            millis,
-                            Work::Input(NodeInput::message(from, message.clone().into())),
-                        );
+                        let delay_millis = self.rng.between(10, 30);
+                        let duplicate = NodeInput::message(from, message.clone().into());
+                        self.schedule(to, delay_millis, Work::Input(duplicate));
                     }
-                    _ => *bytes = pick(&mut self.rng, &sent[recent..]).clone(),
+                    _ => *bytes = pick(&mut self.rng, &earlier_payloads[replay_start..]).clone(),
                 }
             }
         }
-        self.schedule(to, 10, Work::Input(NodeInput::message(from, message.into())));
+        self.schedule(to, NETWORK_DELAY_MILLIS, Work::Input(NodeInput::message(from, message.into())));
     }
 
     fn check_reply(&mut self, id: NodeId, reply: &Reply) {
@@ -303,10 +308,10 @@ impl Driver for Cluster {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
     fn handle_output(&mut self, id: NodeId, output: NodeOutput) {
         match output {
-            NodeOutput::Store(task) => self.schedule(id, 2, Work::Task(task)),
+            NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::Task(task)),
             NodeOutput::Job(job) => {
                 let stalls = self.on_read.is_some() && self.rng.chance(1, 4000);
-                let millis = if stalls { 35_000 } else { self.rng.between(1, 11) };
+                let millis = if stalls { STALL_MILLIS } else { self.rng.between(1, 11) };
                 self.schedule(id, millis, Work::Job(job));
             }
             NodeOutput::Send { to, message } => self.send(id, &to, message.into()),
@@ -321,7 +326,7 @@ impl Driver for Cluster {
     }
 
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
-        // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
+        // A receiver measures its old rows under the lock of its database. A slow read there would deadlock this thread.
         let may_lock = self.processes.node(id).lacks_state();
         let Some(step) = self.on_read else { return job.run() };
         if let Some(observed) = job.observe()
@@ -330,6 +335,7 @@ impl Driver for Cluster {
         {
             return observed.failed().into();
         }
-        if self.rng.chance(1, 30) && !may_lock { self.run_slowly(id, job, step) } else { job.run() }
+        let is_slow = self.rng.chance(1, 30);
+        if is_slow && !may_lock { self.run_slowly(id, job, step) } else { job.run() }
     }
 }

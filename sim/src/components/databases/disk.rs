@@ -33,19 +33,21 @@ impl Tables {
 #[derive(Clone, Default)]
 pub(super) struct File {
     pub(super) bytes: Vec<u8>,
-    synced: usize,
+    synced_length: usize,
 }
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) committed: Arc<Tables>,
+    /// The tables that survive a power loss.
     synced: Arc<Tables>,
     pub(super) files: SortedMap<String, File>,
     pub(super) capacity: Option<usize>,
     /// Number of changes until the process ends.
     pub(super) changes_left: Option<u64>,
-    /// The same number, but it counts only once a copy is read back.
+    /// Number of changes until the process ends, counted from the first read of the spool.
     pub(super) changes_in_install: Option<u64>,
+    /// Whether the spool was read, which means that a copy is being installed.
     pub(super) has_read_spool: bool,
     /// Whether an operation has failed, so that the node may halt.
     pub(super) has_failed: bool,
@@ -115,7 +117,7 @@ impl Disk {
         let mut files = state.files.clone();
         if loses_power {
             for file in files.values_mut() {
-                file.bytes.truncate(file.synced);
+                file.bytes.truncate(file.synced_length);
             }
         }
         Disk(Arc::new(Mutex::new(State {
@@ -127,6 +129,12 @@ impl Disk {
         })))
     }
 
+    pub(super) fn after_power_loss(&self) -> Disk {
+        let loses_power = true;
+        self.after_crash(loses_power)
+    }
+
+    /// Counts a change, and returns the state in which to make it.
     fn change(&self, growth: usize) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         state.count_change(growth)?;
@@ -214,7 +222,7 @@ impl FileBytes for OpenFile {
     fn sync(&mut self) -> io::Result<()> {
         let mut state = self.disk.change(0)?;
         let file = state.file(&self.name)?;
-        file.synced = file.bytes.len();
+        file.synced_length = file.bytes.len();
         Ok(())
     }
 }

@@ -32,6 +32,7 @@ enum Step {
     DamageSpool,
     DamageDatabase,
     Upgrade,
+    /// An operator recovers or restores a copy of the host.
     Rehearse,
 }
 
@@ -67,6 +68,7 @@ pub(super) fn step(cluster: &mut Cluster) {
     let id = preferred.unwrap_or(any_node);
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
+    // An isolated node falls behind, and then needs a transfer.
     let has_no_transfer = fetching.is_none() && cluster.rng.chance(1, 3);
     let step = if has_no_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
     cluster.narrate(format_args!("{step:?} at node {id}"));
@@ -159,7 +161,9 @@ fn damage_first_node(cluster: &mut Cluster) {
     damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale_disk, &mut cluster.rng);
     // The copy of a file carries a corrupt journal along.
     for host in cluster.hosts.values_mut() {
-        host.may_lack_state |= host.method == CopyMethod::File;
+        if host.method == CopyMethod::File {
+            host.may_lack_state = true;
+        }
     }
     rehearse_recovery(cluster, victim);
 }
@@ -169,7 +173,7 @@ fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
     let Cluster { hosts, rng, marks, stale_disk: stale, .. } = cluster;
     let host = hosts.get_mut(&id).expect("one of the three").fork(rng);
     if rng.chance(1, 2) {
-        *stale = host.disk.after_crash(true);
+        *stale = host.disk.after_power_loss();
     }
     operator::rehearse_recovery(host, rng, marks);
 }
@@ -179,6 +183,7 @@ fn damage(host: &mut Host, stale: &Disk, rng: &mut Stream) {
     let mut tables = host.disk.tables();
     let mut refusal = None;
     match rng.below(8) {
+        // The journal is lost.
         0 => {
             tables.journal.clear();
             if !tables.rows.0.is_empty() {
@@ -193,15 +198,18 @@ fn damage(host: &mut Host, stale: &Disk, rng: &mut Stream) {
         }
         2 => tables = foreign_tables(host, rng),
         3 | 4 => {
-            let position = tables.journal.len().checked_sub(1 + below(rng, 4));
-            if let Some(record) = position.and_then(|position| tables.journal.values_mut().nth(position)) {
+            // One of the last four records is corrupted, if the journal is that long.
+            let distance_from_end = 1 + below(rng, 4);
+            if let Some(position) = tables.journal.len().checked_sub(distance_from_end)
+                && let Some(record) = tables.journal.values_mut().nth(position)
+            {
                 *record = Bytes::from_static(b"a corrupt record");
             }
         }
         _ => {
             tables = stale.tables();
             if rng.chance(1, 2) {
-                host.disk = stale.after_crash(true);
+                host.disk = stale.after_power_loss();
             }
         }
     }

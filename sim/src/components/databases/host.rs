@@ -25,10 +25,12 @@ pub(super) struct Host {
     pub(super) log: MemoryStorage,
     pub(super) disk: Disk,
     pub(super) history: History,
+    /// The highest version that the installed binary supports.
     pub(super) release: u16,
     pub(super) method: CopyMethod,
+    /// Whether the database has a directory in which a copy can be spooled.
     pub(super) has_directory: bool,
-    /// Whether a fault has given it a reason to have no whole state.
+    /// Whether a fault excuses the node for having no complete state.
     pub(super) may_lack_state: bool,
     pub(super) is_isolated: bool,
     padding: usize,
@@ -41,6 +43,7 @@ impl Host {
     /// Draws the hosts of a cluster.
     pub(super) fn random_hosts(rng: &mut Stream) -> [Host; 3] {
         let history = History::default();
+        // The chance, in quarters, that a host copies its database as a file instead of row by row.
         let files_in_four = *pick(rng, &[0, 0, 0, 2, 4, 4]);
         let padding = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
         let limits = Limits {
@@ -73,6 +76,7 @@ impl Host {
     /// Returns a copy after a crash, which affects no other host. It has enough space.
     pub(super) fn fork(&mut self, rng: &mut Stream) -> Host {
         let mut history = lock(&self.history).clone();
+        // The fork may apply other commands after its commit index.
         history.split_off(&self.durable().hard_state.commit.next());
         let disk = self.disk.after_crash(rng.chance(1, 2));
         disk.state().capacity = None;
@@ -113,7 +117,7 @@ impl Host {
         };
         let stored = Stored::open_with_import(table, self.in_memory(), |table, previous, version| {
             assert_eq!(
-                table.transaction.rows.summary().version.max(1),
+                table.transaction.rows.summary().effective_version(),
                 version,
                 "an import lacks its schema"
             );

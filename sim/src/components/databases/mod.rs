@@ -30,13 +30,16 @@ use crate::kit::runtime::panics::caught;
 
 const STEPS: usize = 60;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("databases", 0);
-    let lower = |knob| Some((knob, NonZeroU16::new(*pick(&mut rng, &[1, 3000, 30_000]))?));
-    let knobs = [Knob::BatchBytes, Knob::UnsyncedBytes, Knob::ReaderBytes];
-    let _scope = knobs.into_iter().filter_map(lower).collect::<Knobs>().enter();
+    let mut knobs = Vec::new();
+    for knob in [Knob::BatchBytes, Knob::UnsyncedBytes, Knob::ReaderBytes] {
+        let limit_bytes = NonZeroU16::new(*pick(&mut rng, &[1, 3000, 30_000])).expect("no limit is 0");
+        knobs.push((knob, limit_bytes));
+    }
+    let _knobs = Knobs::from_iter(knobs).enter();
     let mut cluster = Cluster::new(rng, narrates);
     let result = caught(|| {
         cluster.form();

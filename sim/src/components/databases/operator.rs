@@ -35,7 +35,7 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Co
         2 => return reset(host, rng),
         _ => {}
     }
-    // All forks begin with the same disk.
+    // Sync the tables, so that all forks begin with the same disk.
     let tables = host.disk.tables();
     host.disk.state().replace(tables);
     let mut survivor = host.fork(rng);
@@ -90,12 +90,16 @@ fn recover(host: &mut Host, rng: &mut Stream, marks: &mut Counts) -> Result<Summ
     let commit = host.durable().hard_state.commit;
     let committed = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
     let mut node = host.start(rng, Instant::ORIGIN)?;
-    let rows = host.disk.after_crash(true).tables().rows;
+    let rows = host.disk.after_power_loss().tables().rows;
     let summary = rows.summary();
     assert!(rows.is_whole(), "a survivor continues with incomplete rows");
     assert_eq!(summary.recoveries, 1, "the database learns of a recovery once");
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
-    assert_eq!(summary.version.max(1), version, "the rows of a survivor have another version than its log");
+    assert_eq!(
+        summary.effective_version(),
+        version,
+        "the rows of a survivor have another version than its log"
+    );
     let mut outputs = core::iter::from_fn(|| node.poll());
     if outputs.any(|output| matches!(output, Output::Event(Event::DatabaseAdopted { .. }))) {
         marks.add(Mark::Adopted, 1);
@@ -135,7 +139,7 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
     }
     let restored =
         if is_queried { restore_during_query(&first, backup) } else { try_restore(&first, backup) };
-    host.disk = host.disk.after_crash(true);
+    host.disk = host.disk.after_power_loss();
     host.disk.state().capacity = None;
     host.log = match restored {
         Ok(log) => log,
@@ -157,7 +161,8 @@ fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, Bac
     host.disk.state().on_read = Some(Box::new(move || {
         sender.send(restore_into(&mut stored, &owner, &copy)).expect("the operator waits");
     }));
-    assert_eq!(query.write(), codec::encode(&Some(0_u64)), "a restore changes an open view");
+    let empty_chain = 0_u64;
+    assert_eq!(query.write(), codec::encode(&Some(empty_chain)), "a restore changes an open view");
     result.try_recv().expect("the query has read a page")
 }
 
@@ -180,7 +185,7 @@ fn reset(mut host: Host, rng: &mut Stream) {
     host.disk.state().changes_left = Some(rng.below(8));
     match restore_into(&mut machine, &host.owner(), &backup) {
         Ok(_) => {
-            assert!(host.disk.after_crash(true).tables().rows.0.is_empty(), "a restore keeps later rows")
+            assert!(host.disk.after_power_loss().tables().rows.0.is_empty(), "a restore keeps later rows")
         }
         Err(error) => assert!(host.disk.state().has_failed, "a restore without faults fails: {error}"),
     }

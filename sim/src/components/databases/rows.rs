@@ -13,8 +13,9 @@ use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Key of the row with the summary, and the end of all keys.
+/// Key of the row with the summary.
 const SUMMARY: u8 = 0;
+/// All keys are below this one.
 const KEYS: u8 = 60;
 /// A write to a key below this one sets the timer.
 const TIMED_KEYS: u8 = 4;
@@ -32,8 +33,9 @@ pub(super) fn rules(release: u16) -> Rules {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Summary {
-    /// Index of the last command or timer, and a hash chain over all of them.
+    /// Index of the last command or timer.
     pub(super) index: LogIndex,
+    /// Hash chain over all commands and timers.
     pub(super) chain: u64,
     /// The version to which the rows were last raised, or 0.
     pub(super) version: u16,
@@ -41,6 +43,13 @@ pub(super) struct Summary {
     pub(super) deadline: Option<Duration>,
     /// Checksum of the other rows.
     checksum: u64,
+}
+
+impl Summary {
+    /// Returns the version of the rows. Those that were never raised have version 1.
+    pub(super) fn effective_version(&self) -> u16 {
+        self.version.max(1)
+    }
 }
 
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
@@ -51,9 +60,10 @@ impl Rows {
         self.0.get(&SUMMARY).map(|row| codec::decode(row).expect("the summary is intact")).unwrap_or_default()
     }
 
+    /// Returns whether the rows match the checksum in their summary.
     pub(super) fn is_whole(&self) -> bool {
         let hashes = self.0.range(SUMMARY + 1..).map(|(key, value)| hash(*key, value));
-        hashes.fold(0, |all, one| all ^ one) == self.summary().checksum
+        hashes.fold(0, |checksum, row_hash| checksum ^ row_hash) == self.summary().checksum
     }
 
     pub(super) fn update(&mut self, change: impl FnOnce(&mut Summary)) {
@@ -68,7 +78,10 @@ impl Rows {
         self.update(|summary| {
             summary.index = context.index;
             summary.chain = xxh3_64_with_seed(command, summary.chain);
-            summary.checksum ^= hash(key, command) ^ old.map_or(0, |old| hash(key, &old));
+            if let Some(old) = old {
+                summary.checksum ^= hash(key, &old);
+            }
+            summary.checksum ^= hash(key, command);
             if key < TIMED_KEYS {
                 summary.deadline = Some(context.time + Duration::from_millis(300));
             }

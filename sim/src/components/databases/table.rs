@@ -24,12 +24,13 @@ pub(super) type History = Arc<Mutex<SortedMap<LogIndex, u64>>>;
 
 pub(super) struct Table {
     pub(super) disk: Disk,
+    /// The tables with the changes that are not committed yet.
     pub(super) transaction: Tables,
     pub(super) history: History,
     pub(super) release: u16,
     pub(super) method: CopyMethod,
     pub(super) padding: usize,
-    /// Each open view has a clone.
+    /// Counts the open views, each of which holds a clone.
     pub(super) views: Arc<()>,
 }
 
@@ -55,7 +56,11 @@ impl Database for Table {
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
         let before = self.transaction.rows.summary();
         assert!(before.index < context.index, "a command is applied twice");
-        assert_eq!(before.version.max(1), context.version, "the rows have another version than a command");
+        assert_eq!(
+            before.effective_version(),
+            context.version,
+            "the rows have another version than a command"
+        );
         self.transaction.rows.write(context, command);
         self.transaction.padding = self.padding;
         Ok(self.check_history())
@@ -105,7 +110,8 @@ impl Database for Table {
         self.transaction = Tables::default();
         if let Some((content, checksum)) = file.bytes.split_last_chunk() {
             assert_eq!(xxh3_64(content).to_le_bytes(), *checksum, "a damaged file is installed");
-            self.transaction = codec::decode_prefix(content)?.0;
+            let (tables, _length) = codec::decode_prefix(content)?;
+            self.transaction = tables;
         }
         disk.replace(self.transaction.clone());
         Ok(())
@@ -165,7 +171,8 @@ impl View for TableView {
     }
 
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
-        for (key, value) in self.tables.rows.0.range(after.map_or(0, |key| key[0] + 1)..) {
+        let first_key = after.map_or(0, |key| key[0] + 1);
+        for (key, value) in self.tables.rows.0.range(first_key..) {
             self.read_page()?;
             if !visit(&[*key], value) {
                 break;

@@ -23,7 +23,7 @@ use crate::components::driver::{Driver, Processes, Work, address, link_to};
 use crate::kit::runtime::choice::pick;
 
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
-/// Size of a disk that no run fills.
+/// Size of a disk that no run fills, in segments.
 const LARGE_SEGMENTS: u64 = 1000;
 /// Time that a message, a task of a store or a job takes.
 const TICK: Duration = Duration::from_millis(5);
@@ -35,6 +35,7 @@ pub(super) struct Host {
     pub(super) rack: Option<String>,
     pub(super) capacity: u64,
     folder: SimFolder,
+    /// The store of the running process.
     store: Option<SegmentStorage<SimFolder>>,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct Cluster {
     pub(super) rng: Stream,
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, KeyValue>,
-    /// Pairs of nodes between which no records pass.
+    /// Links that carry no records, each from its first node to its second.
     pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
     pub(super) rules: Rules,
     replies: SortedMap<RequestId, Reply>,
@@ -59,7 +60,7 @@ impl Cluster {
             let capacity = segments * SEGMENT_BYTES;
             let folder = SimFolder::default();
             folder.limit(Some(capacity));
-            let rack = number.checked_rem(racks).map(|rack| format!("rack{rack}"));
+            let rack = if racks == 0 { None } else { Some(format!("rack{}", number % racks)) };
             if narrates {
                 println!("node {number} is in {rack:?}, and has room for {segments} segments");
             }
@@ -177,13 +178,17 @@ impl Driver for Cluster {
         match output {
             NodeOutput::Send { to, message } => {
                 let is_cut = |to| message.lane() == Lane::Records && self.cuts.contains(&(node, to));
-                if let Some(to) = self.recipient(&to).filter(|to| !is_cut(*to)) {
+                if let Some(to) = self.recipient(&to)
+                    && !is_cut(to)
+                {
                     self.processes.schedule(to, TICK, Work::Input(NodeInput::message(node, message)));
                 }
             }
             NodeOutput::Store(task) => self.processes.schedule(node, TICK, Work::Task(task)),
             NodeOutput::Job(job) => self.processes.schedule(node, TICK, Work::Job(job)),
-            NodeOutput::Reply { id, reply } => _ = self.replies.insert(id, reply.into()),
+            NodeOutput::Reply { id, reply } => {
+                self.replies.insert(id, reply.into());
+            }
             NodeOutput::Event(Event::Metadata { at, .. }) => {
                 for change in self.rules.follow(at, self.processes.node(node).metadata()) {
                     self.narrate(format_args!("{change}"));
@@ -203,7 +208,8 @@ impl Driver for Cluster {
 
     fn end_turn(&mut self, node: NodeId, _: u32) {
         let is_full = self.processes.node(node).accepts_only_deletions();
-        if self.rules.record_disk_state(node, is_full) {
+        let has_changed = self.rules.record_disk_state(node, is_full);
+        if has_changed {
             self.narrate(format_args!("node {node} is full: {is_full}"));
         }
     }

@@ -21,7 +21,7 @@ use self::marks::Mark;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), narrates);

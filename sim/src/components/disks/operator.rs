@@ -12,7 +12,7 @@ use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use rivven_cluster::partition::retention::Retention;
-use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::primitives::{saturating_u32, to_u64, to_usize};
 use rivven_cluster::session::Proposal;
 
 use super::cluster::{Cluster, REPLACE_AFTER, SEGMENT_BYTES};
@@ -23,8 +23,9 @@ use crate::components::driver::Driver as _;
 use crate::kit::runtime::choice::{below, pick};
 
 const STEPS: u32 = 8;
-/// Time within which the cluster must settle after the faults, and for which nothing may move then.
+/// Time within which the cluster must settle after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for which nothing may move in a settled cluster.
 const STABLE_TIME: Duration = Duration::from_secs(10);
 /// Time after which the controller knows of a record, and a node of the space that it occupies.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(2500);
@@ -71,7 +72,8 @@ fn start_all(cluster: &mut Cluster) {
 fn stop_rack(cluster: &mut Cluster, member: NodeId) {
     let rack = cluster.hosts[&member].rack.clone();
     for node in cluster.nodes() {
-        if node == member || (rack.is_some() && cluster.hosts[&node].rack == rack) {
+        let is_in_same_rack = rack.is_some() && cluster.hosts[&node].rack == rack;
+        if node == member || is_in_same_rack {
             cluster.stop(node);
         }
     }
@@ -84,7 +86,9 @@ fn random_node(cluster: &mut Cluster) -> NodeId {
 
 fn random_topic(cluster: &mut Cluster) -> Option<TopicId> {
     let topics: Vec<TopicId> = cluster.metadata().topics().map(|(id, _)| id).collect();
-    topics.get(below(&mut cluster.rng, topics.len().max(1))).copied()
+    // The draw is made even if there is no topic.
+    let position = below(&mut cluster.rng, topics.len().max(1));
+    topics.get(position).copied()
 }
 
 /// Sends a request to the leader, if there is one.
@@ -113,7 +117,11 @@ fn spec(cluster: &Cluster, replicas: u16) -> TopicSpec {
 fn create_topic(cluster: &mut Cluster) {
     let replicas = *pick(&mut cluster.rng, &[2, 3, 3, 3, 4, 5]);
     let spec = spec(cluster, replicas);
-    if let Ok(assignments) = planning::assign(cluster.metadata(), &spec.name, (0, 4), replicas) {
+    let first_partition = 0;
+    let partition_count = 4;
+    if let Ok(assignments) =
+        planning::assign(cluster.metadata(), &spec.name, (first_partition, partition_count), replicas)
+    {
         propose(cluster, Command::CreateTopic { spec, assignments });
     }
 }
@@ -126,10 +134,17 @@ fn imitate_restore(cluster: &mut Cluster) {
     propose(cluster, Command::CreateTopic { spec, assignments });
     let Some((topic, _)) = cluster.metadata().topic_named(&name) else { return };
     fill(cluster, topic);
-    send_to_leader(cluster, Request::set_replication_factor(topic, 1, 3));
-    let raise =
-        Command::ConfigureTopic { topic, version: 2, min_in_sync: Some(2), recovery: None, retention: None };
+    let version = 1;
+    send_to_leader(cluster, Request::set_replication_factor(topic, version, 3));
+    let raise = Command::ConfigureTopic {
+        topic,
+        version: version + 1,
+        min_in_sync: Some(2),
+        recovery: None,
+        retention: None,
+    };
     propose(cluster, raise);
+    // An empty record checks that the move blocks no write.
     write_to(cluster, PartitionId { topic, number: 0 }, 0);
 }
 
@@ -137,8 +152,9 @@ fn change_factor(cluster: &mut Cluster) {
     let Some(topic) = random_topic(cluster) else { return };
     let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
     let replicas = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
-    let has_surplus =
-        |topic: &Topic| topic.partitions.iter().any(|it| it.replicas.len() > topic.spec.replicas.into());
+    let has_surplus = |topic: &Topic| {
+        topic.partitions.iter().any(|partition| partition.replicas.len() > topic.spec.replicas.into())
+    };
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
         let mut down = cluster.nodes();
         down.retain(|node| !cluster.processes.running.contains_key(node));
@@ -175,9 +191,10 @@ fn fill(cluster: &mut Cluster, topic: TopicId) {
     let partitions = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
     let bytes = cluster.rng.between(2000, 8000);
     cluster.narrate(format_args!("topic {topic} gets records of {bytes} bytes"));
-    for number in (0..).take(partitions) {
+    for number in 0..saturating_u32(partitions) {
         for _ in 0..16 {
-            if !write_to(cluster, PartitionId { topic, number }, bytes) {
+            let is_acknowledged = write_to(cluster, PartitionId { topic, number }, bytes);
+            if !is_acknowledged {
                 break;
             }
         }
@@ -238,7 +255,8 @@ fn settle(cluster: &mut Cluster) {
             stable_since = cluster.processes.now;
         }
     }
-    let is_short = misplacement(cluster.metadata(), &|_, _| true).is_some();
+    let has_unlimited_space = |_, _| true;
+    let is_short = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
     cluster.rules.marks.add(Mark::LeftShort, is_short.into());
     check_records(cluster);
 }
@@ -259,7 +277,8 @@ fn unfinished_work(cluster: &Cluster) -> Option<String> {
         let lagging: Vec<&NodeId> =
             record.replicas.iter().filter(|node| !record.in_sync.contains(node)).collect();
         let waits_for_space = lagging.iter().any(|node| cluster.rules.full.contains(node));
-        if !waits_for_space && (!lagging.is_empty() || record.reassignment.is_some()) {
+        let is_settled = lagging.is_empty() && record.reassignment.is_none();
+        if !is_settled && !waits_for_space {
             return Some(format!("partition {id} is not in sync, or still moves: {record:?}"));
         }
     }

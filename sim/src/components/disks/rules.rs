@@ -22,7 +22,7 @@ pub(super) struct Rules {
     /// End of the acknowledged records of each partition.
     pub(super) acknowledged: SortedMap<PartitionId, Offset>,
     pub(super) full: BTreeSet<NodeId>,
-    /// Nodes whose disks only moves have filled lately: they were in sync when one began, and no record was produced since.
+    /// Nodes whose disks only moves can fill: each was in sync when a move to it began, and no record was produced since.
     filled_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had a replica too many.
     pub(super) down: BTreeSet<NodeId>,
@@ -55,18 +55,16 @@ impl Rules {
 
     fn record_move(&mut self, before: &Partition, after: &Partition) {
         self.moves += 1;
-        if before.reassignment.is_none() && after.replicas.len() < before.in_sync.len() {
+        let drops_in_sync_replica =
+            before.reassignment.is_none() && after.replicas.len() < before.in_sync.len();
+        if drops_in_sync_replica {
             let kept = after.replicas.iter().find(|node| self.down.contains(node));
             assert_eq!(kept, None, "a partition has dropped a replica in favor of a node that is down");
         }
         let original = before.reassignment.as_ref().map_or(&before.replicas, |moves| &moves.original);
         if after.reassignment.is_none() {
-            let racks = |replicas: &[NodeId]| {
-                let racks = replicas.iter().filter_map(|node| self.metadata.node(*node)?.rack.as_ref());
-                racks.collect::<BTreeSet<_>>().len()
-            };
-            let is_respread =
-                after.replicas.len() == original.len() && racks(&after.replicas) > racks(original);
+            let is_respread = after.replicas.len() == original.len()
+                && self.rack_count(&after.replicas) > self.rack_count(original);
             self.marks.add(Mark::Respread, is_respread.into());
             self.marks.add(Mark::Grown, (after.replicas.len() > original.len()).into());
             self.marks.add(Mark::Shrunk, (after.replicas.len() < original.len()).into());
@@ -74,15 +72,24 @@ impl Rules {
                 .add(Mark::Canceled, (before.reassignment.is_some() && after.replicas == *original).into());
         }
         for node in after.adding().filter(|node| !before.replicas.contains(node)) {
-            let lags = |id| {
-                self.metadata
-                    .partition(id)
-                    .is_some_and(|it| !it.in_sync.contains(&node) && it.adding().all(|added| added != node))
-            };
-            if self.is_quiet && !self.metadata.partitions_of(node).any(lags) {
+            if self.is_quiet && !self.is_catching_up(node) {
                 self.filled_only_by_moves.insert(node);
             }
         }
+    }
+
+    fn rack_count(&self, replicas: &[NodeId]) -> usize {
+        let racks = replicas.iter().filter_map(|node| self.metadata.node(*node)?.rack.as_ref());
+        racks.collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns whether a node has a replica outside the ISR that no move is adding.
+    fn is_catching_up(&self, node: NodeId) -> bool {
+        let mut partitions = self.metadata.partitions_of(node).filter_map(|id| self.metadata.partition(id));
+        partitions.any(|partition| {
+            let is_being_added = partition.adding().any(|added| added == node);
+            !partition.in_sync.contains(&node) && !is_being_added
+        })
     }
 
     /// Counts a batch that is being produced.

@@ -1,17 +1,18 @@
 //! An application that finishes or commits its records in chunks, and does not always wait for a commit.
 
+use bytes::Bytes;
 use rivven_cluster::client::{GroupInput, GroupRecords};
 use rivven_cluster::kv::{OPERATIONS_MAX, Operation, Test, Transaction};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::primitives::{to_u64, to_usize};
 
-use super::{FAULTS_UNTIL, Mark, Member, RESULT, World};
+use super::{FAULTS_UNTIL, Mark, Member, World, results_transaction};
 
 /// A key that is never written.
 const ABSENT: &str = "absent";
 
 impl World {
-    /// Processes the first records of those that were taken, and puts the others back.
+    /// Finishes or commits a prefix of the records that the application took, and puts the rest back.
     pub(super) fn finish_chunk(&mut self, member: &mut Member, processed: &GroupRecords) {
         let is_erratic = self.now < FAULTS_UNTIL;
         let all = processed.records.len();
@@ -28,16 +29,10 @@ impl World {
             }
             member.group.finish_before(self.instant(), offset);
         } else {
-            let then = values.map(|value| Operation::put([RESULT, &value].concat(), value)).collect();
-            let mut changes = Transaction { then, ..Transaction::new() };
-            if self.rng.chance(1, 8) {
-                changes.then.resize(OPERATIONS_MAX - 1, Operation::get(ABSENT));
-            }
-            if is_erratic && self.rng.chance(1, 8) {
-                changes = changes.when(ABSENT, Test::Present);
-            }
+            let changes = self.random_commit(values, is_erratic);
             member.group.commit_before(self.instant(), offset, changes);
-            if self.rng.chance(1, 2) {
+            let awaits_commit = self.rng.chance(1, 2);
+            if awaits_commit {
                 return;
             }
             self.mark(Mark::Unawaited);
@@ -47,5 +42,17 @@ impl World {
         }
         member.group.put_back();
         member.is_working = false;
+    }
+
+    /// Returns a transaction that stores the results of these records. It may be almost full, or bound to fail.
+    fn random_commit(&mut self, values: impl Iterator<Item = Bytes>, may_fail: bool) -> Transaction {
+        let mut transaction = results_transaction(values);
+        if self.rng.chance(1, 8) {
+            transaction.then.resize(OPERATIONS_MAX - 1, Operation::get(ABSENT));
+        }
+        if may_fail && self.rng.chance(1, 8) {
+            transaction = transaction.when(ABSENT, Test::Present);
+        }
+        transaction
     }
 }

@@ -6,13 +6,12 @@ use rivven_cluster::client::{
     Discontinuity, Group, GroupInput, GroupOutput, GroupRecords, GroupSettings, Reader, ReaderStep, StartAt,
 };
 use rivven_cluster::id::{LogIndex, PartitionId};
-use rivven_cluster::kv::{Changes, Operation, Query, Transaction};
+use rivven_cluster::kv::{Changes, Query};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::topic::Partition;
-use super::{AssignedReader, Event, FAULTS_UNTIL, Mark, Member, RESULT, World};
+use super::{AssignedReader, Event, FAULTS_UNTIL, Mark, Member, World, results_transaction};
 
 /// Time that an application has to finish the records of a revoked partition.
 const HAND_OVER_MILLIS: u64 = 1500;
@@ -40,7 +39,14 @@ impl World {
         let readers = SortedMap::new();
         self.members.insert(
             session,
-            Member { group, readers, partitions, is_working: false, is_leaving: false, paused_until: 0 },
+            Member {
+                group,
+                readers,
+                partition_count: partitions,
+                is_working: false,
+                is_leaving: false,
+                paused_until: 0,
+            },
         );
         self.sessions.insert(session);
         self.schedule(session, Event::Tick);
@@ -59,6 +65,7 @@ impl World {
         }
     }
 
+    /// Lets the store answer a request, or passes an event to its member.
     pub(super) fn on_event(&mut self, session: LogIndex, event: Event) {
         let input = match event {
             Event::Expire => return self.end_session(session),
@@ -79,14 +86,15 @@ impl World {
                 let is_delivered = self.rng.chance(9, 10);
                 GroupInput::Watched(is_delivered.then_some(changes))
             }
-            Event::Read(..)
+            Event::Read { .. }
             | Event::Input(_)
             | Event::Worked(_)
             | Event::Expired
             | Event::Leave
             | Event::Tick => {
                 let Some(mut member) = self.members.remove(&session) else { return };
-                if self.on_member_event(session, &mut member, event) {
+                let is_running = self.on_member_event(session, &mut member, event);
+                if is_running {
                     self.members.insert(session, member);
                 } else {
                     self.crash(session);
@@ -109,7 +117,7 @@ impl World {
         }
         match event {
             Event::Input(input) => member.group.handle(now, input),
-            Event::Read(number, token) => {
+            Event::Read { number, token } => {
                 if let Some(assigned) = member.readers.get_mut(&number)
                     && assigned.token == token
                 {
@@ -119,9 +127,9 @@ impl World {
             Event::Worked(records) => self.finish(member, records),
             Event::Leave => member.is_leaving = true,
             Event::Tick => {
-                if member.partitions != self.count() {
-                    member.partitions = self.count();
-                    member.group.handle(now, GroupInput::Partitions(member.partitions));
+                if member.partition_count != self.count() {
+                    member.partition_count = self.count();
+                    member.group.handle(now, GroupInput::Partitions(member.partition_count));
                 }
                 if member.group.deadline().is_some_and(|deadline| deadline <= now) {
                     member.group.handle_timeout(now);
@@ -129,9 +137,12 @@ impl World {
                 self.queue.push(self.now + TICK_MILLIS, (session, Event::Tick));
             }
             Event::Expired => return false,
-            Event::Query(_) | Event::Transact(_) | Event::Expire => unreachable!("these reach the map"),
+            Event::Query(_) | Event::Transact(_) | Event::Expire => {
+                unreachable!("the store handles these events")
+            }
         }
-        if !self.drain(session, member) {
+        let is_running = self.drain(session, member);
+        if !is_running {
             return false;
         }
         self.work(session, member);
@@ -150,12 +161,15 @@ impl World {
                 GroupOutput::Start { number, token, position } => {
                     let reader = position.map_or(Reader::new(StartAt::Earliest), Reader::resume);
                     member.readers.insert(number, AssignedReader { token, reader });
-                    self.schedule(session, Event::Read(number, token));
+                    self.schedule(session, Event::Read { number, token });
                 }
                 GroupOutput::Continue(number) => {
-                    self.schedule(session, Event::Read(number, member.readers[&number].token))
+                    let token = member.readers[&number].token;
+                    self.schedule(session, Event::Read { number, token });
                 }
-                GroupOutput::Stop(number) => drop(member.readers.remove(&number)),
+                GroupOutput::Stop(number) => {
+                    member.readers.remove(&number);
+                }
                 GroupOutput::Committed(_) => {
                     member.group.put_back();
                     member.is_working = false;
@@ -164,7 +178,7 @@ impl World {
                 GroupOutput::Ended(result) => {
                     assert!(!member.reads_any(), "a member reads after its end");
                     assert!(result.is_ok() || self.has_failures, "a member has ended with {result:?}");
-                    if let Ok(()) = &result {
+                    if result.is_ok() {
                         self.mark(Mark::Left);
                     }
                     return false;
@@ -189,7 +203,8 @@ impl World {
         let Some(records) = member.group.take_at_most(records_max) else { return };
         assert!(!is_at_end, "a member at the end of its partitions had records");
         member.is_working = true;
-        if self.has_failures && self.now < FAULTS_UNTIL && self.rng.chance(1, 40) {
+        let is_too_slow = self.has_failures && self.now < FAULTS_UNTIL && self.rng.chance(1, 40);
+        if is_too_slow {
             return self.queue.push(self.now + 2 * HAND_OVER_MILLIS, (session, Event::Worked(records)));
         }
         self.schedule(session, Event::Worked(records));
@@ -212,10 +227,8 @@ impl World {
             assert!(self.has_failures, "a partition was given up before its records were finished");
             self.mark(Mark::Slow);
         } else if self.commits_results {
-            let then = values.map(|value| Operation::put([RESULT, &value].concat(), value)).collect();
-            return member
-                .group
-                .handle(self.instant(), GroupInput::Commit(Transaction { then, ..Transaction::new() }));
+            member.group.handle(self.instant(), GroupInput::Commit(results_transaction(values)));
+            return;
         } else {
             for value in values {
                 let is_new = self.done.insert(value.clone());
@@ -232,39 +245,46 @@ impl World {
         let request = reader.request(1000, Duration::ZERO);
         let step =
             partition.map(|partition| reader.answered(id, partition.epoch, partition.answer(&request)));
-        match step.zip(reader.position().cloned()) {
-            Some((ReaderStep::Records(records), position)) if !records.is_empty() => {
-                return self.schedule(
-                    session,
-                    Event::Input(GroupInput::Read(GroupRecords { records, position, token })),
-                );
+        let next_read = Event::Read { number, token };
+        let Some(step) = step else { return self.poll_later(session, next_read) };
+        let Some(position) = reader.position().cloned() else { return self.poll_later(session, next_read) };
+        match step {
+            ReaderStep::Records(records) if records.is_empty() => self.poll_later(session, next_read),
+            ReaderStep::Records(records) => {
+                let input = GroupInput::Read(GroupRecords { records, position, token });
+                self.schedule(session, Event::Input(input));
             }
-            Some((ReaderStep::Records(_), _)) | None => {
-                let delay_max = if self.now < FAULTS_UNTIL { 200 } else { 3000 };
-                let delay = self.rng.between(1, delay_max);
-                return self.queue.push(self.now + delay, (session, Event::Read(number, token)));
-            }
-            Some((ReaderStep::Again, _)) => {}
-            Some((ReaderStep::Refused(error), _)) => {
-                panic!("a reader of partition {number} cannot go on: {error}")
-            }
-            Some((ReaderStep::Stopped(discontinuity, next), _)) => {
+            ReaderStep::Again => self.schedule(session, next_read),
+            ReaderStep::Refused(error) => panic!("a reader of partition {number} cannot go on: {error}"),
+            ReaderStep::Stopped(discontinuity, resumed_reader) => {
                 assert!(self.has_failures, "without a failure, {discontinuity}");
-                *reader = next;
-                if let Discontinuity::Differs { from: None, .. } = discontinuity {
-                    self.may_repeat.extend(partition.into_iter().flat_map(Partition::values));
-                    self.mark(Mark::DiffersAnywhere);
-                } else if let Discontinuity::Differs { .. } = discontinuity {
-                    self.mark(Mark::Differs);
-                } else {
-                    self.mark(if discontinuity == Discontinuity::Replaced {
-                        Mark::Replaced
-                    } else {
-                        Mark::Deleted
-                    });
-                }
+                *reader = resumed_reader;
+                self.on_discontinuity(number, &discontinuity);
+                self.schedule(session, next_read);
             }
         }
-        self.schedule(session, Event::Read(number, token));
+    }
+
+    /// Repeats a read that has found no records after a random interval.
+    fn poll_later(&mut self, session: LogIndex, read: Event) {
+        let delay_max = if self.now < FAULTS_UNTIL { 200 } else { 3000 };
+        let delay = self.rng.between(1, delay_max);
+        self.queue.push(self.now + delay, (session, read));
+    }
+
+    fn on_discontinuity(&mut self, number: u32, discontinuity: &Discontinuity) {
+        if let Discontinuity::Differs { from: None, .. } = discontinuity {
+            // The reader cannot tell where the logs diverge, so it reads the whole partition again.
+            if let Some(partition) = self.partitions.get(&number) {
+                self.may_repeat.extend(partition.values());
+            }
+            self.mark(Mark::DiffersAnywhere);
+        } else if let Discontinuity::Differs { .. } = discontinuity {
+            self.mark(Mark::LogDiverged);
+        } else if *discontinuity == Discontinuity::Replaced {
+            self.mark(Mark::TopicRecreated);
+        } else {
+            self.mark(Mark::RecordsDeleted);
+        }
     }
 }

@@ -37,24 +37,25 @@ use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
 
-/// Duration of the faults, and of the whole run, in milliseconds.
+/// Time after which no more faults are injected.
 const FAULTS_UNTIL: u64 = 6000;
+/// Time at which the run ends.
 const END: u64 = 30_000;
 /// Prefix of the key that an application writes for each record.
 const RESULT: &[u8] = b"result/";
 
 marks! {
-    Differs "a log differed from a known offset on",
+    LogDiverged "a log differed from a known offset on",
     DiffersAnywhere "a log differed from an unknown offset on",
-    Deleted "unread records were deleted",
-    Replaced "a topic was created again",
+    RecordsDeleted "unread records were deleted",
+    TopicRecreated "a topic was created again",
     Rejected "a transaction of a member was rejected",
     Slow "a slow program lost its partition",
     Unawaited "an application did not wait for its commit",
     Left "a member left in order",
 }
 
-/// Runs one seed, and prints what happens if `narrates` is set.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("group", 0);
     // Some topics have more partitions than fit into one transaction.
@@ -90,17 +91,21 @@ struct World {
     /// Whether applications commit a result with each record.
     commits_results: bool,
     works_in_chunks: bool,
-    /// Events of members, by their sessions.
+    /// Scheduled events, each with the session of its member.
     queue: Queue<(LogIndex, Event)>,
     map: KeyValue,
+    /// Index of the last entry that the store has applied.
     index: LogIndex,
+    /// Sessions that have not ended. A session can outlive its member, or end before it.
     sessions: BTreeSet<LogIndex>,
     keys: GroupKeys,
     topic: TopicId,
     partitions: SortedMap<u32, Partition>,
+    /// The running members, by their sessions.
     members: SortedMap<LogIndex, Member>,
     /// Records that applications have finished, or whose results were committed.
     done: BTreeSet<Bytes>,
+    /// Records whose results may be committed a second time.
     may_repeat: BTreeSet<Bytes>,
     marks: Counts,
 }
@@ -108,8 +113,9 @@ struct World {
 struct Member {
     group: Group,
     readers: SortedMap<u32, AssignedReader>,
-    /// Number of partitions that it knows the topic to have.
-    partitions: u32,
+    /// Number of partitions of the topic, as this member last saw it.
+    partition_count: u32,
+    /// Whether the application has taken records that it has not finished.
     is_working: bool,
     is_leaving: bool,
     paused_until: u64,
@@ -123,12 +129,18 @@ struct AssignedReader {
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// Requests that reach the map, and the end of the session there.
+    /// A query of the member reaches the store.
     Query(Query),
+    /// A transaction of the member reaches the store.
     Transact(Transaction),
+    /// The store ends the member's session.
     Expire,
-    /// A reader, with its token, sends its next request.
-    Read(u32, LogIndex),
+    /// The reader of partition `number` sends its next request, if its assignment still has this fencing token.
+    Read {
+        number: u32,
+        token: LogIndex,
+    },
+    /// A response reaches the member.
     Input(GroupInput),
     /// The application has processed these records.
     Worked(GroupRecords),
@@ -154,6 +166,11 @@ impl World {
             let skipped = partition.values().into_iter().find(|value| !self.done.contains(value));
             assert!(skipped.is_none(), "the group has skipped record {skipped:?} of partition {number}");
         }
+        self.check_balance();
+    }
+
+    /// Checks that the members own all partitions, in shares that differ by at most one.
+    fn check_balance(&self) {
         let shares: Vec<usize> = self.stored_members().iter().map(|member| member.partitions.len()).collect();
         let share_min = self.partitions.len() / shares.len();
         let is_even = shares.iter().all(|share| (share_min..=share_min + 1).contains(share));
@@ -178,7 +195,8 @@ impl World {
 
     fn inject_event(&mut self) {
         let count = self.count();
-        let number = u32::try_from(self.rng.below(count.into())).unwrap_or_default();
+        let number = saturating_u32(self.rng.below(count.into()));
+        // There is no session if fewer members run than the draw needs, so groups stay small.
         let session = self.members.keys().nth(to_usize(self.rng.below(4))).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
         // The rolls from 180 on are failures.
@@ -186,26 +204,35 @@ impl World {
         match (roll, session) {
             (0..8, None) => self.join(),
             (0..6, Some(session)) => self.schedule(session, Event::Leave),
-            (8, _) => drop(self.partitions.insert(count, Partition::default())),
+            (8, _) => self.add_partition(),
             (9..40, _) => partition.elect(&mut self.rng),
             (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.rng)),
             (187..189, _) => partition.trim(&mut self.rng),
-            (189, _) if self.rng.chance(1, 4) => {
-                self.topic = self.topic.next();
-                self.partitions = (0..=number).map(|number| (number, Partition::default())).collect();
-            }
-            (190..192, _) => {
-                for value in partition.values().iter() {
-                    self.done.remove(value);
-                }
-                let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());
-                self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
-            }
+            (189, _) if self.rng.chance(1, 4) => self.recreate_topic(number + 1),
+            (190..192, _) => self.reset_position(number),
             (192..195, Some(session)) => self.crash(session),
             (195..198, Some(session)) => self.pause(session),
             (198.., Some(session)) => self.end_session(session),
-            _ => partition.append(self.now, u32::try_from(self.rng.between(1, 3)).unwrap_or(1)),
+            _ => partition.append(self.now, saturating_u32(self.rng.between(1, 3))),
         }
+    }
+
+    fn add_partition(&mut self) {
+        self.partitions.insert(self.count(), Partition::default());
+    }
+
+    fn recreate_topic(&mut self, partition_count: u32) {
+        self.topic = self.topic.next();
+        self.partitions = (0..partition_count).map(|number| (number, Partition::default())).collect();
+    }
+
+    /// Rewinds the committed offset of a partition as an operator does. The group must process its records again.
+    fn reset_position(&mut self, number: u32) {
+        for value in self.partitions[&number].values() {
+            self.done.remove(&value);
+        }
+        let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());
+        self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
     }
 
     fn count(&self) -> u32 {
@@ -264,7 +291,7 @@ impl World {
         decode(&self.map.query(&query.encode()))
     }
 
-    /// Returns the members in the map.
+    /// Returns the members that the store lists.
     fn stored_members(&self) -> Vec<GroupMember> {
         let page: Page = self.query(&Query::Scan(Scan::of(self.keys.members())));
         page.entries
@@ -274,10 +301,16 @@ impl World {
     }
 }
 
+/// Returns a transaction that stores one result for each record value.
+fn results_transaction(values: impl Iterator<Item = Bytes>) -> Transaction {
+    let puts = values.map(|value| Operation::put([RESULT, &value].concat(), value)).collect();
+    Transaction { then: puts, ..Transaction::new() }
+}
+
 fn decode<T: DeserializeOwned>(answer: &[u8]) -> T {
     kv::decode_answer(answer)
-        .expect("the map has encoded it")
-        .expect("the map accepts all requests of members")
+        .expect("the store has encoded it")
+        .expect("the store accepts all requests of members")
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ pub(super) struct Partition {
     /// All batches, also those before the start.
     batches: Vec<Batch>,
     start: Offset,
-    /// Log of the leader before the last unclean election. Another one can bring it back.
+    /// Log of the leader before the last unclean election. The next unclean election can bring it back.
     previous_log: Vec<Batch>,
-    /// End of the committed records as a new leader knows it, until it writes.
+    /// The outdated high watermark that a new leader reports until its first write.
     pub(super) known_end: Option<Offset>,
 }
 
@@ -26,6 +26,7 @@ impl Partition {
         self.batches.last().map(Batch::end).unwrap_or_default()
     }
 
+    /// Appends a batch. The time makes the values of its records unique.
     pub(super) fn append(&mut self, name: u64, count: u32) {
         let all: Vec<Record> = (0..count)
             .map(|position| Record { key: None, value: format!("{name}.{position}").into() })
@@ -63,6 +64,7 @@ impl Partition {
         self.previous_log.clear();
     }
 
+    /// Draws an offset, and rounds it down to the end of a batch.
     fn random_boundary(&self, rng: &mut Stream) -> Offset {
         let any = Offset::new(rng.between(self.start.value(), self.end().value() + 1));
         self.batches.iter().map(Batch::end).rfind(|end| *end <= any).unwrap_or_default()
@@ -87,11 +89,14 @@ impl Partition {
                 followers: Vec::new(),
             });
         };
-        if consume.from < start || (end < consume.from && self.known_end.is_none()) {
+        // With an outdated high watermark, a leader cannot tell that an offset is beyond the end.
+        let is_beyond_end = end < consume.from && self.known_end.is_none();
+        if consume.from < start || is_beyond_end {
             return Err(PartitionRequestError::OutOfRange { start, end });
         }
         let later = self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= end);
-        let batches = later.take(if consume.bytes == 1 { 1 } else { 3 }).cloned().collect();
+        let batch_count_max = if consume.bytes == 1 { 1 } else { 3 };
+        let batches = later.take(batch_count_max).cloned().collect();
         Ok(Answer::Consumed { batches, high_watermark: end })
     }
 }

@@ -56,12 +56,12 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let read = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
         .map_err(|error| error.to_string());
     assert_eq!(CertificateId::read(&path("own.pem")).is_ok(), has_holder, "the ID of the holder of a chain");
-    let cluster = read.as_ref().map(|read| read.identity().cluster.as_str());
+    let cluster = read.as_ref().map(|credentials| credentials.identity().cluster.as_str());
     assert_eq!(cluster.ok(), has_holder.then_some("demo"), "wrong verdict on the names {names:?}: {read:?}");
     marks.add(Mark::CredentialsRefused, read.is_err().into());
 }
 
-/// Creates a certificate with these DNS names, or else that of a CA.
+/// Creates a leaf certificate with these DNS names, or a CA's if `names` is `None`. Without an issuer, it is self-signed.
 fn issue(
     rng: &mut Stream,
     subject: &str,

@@ -70,6 +70,7 @@ async fn consume_in_group(rng: &mut Stream, partitions: &Arc<PartitionManager>) 
     while let Some(records) = member.next_before_end().await.expect("records are read") {
         end = records.position.offset();
         let put = Operation::put("result", "1");
+        // `None` stands for a transaction that the member must refuse.
         let (changes, expected) = match rng.below(3) {
             0 => (Transaction::new().otherwise(put), None),
             1 => (Transaction { then: vec![put; OPERATIONS_MAX], ..Transaction::new() }, None),
@@ -110,7 +111,8 @@ async fn change_access(rng: &mut Stream, operator: &Client, client: &Client) {
     let certificate = credentials(Caller::Node(node), 0).sender().certificate.expect("it has an ID");
     let revoked = operator.revoke(Revocation::Certificate(certificate)).await;
     let is_protected = matches!(revoked, Err(AccessError::Refused(PolicyError::Member(_))));
-    assert_eq!(is_protected, node.value() <= 3, "revoking the certificate of node {node}: {revoked:?}");
+    let is_member = node.value() <= 3;
+    assert_eq!(is_protected, is_member, "revoking the certificate of node {node}: {revoked:?}");
 
     let resource = *pick(rng, &[Resource::Group, Resource::Key]);
     let grants = vec![Grant::new(Access::Read, resource, "team/")];

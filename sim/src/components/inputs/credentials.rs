@@ -14,6 +14,12 @@ use crate::cluster::world::identities::{Holder, authority, credentials};
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
+// Positions in the array of the three files.
+const CERTIFICATE_FILE: usize = 1;
+const KEY_FILE: usize = 2;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
 pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
@@ -26,20 +32,20 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     assert!(Authority::exists(directory.path()));
     assert_eq!(Authority::read(directory.path()).expect("its own files").name(), authority(0).name());
 
-    // The sections of the three files: those of the CA, of the certificates and of the keys.
+    // The PEM sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![text("ca.pem")], Vec::new(), Vec::new()];
     let has_old = rng.chance(1, 2);
     let holders = if has_old { vec![&latest, &old] } else { vec![&latest] };
     for holder in holders {
-        // An earlier key passes its mode on, but an empty file does not make a key public.
+        // A new key keeps the mode of the key that it replaces. If the file was empty, the key is private.
         let (earlier, mode) = *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
         fs::write(path("own.key"), earlier).expect("a writable directory");
         fs::set_permissions(path("own.key"), fs::Permissions::from_mode(mode)).expect("its own file");
         holder.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
         let found = path("own.key").metadata().expect("a file that was written").mode() & 0o777;
         assert_eq!(found, if earlier.is_empty() { 0o600 } else { mode }, "the mode of a key");
-        files[1].push(text("own.pem"));
-        files[2].push(text("own.key"));
+        files[CERTIFICATE_FILE].push(text("own.pem"));
+        files[KEY_FILE].push(text("own.key"));
     }
     let is_sound = rng.chance(2, 3);
     if !is_sound {
@@ -47,13 +53,17 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     }
     let names = if rng.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
     for name in names {
-        let sections = names.iter().zip(&files).filter(|(other, _)| **other == name).flat_map(|(_, it)| it);
+        let sections = names
+            .iter()
+            .zip(&files)
+            .filter(|(file_name, _)| **file_name == name)
+            .flat_map(|(_, sections)| sections);
         save(rng, &path(name), sections.cloned().collect());
     }
     let [trusted, certificate, key] = names.map(path);
-    let read = Credentials::read(&trusted, &certificate, &key);
-    assert_eq!(read.is_ok(), is_sound, "wrong verdict on {names:?}: {read:?}");
-    let Ok(read) = read else { return marks.add(Mark::CredentialsRefused, 1) };
+    let result = Credentials::read(&trusted, &certificate, &key);
+    assert_eq!(result.is_ok(), is_sound, "wrong verdict on {names:?}: {result:?}");
+    let Ok(read) = result else { return marks.add(Mark::CredentialsRefused, 1) };
     assert!(read == latest && read != old, "{names:?} were read as other credentials");
     assert_eq!(CertificateId::read(&certificate).is_err(), has_old, "an ID must name one certificate");
 
@@ -75,10 +85,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     assert!(again.is_ok_and(|again| again == latest), "a link does not lead to the new credentials");
 }
 
+/// Empties a file, marks the keys as encrypted, or puts an invalid character into the sections of a file.
 fn damage(rng: &mut Stream, files: &mut [Vec<String>; 3]) {
     let (file, from, to) = match rng.below(3) {
         0 => return files[below(rng, 3)].clear(),
-        1 => (2, "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
+        1 => (KEY_FILE, "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
         _ => (below(rng, 3), "\n-----END", "!\n-----END"),
     };
     for section in &mut files[file] {
@@ -92,8 +103,8 @@ pub(super) fn save(rng: &mut Stream, path: &Path, mut sections: Vec<String>) {
     let line_break = *pick(rng, &["\n", "\r\n", "\r", "\n    "]);
     let text = sections.concat().replace('\n', line_break);
     let bytes = match rng.below(3) {
-        0 => format!("\u{feff}{text}").into_bytes(),
-        1 => format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        0 => format!("{BYTE_ORDER_MARK}{text}").into_bytes(),
+        1 => format!("{BYTE_ORDER_MARK}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         _ => text.into_bytes(),
     };
     fs::write(path, bytes).expect("a writable directory");

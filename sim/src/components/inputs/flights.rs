@@ -20,12 +20,14 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     assert_eq!(has_secret, payloads == Payloads::Whole, "whether a recording contains the user's data");
     for _ in 0..4 {
         let mut damaged = file.clone();
+        // Half of the damage hits the header.
         let reach = *pick(rng, &[32, file.len()]);
         match rng.below(4) {
             0 => damaged.truncate(below(rng, reach)),
             1 => damaged.push(0),
             _ => damaged[below(rng, reach)] ^= 1 << rng.below(8),
         }
+        // `Malformed` would mean that the damage has passed the checksum.
         let is_detected = !matches!(Flight::decode(&damaged), Ok(_) | Err(FlightError::Malformed(_)));
         assert!(is_detected, "the damage of a recording went unnoticed");
     }

@@ -32,12 +32,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
     check_encodings(&grants);
     let access = *pick(rng, &[Access::Read, Access::Write]);
-    let is_granted = |key: &str, owner: Option<(Resource, &str)>| {
-        grants.iter().filter(|grant| grant.access >= access).any(|grant| {
-            let is_direct = covers(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
-            is_direct || owner.is_some_and(|(resource, name)| covers(grant, resource, name))
-        })
-    };
+    let is_granted =
+        |key: &str, owner| grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, owner));
     let (key, owner) = *pick(rng, &KEYS);
     let key = if is_system(key) { key.to_owned() } else { key.repeat(*pick(rng, &[1, 1, 500])) };
     let is_allowed = allows(&grants, access, Range::key(key.clone()));
@@ -47,7 +43,9 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     if allows(&grants, access, range.clone()) {
         marks.add(Mark::Granted, 1);
         for (key, owner) in KEYS {
-            let is_reached = range.contains(key.as_bytes()) && (is_system(start) || !is_system(key));
+            // Only a range that starts among the system keys sees them.
+            let is_visible = is_system(start) || !is_system(key);
+            let is_reached = range.contains(key.as_bytes()) && is_visible;
             assert!(!is_reached || is_granted(key, owner), "{grants:?} allow {access} of {key} in {range:?}");
         }
     }
@@ -103,9 +101,15 @@ fn allows(grants: &[Grant], access: Access, range: Range) -> bool {
     false
 }
 
+/// Returns whether a grant covers a key, either directly or through the lock or the group that owns the key.
+fn covers_key(grant: &Grant, key: &str, owner: Option<(Resource, &str)>) -> bool {
+    let is_direct = covers(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
+    is_direct || owner.is_some_and(|(resource, name)| covers(grant, resource, name))
+}
+
 fn covers(grant: &Grant, resource: Resource, name: &str) -> bool {
-    let rest = name.strip_prefix(&grant.prefix);
-    grant.resource == resource && rest.is_some_and(|rest| rest.is_empty() || !grant.is_exact)
+    let matches_name = if grant.is_exact { name == grant.prefix } else { name.starts_with(&grant.prefix) };
+    grant.resource == resource && matches_name
 }
 
 fn is_system(key: &str) -> bool {

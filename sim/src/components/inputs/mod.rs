@@ -38,7 +38,7 @@ const CHECKS: [(&str, u64, Check); 10] = [
     ("flights", 1, flights::check),
 ];
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut marks = Counts::default().including(Mark::ALL);

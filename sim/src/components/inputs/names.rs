@@ -44,11 +44,14 @@ fn random_name(rng: &mut Stream) -> String {
     for _ in 0..rng.below(3) {
         let start = below(rng, letters.len() + 1);
         let end = letters.len().min(start + below(rng, 2));
-        letters.splice(start..end, "--.:[]+0aZ_ \né".chars().nth(below(rng, 16)));
+        // A draw beyond the last character inserts nothing.
+        let replacement = "--.:[]+0aZ_ \né".chars().nth(below(rng, 16));
+        letters.splice(start..end, replacement);
     }
     letters.into_iter().collect()
 }
 
+/// Checks that parsing succeeds exactly if the text is valid, and that the value survives all round trips.
 fn parse<T: Debug + DeserializeOwned + Display + FromStr + PartialEq + Serialize>(
     text: &str,
     is_valid: bool,

@@ -16,6 +16,7 @@ use crate::cluster::world::identities::node_id;
 
 pub(super) struct SingleNode {
     pub(super) node: Node<KeyValue>,
+    /// The flight recorder, if the node is recorded.
     pub(super) ring: Option<Ring>,
     now: Instant,
     last_request: RequestId,
@@ -30,13 +31,13 @@ pub(super) fn config() -> Config {
 impl SingleNode {
     /// Starts the node, and runs it until it leads at the latest feature level.
     pub(super) fn start(seed: Seed) -> SingleNode {
-        let now = Instant::ORIGIN;
-        let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), now)
+        let started_at = Instant::ORIGIN;
+        let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), started_at)
             .expect("valid settings");
-        let mut single = SingleNode { node, ring: None, now, last_request: RequestId::default() };
+        let mut single = SingleNode { node, ring: None, now: started_at, last_request: RequestId::default() };
         single.drain();
         while single.node.metadata().feature_level() < FEATURE_LEVEL {
-            assert!(single.now < now + Duration::from_secs(60), "the node does not form a cluster");
+            assert!(single.now < started_at + Duration::from_secs(60), "the node does not form a cluster");
             single.now = single.now + Duration::from_millis(100);
             single.node.handle_timeout(single.now);
             single.drain();

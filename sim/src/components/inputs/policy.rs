@@ -23,6 +23,7 @@ const PREFIX_BYTES_MAX: usize = 128;
 
 pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let client = |number| format!("{number}.client").parse().expect("a principal");
+    // A few seeds begin with a table that is full.
     let mut changes = match rng.below(200) {
         0 => (0..REVOCATIONS_MAX).map(|number| Change::Revoke(Revocation::Name(client(number)))).collect(),
         1..=4 => (0..CLIENTS_MAX).map(|number| Change::Restrict(client(number), Vec::new())).collect(),
@@ -80,41 +81,59 @@ struct Model {
 impl Model {
     fn apply(&mut self, change: &Change) -> Result<(), PolicyError> {
         match change {
-            Change::Restrict(client, grants)
-            | Change::Grant(client, grants)
-            | Change::Withdraw(client, grants) => {
-                let mut grants = grants.iter().cloned().collect();
-                self.admit(client, &grants)?;
-                if !matches!(change, Change::Restrict(..)) {
-                    let default = self.clients.get(&Caller::Client.into());
-                    let before = self.clients.get(client).or(default).ok_or(PolicyError::Unrestricted)?;
-                    grants =
-                        if matches!(change, Change::Grant(..)) { before | &grants } else { before - &grants };
-                    self.admit(client, &grants)?;
-                }
-                self.clients.insert(*client, grants);
+            Change::Restrict(client, grants) => self.set_grants(client, grants.iter().cloned().collect()),
+            Change::Grant(client, grants) => {
+                let added = grants.iter().cloned().collect();
+                self.admit(client, &added)?;
+                self.set_grants(client, self.grants_of(client)? | &added)
             }
-            Change::Unrestrict(client) if client.role() != Caller::Client => {
-                return Err(PolicyError::NotAClient);
+            Change::Withdraw(client, grants) => {
+                let withdrawn = grants.iter().cloned().collect();
+                self.admit(client, &withdrawn)?;
+                self.set_grants(client, self.grants_of(client)? - &withdrawn)
             }
-            Change::Unrestrict(client) => _ = self.clients.remove(client),
-            Change::Revoke(revocation @ Revocation::Name(name)) => {
-                let is_full = self.revoked.len() == REVOCATIONS_MAX && !self.revoked.contains(revocation);
-                match name.role() {
-                    Caller::Operator if name.name().is_none() => return Err(PolicyError::OwnAccess),
-                    Caller::Node(node) if node.value() == 1 => return Err(PolicyError::Member(node)),
-                    _ if is_full => return Err(PolicyError::Full),
-                    Caller::Client | Caller::Operator | Caller::Node(_) => {
-                        _ = self.revoked.insert(*revocation)
-                    }
-                }
+            Change::Unrestrict(client) if client.role() != Caller::Client => Err(PolicyError::NotAClient),
+            Change::Unrestrict(client) => {
+                self.clients.remove(client);
+                Ok(())
             }
-            Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
+            Change::Revoke(Revocation::Name(name)) => self.revoke(name),
+            Change::Reinstate(revocation) => {
+                self.revoked.remove(revocation);
+                Ok(())
+            }
             Change::Revoke(_) | _ => unreachable!("`{change}` is never drawn"),
         }
+    }
+
+    /// Returns the grants of a client. One without its own has those of the unnamed client.
+    fn grants_of(&self, client: &Principal) -> Result<&BTreeSet<Grant>, PolicyError> {
+        let default_grants = self.clients.get(&Caller::Client.into());
+        self.clients.get(client).or(default_grants).ok_or(PolicyError::Unrestricted)
+    }
+
+    fn set_grants(&mut self, client: &Principal, grants: BTreeSet<Grant>) -> Result<(), PolicyError> {
+        self.admit(client, &grants)?;
+        self.clients.insert(*client, grants);
         Ok(())
     }
 
+    fn revoke(&mut self, name: &Principal) -> Result<(), PolicyError> {
+        let revocation = Revocation::Name(*name);
+        let is_full = self.revoked.len() == REVOCATIONS_MAX && !self.revoked.contains(&revocation);
+        match name.role() {
+            // The unnamed operator sends the changes, and node 1 is the only member.
+            Caller::Operator if name.name().is_none() => Err(PolicyError::OwnAccess),
+            Caller::Node(node) if node.value() == 1 => Err(PolicyError::Member(node)),
+            _ if is_full => Err(PolicyError::Full),
+            Caller::Client | Caller::Operator | Caller::Node(_) => {
+                self.revoked.insert(revocation);
+                Ok(())
+            }
+        }
+    }
+
+    /// Checks that the principal is a client, and that these grants and its entry are within the limits.
     fn admit(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
         if client.role() != Caller::Client {
             Err(PolicyError::NotAClient)

@@ -22,7 +22,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     }
 }
 
-/// A tape can dictate any draw. After it, the stream continues as if there had been no tape.
+/// A tape of recorded bytes can dictate any draw. After it, the stream continues as if there had been no tape.
 fn check_tape(rng: &mut Stream) {
     let (bound, width) = *pick(rng, &[(256, 1), (257, 2), (65_536, 2), (65_537, 8), ((1 << 63) + 1, 8)]);
     let values = [rng.below(bound), bound - 1];
@@ -42,7 +42,8 @@ fn check_map(rng: &mut Stream) {
         let before = model.clone();
         let key = rng.below(8);
         let value = rng.below(3);
-        if value == 0 {
+        let is_removal = value == 0;
+        if is_removal {
             assert_eq!(map.remove(&key), model.remove(&key), "wrong removed value");
         } else {
             assert_eq!(map.insert(key, value), model.insert(key, value), "wrong replaced value");

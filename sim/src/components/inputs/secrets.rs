@@ -35,6 +35,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
 }
 
 fn random_harmless_text(rng: &mut Stream) -> String {
+    // Each text resembles a secret: a path with a hash, a hash, a path in mixed case, a host name and a long word.
     match rng.below(5) {
         0 => format!("/var/lib/volumes/{}/_data", word(rng, &[HEXADECIMAL], 64)),
         1 => word(rng, &[HEXADECIMAL], 64).to_uppercase(),
@@ -47,6 +48,7 @@ fn random_harmless_text(rng: &mut Stream) -> String {
 fn random_key_material(rng: &mut Stream) -> String {
     let line_break = *pick(rng, &LINE_BREAKS);
     match rng.below(5) {
+        // An Ed25519 key in PKCS #8: in Base64, in hexadecimal, as lossy text and in PEM.
         0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", word(rng, &[BASE64], 43)),
         1 => word(rng, &[HEXADECIMAL], 96),
         2 => format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", word(rng, &[BASE64, "\x01\x7f\n"], 30)),
@@ -62,7 +64,7 @@ fn random_key_material(rng: &mut Stream) -> String {
     }
 }
 
-/// Draws each letter from the next of the alphabets.
+/// Draws a word whose letters come from the alphabets in turn.
 fn word(rng: &mut Stream, alphabets: &[&str], length: usize) -> String {
     alphabets.iter().cycle().take(length).map(|letters| char::from(*pick(rng, letters.as_bytes()))).collect()
 }

@@ -6,7 +6,7 @@ use core::time::Duration;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Seed;
 
-/// Number of corners of the matrix.
+/// Number of corners of the matrix: all combinations of a transfer, a partition count, a round trip and a bandwidth.
 pub const CORNERS: u64 = 36;
 /// Bytes of a producer's full batch.
 pub(super) const BATCH_BYTES: u64 = 256 * 1024;
@@ -18,7 +18,7 @@ pub(super) enum Transfer {
     CatchUp,
 }
 
-/// Another user of the client's manager.
+/// A noisy or sensitive neighbor: another user of the client's `PartitionManager`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Neighbor {
     /// Writes and reads single records, one of which is large.
@@ -39,6 +39,7 @@ pub struct Case {
     pub(super) mbits: u64,
     pub(super) round_trip: Duration,
     pub(super) record_bytes: u64,
+    /// Longest time for which a packet waits in the link's queue.
     pub(super) queue: Duration,
     pub(super) neighbor: Option<Neighbor>,
     /// Whether the node that catches up has had other records at the same offsets.
@@ -51,16 +52,16 @@ impl Case {
     pub fn of(seed: u64) -> Case {
         // Each digit of the corner's number, in a mixed radix, selects the value of one dimension.
         let mut rest = to_usize(seed % CORNERS);
-        let mut digit = |base| {
+        let mut next_digit = |base| {
             let digit = rest % base;
             rest /= base;
             digit
         };
         let corner = Case {
-            transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][digit(3)],
-            partitions: [1, 64][digit(2)],
-            round_trip: Duration::from_millis([200, 2][digit(2)]),
-            mbits: [2, 20, 200][digit(3)],
+            transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][next_digit(3)],
+            partitions: [1, 64][next_digit(2)],
+            round_trip: Duration::from_millis([200, 2][next_digit(2)]),
+            mbits: [2, 20, 200][next_digit(3)],
             record_bytes: 1000,
             queue: Duration::from_millis(50),
             neighbor: None,
@@ -70,7 +71,8 @@ impl Case {
         let round_trip = Duration::from_millis(rng.between(2, 201));
         let record_bytes = 1000 << rng.below(7);
         let queue = Duration::from_millis(10 << rng.below(10));
-        let neighbor = match (corner.transfer, rng.chance(1, 2)) {
+        let prefers_noisy_neighbor = rng.chance(1, 2);
+        let neighbor = match (corner.transfer, prefers_noisy_neighbor) {
             (Transfer::CatchUp, _) => None,
             (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),

@@ -29,6 +29,8 @@ pub(super) const NEIGHBOR_TOPIC: &str = "neighbor";
 pub(super) const FAR_NODE: u8 = 3;
 /// The host of the client, on the same side.
 const FAR_CLIENT: u8 = 4;
+/// The node whose disk is full in the cases with an overloaded neighbor.
+pub(super) const OVERLOADED_NODE: u8 = 2;
 const PORT: u16 = 9093;
 /// Interval at which a condition is checked.
 const TICK: Duration = Duration::from_millis(5);
@@ -78,6 +80,7 @@ impl Cluster {
         cluster
     }
 
+    /// Opens a socket. Without a port, it gets an unused one.
     fn environment(&mut self, host: u8, port: Option<u16>) -> Environment {
         self.sockets += 1;
         let address = address(host, port.unwrap_or(self.sockets));
@@ -94,6 +97,7 @@ impl Cluster {
         let environment = self.environment(host, Some(PORT));
         let own_client = self.environment(host, None);
         let (storage, mut durable) = self.media.entry(host).or_default().open();
+        // The overloaded node believes that it lacks more space than any deletion could free.
         let missing = (self.overloaded == Some(host)).then_some(u64::MAX);
         durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
         let parts = Parts { seams: environment, gossip: None, storage, durable, clock: self.wire.clone() };
@@ -103,7 +107,7 @@ impl Cluster {
             PathBuf::new(),
             credentials(Caller::Node(id(host)), 0),
         );
-        // The node has only its own client.
+        // The node may open only one further socket, which is that of its own client.
         let own_client = Mutex::new(Some(own_client));
         let sockets = move |_| lock(&own_client).take().ok_or(io::ErrorKind::AddrInUse.into());
         let operator = credentials(Caller::Operator, 0);
@@ -144,7 +148,8 @@ impl Cluster {
             recovery: Default::default(),
             retention: Default::default(),
         };
-        let assignments = hosts.into_iter().map(|hosts| hosts.into_iter().map(id).collect()).collect();
+        let assignments =
+            hosts.into_iter().map(|replica_hosts| replica_hosts.into_iter().map(id).collect()).collect();
         let created = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
         created.expect("the cluster answers").answer.expect("the topic is valid");
     }
@@ -152,7 +157,7 @@ impl Cluster {
     /// Makes a node the leader of the first partition without one, although it lacks records.
     pub(super) async fn elect_uncleanly(&mut self, host: u8) {
         let partitions = manager(self.near_client()).await;
-        let election = |metadata: &Metadata| {
+        let election_command = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
             let epoch = metadata.partition(partition)?.epoch;
             let election = Election::Unclean(id(host));
@@ -161,7 +166,7 @@ impl Cluster {
         let operator = self.open_client(host, Caller::Operator);
         loop {
             // The node may not be active yet.
-            if let Some(command) = partitions.with_metadata(election) {
+            if let Some(command) = partitions.with_metadata(election_command) {
                 let result = operator.propose_metadata(command).await;
                 if result.is_ok_and(|it| it.answer.is_ok()) {
                     return;

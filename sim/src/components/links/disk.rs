@@ -30,6 +30,7 @@ struct Content {
 /// The disk of one process.
 pub(super) struct MemoryDisk {
     medium: Medium,
+    /// Each completion with the time at which it is due.
     in_flight: VecDeque<(Instant, Completion)>,
 }
 

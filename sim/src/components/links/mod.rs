@@ -47,7 +47,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::case::{CORNERS, Case};
 use self::case::{Neighbor, Transfer};
-use self::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, TOPIC, manager, propagate_panics};
+use self::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, manager, propagate_panics};
 use super::Outcome;
 use super::wire::{Wire, run_paused};
 use crate::kit::runtime::panics::caught;
@@ -80,7 +80,7 @@ impl fmt::Display for Measured {
     }
 }
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let case = Case::of(seed);
@@ -88,11 +88,11 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
     let measured = caught(|| run_paused(seed, async { timeout(limit, run(case, seed)).await }));
     let (is_ok, result) = match measured {
-        Ok(Ok(measured)) => (
-            measured.used >= case.used_percent_min() && measured.sent <= SENT_PERCENT_MAX,
-            measured.to_string(),
-        ),
-        Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
+        Ok(Ok(measured)) => {
+            let is_efficient = measured.used >= case.used_percent_min() && measured.sent <= SENT_PERCENT_MAX;
+            (is_efficient, measured.to_string())
+        }
+        Ok(Err(_elapsed)) => (false, "the transfer does not end".to_owned()),
         Err(panic) => (false, panic),
     };
     if narrates {
@@ -103,7 +103,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 }
 
 async fn run(case: Case, seed: Seed) -> Measured {
-    let overloaded = (case.neighbor == Some(Neighbor::Overloaded)).then_some(2);
+    let overloaded = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
     let mut cluster =
         Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue, seed), overloaded).await;
     cluster.create_topic(case.partitions, case.transfer == Transfer::CatchUp).await;
@@ -153,14 +153,14 @@ async fn run(case: Case, seed: Seed) -> Measured {
         () = propagate_panics(&mut neighbors) => {}
     }
     let elapsed = started_at.elapsed();
-    let sent = cluster.wire.sent(to_far) - before;
+    let sent_bytes = cluster.wire.sent(to_far) - before;
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         stall_commits(&mut cluster).await;
     }
     let used = saturating_u64(case.time_of(missing).as_micros() * 100 / elapsed.as_micros());
-    Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
+    Measured { used, sent: (sent_bytes * 100).div_ceil(case.payload()), slowest_write }
 }
 
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.

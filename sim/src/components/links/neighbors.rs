@@ -12,12 +12,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::case::{Case, Neighbor};
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, manager};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, manager};
 use super::quiet;
 
 /// Number of partitions of a topic that accepts no records.
 const BLOCKED_PARTITIONS: u32 = 16;
-/// Bytes that wait for each of them.
+/// Bytes that wait for each blocked partition.
 const BLOCKED_BYTES: usize = 200_000;
 /// Bytes of the backlog of a group.
 const BACKLOG_BYTES: u32 = 80_000_000;
@@ -25,7 +25,7 @@ const BACKLOG_BYTES: u32 = 80_000_000;
 const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 
 impl Neighbor {
-    /// Creates its topic.
+    /// Creates the neighbor's topic, and the conditions that the neighbor stands for.
     pub(super) async fn prepare(self, cluster: &mut Cluster) {
         let on = |partitions: u32, hosts: &[u8]| (0..partitions).map(|_| hosts.to_vec()).collect();
         match self {
@@ -36,7 +36,9 @@ impl Neighbor {
                 // By then, the node is fenced.
                 sleep(Duration::from_secs(15)).await;
             }
-            Neighbor::Overloaded => cluster.create(NEIGHBOR_TOPIC, on(BLOCKED_PARTITIONS, &[2]), 1).await,
+            Neighbor::Overloaded => {
+                cluster.create(NEIGHBOR_TOPIC, on(BLOCKED_PARTITIONS, &[OVERLOADED_NODE]), 1).await
+            }
             Neighbor::Stalled(count) => {
                 cluster.create(NEIGHBOR_TOPIC, on(count, &[1]), 1).await;
                 let bytes = to_usize(BACKLOG_BYTES / count);
@@ -45,7 +47,7 @@ impl Neighbor {
         }
     }
 
-    /// Starts it, and waits until it has got or sent what it needs at first. It runs until the result is dropped.
+    /// Starts the neighbor, and waits until its initial traffic has passed. It runs until the result is dropped.
     pub(super) async fn start(
         self,
         cluster: &Cluster,
@@ -61,15 +63,16 @@ impl Neighbor {
                 writers
             }
             Neighbor::Stalled(_) => {
-                let before = cluster.wire.sent(true);
+                let to_far = true;
+                let before = cluster.wire.sent(to_far);
                 let member =
                     GroupConsumer::join(partitions, "stalled", NEIGHBOR_TOPIC, GroupSettings::default())
                         .await;
                 let member = member.expect("the member joins");
                 sleep(case.time_of(BUDGET_BYTES * 5 / 4) + Duration::from_secs(5) + case.round_trip * 60)
                     .await;
-                // It holds no more than has crossed the link.
-                let received = cluster.wire.sent(true) - before;
+                // The member holds no more than has crossed the link.
+                let received = cluster.wire.sent(to_far) - before;
                 assert!(
                     (1 << 20..BUDGET_BYTES).contains(&received),
                     "a member has received {received} bytes"
@@ -91,7 +94,9 @@ fn write_to_each(partitions: Arc<PartitionManager>, count: u32, bytes: usize) ->
     let write = |number| {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };
-        async move { _ = producer.send_to(number, record).await.expect("a record is written or waits") }
+        async move {
+            producer.send_to(number, record).await.expect("a record is written or waits");
+        }
     };
     (0..count).map(write).collect()
 }

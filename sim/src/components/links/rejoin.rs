@@ -21,17 +21,19 @@ const INTERVAL: Duration = Duration::from_millis(4);
 /// Time for which the node is down.
 const DOWNTIME: Duration = Duration::from_secs(1);
 
-/// Checks this on an idle cluster. The records take up to a quarter of the link, and may be deleted as they are written.
+/// Restarts the far node of an idle cluster. The records take up to a quarter of the link, and may be deleted at once.
 pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
     let partitions = manager(cluster.near_client()).await;
     // On a fast link, the node has its records before the controller has unfenced it.
-    while partitions.with_metadata(|metadata| Some(metadata.node(id(FAR_NODE))?.state))
-        != Some(NodeState::Active)
-    {
+    let is_active =
+        |metadata: &Metadata| metadata.node(id(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active);
+    while !partitions.with_metadata(is_active) {
         sleep(INTERVAL).await;
     }
     cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
-    let value = Bytes::from(vec![7; to_usize(case.bytes_per_milli() >> (3 * rng.below(3)))]);
+    // A record occupies the link for 1, 1/8 or 1/64 of a millisecond.
+    let record_bytes = case.bytes_per_milli() >> (3 * rng.below(3));
+    let value = Bytes::from(vec![7; to_usize(record_bytes)]);
     let retention = rng.chance(1, 2).then(|| Duration::from_millis(1 << rng.below(11)));
     cluster.stop(FAR_NODE).await;
     wait_for_isr(&partitions, 1).await;

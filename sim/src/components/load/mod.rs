@@ -22,7 +22,10 @@ use crate::kit::runtime::panics::caught;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A disturbance, with its rules.
+/// Number of requests of a flood that must succeed.
+const FLOOD_SERVED_MIN: u64 = 4096;
+
+/// Causes a disturbance, and checks its deadlines.
 type Disturbance = fn(&mut World);
 
 const SCENARIOS: [(&str, Disturbance); 7] = [
@@ -35,7 +38,7 @@ const SCENARIOS: [(&str, Disturbance); 7] = [
     ("the leader was lost while it sent a large state", lost_sender),
 ];
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let (name, play) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
@@ -76,6 +79,7 @@ impl World {
         assert!(self.is_served(at, put(key, bytes), SECOND), "a write at node {at} has failed");
     }
 
+    /// Lets a random time pass without requests.
     fn idle(&mut self, micros_min: u64, micros_max: u64) {
         let time = Duration::from_micros(self.rng.between(micros_min, micros_max));
         self.run_for(time);
@@ -94,7 +98,7 @@ fn flood(world: &mut World) {
         soft_state,
         "its own callers have deposed the leader"
     );
-    assert!(world.served >= 4096, "only {} callers were served", world.served);
+    assert!(world.served >= FLOOD_SERVED_MIN, "only {} callers were served", world.served);
 }
 
 fn constant_reads(world: &mut World) {
@@ -139,7 +143,7 @@ fn busy_commits(world: &mut World) {
     while world.processes.now < until {
         world.write(leader, 0, 10);
     }
-    // Twenty periodic ones for each follower, and one for the first commit.
+    // Each of the two followers gets twenty periodic heartbeats, and one for the first commit. One more is tolerated.
     let heartbeats = world.heartbeats - before;
     assert!(heartbeats <= 2 * 22, "the leader sends {heartbeats} heartbeats in a second of writes");
     let timeout = world.latency * 4 + SYNC_TIME + Duration::from_millis(1);
@@ -167,6 +171,8 @@ fn pause(world: &mut World) {
     }
 }
 
+/// Returns the leader, the follower that receives a snapshot, and the other follower.
+///
 /// Lets a follower miss a state of 8 to 15 MiB, and receive a part of it. Only the leader has removed these entries.
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.roles();

@@ -1,4 +1,4 @@
-//! Three nodes on an even network, whose steps and jobs take time.
+//! Three nodes on a network with uniform latency, whose steps and jobs take time.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -31,12 +31,12 @@ pub(super) struct World {
     pub(super) cut_off: BTreeSet<NodeId>,
     /// Longest time that a message takes. It takes at least half as long.
     pub(super) latency: Duration,
-    /// Numbers of successful requests, and of heartbeats.
+    /// Number of successful requests.
     pub(super) served: u64,
     pub(super) heartbeats: u64,
     limits: Limits,
     disks: SortedMap<NodeId, MemoryStorage>,
-    /// Arrival of the last message on each link. No message overtakes another.
+    /// Arrival of the last message from each sender to each recipient. No message overtakes another.
     links: SortedMap<(NodeId, NodeId), Instant>,
 }
 
@@ -86,7 +86,9 @@ impl World {
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let is_heartbeat =
             matches!(&message, Message::Raft(raft) if matches!(raft.body, Body::Heartbeat { .. }));
-        self.heartbeats += u64::from(is_heartbeat);
+        if is_heartbeat {
+            self.heartbeats += 1;
+        }
         if self.cut_off.contains(&from) || self.cut_off.contains(&to) {
             return self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
         }
@@ -119,7 +121,9 @@ impl Driver for World {
                 self.send(id, recipient(&to).expect("a member"), message.into())
             }
             NodeOutput::Reply { reply, .. } => {
-                self.served += u64::from(matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. }));
+                if matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. }) {
+                    self.served += 1;
+                }
             }
             _ => {}
         }

@@ -6,12 +6,14 @@ use rivven_cluster::session::ClusterTime;
 use rivven_cluster::wire::codec;
 use serde::Serialize;
 
+// The kinds of control entries.
 pub(super) const IN_FORCE: u8 = 0;
 pub(super) const ENROLL: u8 = 4;
 pub(super) const TIMER: u8 = 5;
 pub(super) const ACCESS: u8 = 10;
 pub(super) const BEGIN_LINEAGE: u8 = 12;
 pub(super) const END_SESSIONS: u8 = 13;
+// The tags of entries.
 const CONTROL: u8 = 6;
 const CALLER_INFO: u8 = 7;
 

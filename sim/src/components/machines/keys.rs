@@ -23,11 +23,16 @@ const NAMES: [&str; 8] =
     ["a", "a/1", "a/2", "b/a key that is longer than most", "rivven/a", "rivven/b", "s", "z"];
 /// Number of `Query::Held` in the wire format. Only the library can construct that variant.
 const HELD: u8 = 4;
+/// Length of the prefix that all encoded queries share.
+const QUERY_PREFIX_BYTES: usize = 16;
+/// Size of the largest ephemeral value that a node with a full disk still stores.
+const SMALL_VALUE_BYTES_MAX: usize = 1024;
 /// Below this feature level, a scan in a transaction may fail to undo an entry that ended a session, as in earlier releases.
 const EXACT_SCANS_LEVEL: u16 = 6;
 
 #[derive(Default)]
 pub(super) struct Keys {
+    /// The keys and values from which commands are drawn.
     names: Vec<Bytes>,
     values: Vec<Bytes>,
     model: Model,
@@ -39,6 +44,7 @@ impl Keys {
     pub(super) fn new(rng: &mut Stream) -> Keys {
         let mut names = Vec::from(NAMES.map(Bytes::from));
         let mut values = Vec::from(["", "1", "2"].map(Bytes::from));
+        // One very long key or one large value reaches the limits on the size of a page.
         match rng.below(64) {
             0 => names.push(vec![b'A'; kv::SCANNED_BYTES_MAX].into()),
             1 => values.push(vec![0; 4_200_000].into()),
@@ -94,7 +100,7 @@ impl Keys {
             assert_eq!(Answer::decode(answer), Ok(Answer::Stored));
             return self.model.execute(applied, put);
         }
-        let transaction: Transaction = codec::decode(&command[1..]).expect("a transaction");
+        let transaction = decode_transaction(command).expect("a transaction");
         let result = kv::decode_answer::<Transacted>(answer).expect("the answer to a transaction");
         let operations = self.model.branch(&transaction).to_vec();
         let reads_history =
@@ -107,7 +113,7 @@ impl Keys {
         assert_eq!(result.as_ref().err(), expected.as_ref().err(), "wrong refusal of a transaction");
         let Ok(done) = result else { return };
         let Ok(mut expected) = expected else { return };
-        for ((operation, found), expected) in
+        for ((operation, found), expected_outcome) in
             operations.iter().zip(&done.outcomes).zip(&mut expected.outcomes)
         {
             if let Operation::Scan(scan) = operation
@@ -117,7 +123,8 @@ impl Keys {
                 if context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end {
                     self.check_page(scan, page);
                 }
-                *expected = found.clone();
+                // Scans of the past are left to `check_page`, so `agrees` must not compare this outcome.
+                *expected_outcome = found.clone();
             }
         }
         assert!(agrees(&done, &expected), "wrong outcomes of the transaction at {}", context.index);
@@ -146,19 +153,28 @@ impl Keys {
         let expected = self.model.keys_in(&scan.range).count();
         assert_eq!(kv::decode_answer(&machine.query(&count)), Ok(Ok(expected)), "wrong count of {scan:?}");
 
-        let mut held: Vec<_> = self
-            .model
-            .keys
-            .iter()
-            .filter_map(|(key, (entry, _))| Some((entry.session?, key.clone())))
-            .collect();
-        held.sort();
-        held.truncate(Knob::ScanKeys.or(kv::SCANNED_MAX));
-        if let Some(last) = held.iter().position(|(_, key)| key.len() >= kv::SCANNED_BYTES_MAX) {
-            held.truncate(last + 1);
+        self.check_ephemeral_keys(&count[..QUERY_PREFIX_BYTES], machine);
+    }
+
+    /// Checks the first page of the keys that sessions hold.
+    fn check_ephemeral_keys(&self, query_prefix: &[u8], machine: &dyn StateMachine) {
+        let mut expected = Vec::new();
+        for (key, (entry, _)) in &self.model.keys {
+            if let Some(session) = entry.session {
+                expected.push((session, key.clone()));
+            }
         }
-        let query = [&count[..16], &codec::encode(&(HELD, 0..=u64::MAX, ""))].concat();
-        assert!(kv::decode_answer(&machine.query(&query)) == Ok(Ok(held)), "wrong keys of the sessions");
+        expected.sort();
+        expected.truncate(Knob::ScanKeys.or(kv::SCANNED_MAX));
+        if let Some(long_key_position) =
+            expected.iter().position(|(_, key)| key.len() >= kv::SCANNED_BYTES_MAX)
+        {
+            expected.truncate(long_key_position + 1);
+        }
+        let all_sessions = 0..=u64::MAX;
+        let start_key = "";
+        let query = [query_prefix, &codec::encode(&(HELD, all_sessions, start_key))].concat();
+        assert!(kv::decode_answer(&machine.query(&query)) == Ok(Ok(expected)), "wrong keys of the sessions");
     }
 
     /// Checks a watch of each key.
@@ -203,15 +219,16 @@ impl Keys {
         let is_in_page = |key: &&Bytes| {
             self.model.covers(&scan.range, key) && page.next.as_ref().is_none_or(|next| *key < next)
         };
-        let entry = |key: &Bytes| {
-            let write = self
-                .model
-                .changes
-                .iter()
-                .rfind(|it| it.key == key && scan.at.is_none_or(|at| it.at <= at))?;
-            Some((&write.key, &write.after.as_ref()?.value))
-        };
-        let expected: SortedMap<_, _> = self.names.iter().filter(is_in_page).filter_map(entry).collect();
+        let mut expected = SortedMap::new();
+        for key in self.names.iter().filter(is_in_page) {
+            let is_visible =
+                |change: &&Change<Entry>| change.key == key && scan.at.is_none_or(|at| change.at <= at);
+            if let Some(last_change) = self.model.changes.iter().rfind(is_visible)
+                && let Some(entry) = &last_change.after
+            {
+                expected.insert(key, &entry.value);
+            }
+        }
         assert!(
             page.entries.iter().map(|(key, entry)| (key, &entry.value)).eq(expected),
             "wrong page for {scan:?}"
@@ -221,11 +238,16 @@ impl Keys {
 
 /// Checks that a node with a full disk refuses every transaction that stores a persistent key, or a large ephemeral one.
 pub(super) fn check_growth(command: &[u8], machine: &dyn StateMachine) {
-    let Ok(Transaction { then, .. }) = codec::decode(&command[1..]) else { return };
+    let Some(Transaction { then, .. }) = decode_transaction(command) else { return };
     let grows = then
         .iter()
-        .any(|it| matches!(it, Operation::Put { value, is_held, .. } if !is_held || value.len() > 1024));
+        .any(|it| matches!(it, Operation::Put { value, is_held, .. } if !is_held || value.len() > SMALL_VALUE_BYTES_MAX));
     assert!(!grows || machine.grows(command), "a transaction grows the state unnoticed");
+}
+
+/// Decodes the transaction that follows the tag of a command.
+fn decode_transaction(command: &[u8]) -> Option<Transaction> {
+    codec::decode(&command[1..]).ok()
 }
 
 pub(super) fn random_range(rng: &mut Stream) -> Range {

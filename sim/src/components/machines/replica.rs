@@ -20,6 +20,7 @@ pub(super) struct Replica {
     pub(super) machine: WithMap<Typed<Counter>>,
 }
 
+/// A call of the state machine that applying an entry has caused.
 #[derive(PartialEq)]
 pub(super) enum Call {
     Command { context: Context, command: Vec<u8>, answer: Bytes },
@@ -68,6 +69,7 @@ impl Replica {
     }
 }
 
+/// Forwards to a state machine, and records the calls that the models check.
 struct Observed<'a> {
     machine: &'a mut dyn StateMachine,
     calls: Vec<Call>,

@@ -12,14 +12,15 @@ use super::entries::CallerInfo;
 use super::marks::Mark;
 use crate::components::Counts;
 
+/// The model of a client session.
 #[derive(Default)]
 pub(super) struct Session {
     pub(super) owner: Option<CallerInfo>,
     pub(super) lifetime: Duration,
     pub(super) expires: ClusterTime,
-    /// The lowest number above all that were used.
+    /// The lowest sequence number above all that were used.
     pub(super) next: u64,
-    /// The number below which a client has released the answers.
+    /// The client has released the answers below this sequence number.
     pub(super) oldest: u64,
     /// Whether an operator or the client has ended the session.
     pub(super) is_ended: bool,
@@ -27,6 +28,7 @@ pub(super) struct Session {
     pub(super) may_be_evicted: bool,
     /// The restricted client that has sent commands.
     pub(super) claimant: Option<Principal>,
+    /// The answer to each sequence number.
     pub(super) answers: SortedMap<u64, Bytes>,
 }
 
@@ -39,6 +41,10 @@ pub(super) struct SessionUse {
 }
 
 impl Session {
+    pub(super) fn is_live(&self, now: ClusterTime) -> bool {
+        !self.is_ended && now < self.expires
+    }
+    /// Checks the result of a request against the model, and updates the model.
     pub(super) fn check(
         &mut self,
         now: ClusterTime,
@@ -48,7 +54,7 @@ impl Session {
     ) {
         let number = request.ticket.number;
         self.oldest = self.oldest.max(request.ticket.oldest);
-        let is_live = !self.is_ended && now < self.expires;
+        let is_live = self.is_live(now);
         let Applied::Answered { answer, is_new, .. } = applied else {
             // A session retains at least its last answer, until a client releases it.
             let lowest = self.oldest.max(self.next.saturating_sub(1));
@@ -76,7 +82,8 @@ impl Session {
             return;
         }
         if let Some(CallerInfo { caller, is_restricted: true }) = request.caller_info {
-            assert_eq!(*self.claimant.get_or_insert(caller), caller, "restricted clients share a session");
+            let first_caller = *self.claimant.get_or_insert(caller);
+            assert_eq!(first_caller, caller, "restricted clients share a session");
         }
         self.next = self.next.max(number + 1);
         if *is_new {

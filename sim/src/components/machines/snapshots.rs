@@ -10,7 +10,7 @@ use crate::components::Counts;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
-// Each version has its own encoding. The custom one is CBOR with one more byte.
+// Each version of the state machine has its own encoding. The custom one is CBOR with one more byte.
 const BINCODE: u16 = 1;
 const CBOR: u16 = 2;
 const CUSTOM: u16 = 3;
@@ -24,6 +24,7 @@ struct Sample {
     nested: Option<Option<u64>>,
 }
 
+/// The bug in [`Sample::load`].
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 enum Flaw {
     None,
@@ -96,7 +97,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
         let is_verified = verifier.decode(version, &snapshot).is_ok();
         assert_eq!(is_verified, is_lossless, "verifying {sample:?} in version {version}");
         marks.add(Mark::FlawFound, u64::from(!is_verified));
-        snapshot.resize(if rng.chance(1, 2) { snapshot.len() + 1 } else { snapshot.len() - 1 }, 0);
+        let wrong_length = if rng.chance(1, 2) { snapshot.len() + 1 } else { snapshot.len() - 1 };
+        snapshot.resize(wrong_length, 0);
         assert!(machine.restore_as(version, &snapshot).is_err(), "a snapshot of a wrong length was restored");
         assert_eq!(*machine.state(), sample, "a refused snapshot changed the state");
     }

@@ -13,23 +13,38 @@ use rivven_cluster::wire::codec;
 use crate::cluster::checkers::model::tokens::{Change, DAY, Enrollment, JoiningNode, id_of};
 use crate::kit::runtime::choice::{below, pick};
 
-/// Draws a change. A flood only adds tokens and admissions.
-pub(super) fn random_change(model: &Enrollment, rng: &mut Stream, floods: bool) -> Change {
+/// Number of the rolls that create a token or admit a new node.
+const ADDING_ROLLS: u64 = 3;
+const ALL_ROLLS: u64 = 10;
+
+pub(super) fn random_change(model: &Enrollment, rng: &mut Stream) -> Change {
+    roll_change(model, rng, ALL_ROLLS)
+}
+
+/// Draws a change that creates a token or admits a new node.
+pub(super) fn random_addition(model: &Enrollment, rng: &mut Stream) -> Change {
+    roll_change(model, rng, ADDING_ROLLS)
+}
+
+fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change {
     let key = [rng.draw().to_le_bytes()[0]; 32];
-    let token = *model.tokens.keys().nth(below(rng, model.tokens.len() + 1)).unwrap_or(&key);
+    // The position after the last token stands for one that may not exist.
+    let token_position = below(rng, model.tokens.len() + 1);
+    let token = *model.tokens.keys().nth(token_position).unwrap_or(&key);
     let next = model.last.unwrap_or_default() + 1;
     let node = 1 + rng.below(next);
     let joiner = match model.admissions.get(&node) {
         Some(open) if rng.chance(1, 3) => open.newcomer.clone(),
         Some(_) | None => JoiningNode { token, key, address: "host:1".to_owned(), replaces: None },
     };
-    match rng.below(if floods { 3 } else { 10 }) {
+    match rng.below(roll_count) {
         0 => {
             let lifetime = *pick(rng, &[DAY / 100_000, DAY, DAY * 3, Duration::MAX]);
             Change::Create { key, authority: [0; 20], uses: *pick(rng, &[1, 3, 100]), lifetime }
         }
         1 | 2 => Change::Admit(next, joiner),
         3 => Change::Admit(node, joiner),
+        // The ID is empty, correct or too long.
         4 => Change::Revoke(id_of(&token).repeat(below(rng, 3))),
         5 => Change::Certify(node, vec![key[0]]),
         6 => Change::Close(node),
@@ -38,7 +53,9 @@ pub(super) fn random_change(model: &Enrollment, rng: &mut Stream, floods: bool) 
     }
 }
 
+/// Compares the stored tokens and admissions with the model.
 pub(super) fn check(model: &Enrollment, state: &ClusterState) {
+    /// Mirrors the private fields of [`ClusterState`], up to the enrollment.
     type FirstFields = (Sessions, Directory, Metadata, Option<RulesInForce>, Enrollment);
     let ((.., stored), _) =
         codec::decode_prefix::<FirstFields>(&codec::encode(state)).expect("the mirror matches");

@@ -16,10 +16,17 @@ use crate::kit::runtime::choice::{below, pick};
 
 pub(super) const NAME: &str = "counter";
 pub(super) const VERSION_MAX: u16 = 3;
+/// First byte of a typed command. The minimum version and the encoded [`Number`] follow.
 const TYPED: u8 = 0xfd;
+/// Length of the prefix that `own_command` adds, and of the tag.
+const COMMAND_PREFIX_BYTES: usize = 2;
+// The encoded variants of `Number`.
+const ZERO: u8 = 0;
+const NEXT: u8 = 1;
 const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
 const DEPTH_LIMITED_LEVEL: u16 = 5;
+/// Suffix of a query that waits until its reply changes.
 const WATCH: u8 = 1;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -27,6 +34,7 @@ pub(super) struct Counter {
     pub(super) total: u64,
     pub(super) deadline: Option<Duration>,
     pub(super) changed: LogIndex,
+    /// Whether the counter tells the node which keys have changed.
     pub(super) reports_keys: bool,
 }
 
@@ -124,10 +132,13 @@ enum CommandResult {
     Malformed,
 }
 
+/// Draws a command. It may need a later version, be nested too deeply, be truncated or have a trailing byte.
 pub(super) fn random_command(rng: &mut Stream) -> Bytes {
-    let mut bytes = vec![TYPED, *pick(rng, &[1, 1, 2, 3])];
-    bytes.extend(vec![1; *pick(rng, &[1, 2, 3, DEPTH_MAX + 1])]);
-    bytes.push(0);
+    let version_min = *pick(rng, &[1, 1, 2, 3]);
+    let depth = *pick(rng, &[1, 2, 3, DEPTH_MAX + 1]);
+    let mut bytes = vec![TYPED, version_min];
+    bytes.extend(vec![NEXT; depth]);
+    bytes.push(ZERO);
     match rng.below(8) {
         0 => bytes.truncate(1 + below(rng, bytes.len())),
         1 => bytes.push(0),
@@ -143,10 +154,12 @@ impl Total {
             let served = Total::serve_command(context, command, |number| Ok(self.0 + number.value()));
             assert_eq!(served.ok().as_deref(), Some(answer), "a database answers {command:?} differently");
         }
-        let expected = match &command[2..] {
-            [needs, ..] if u16::from(*needs) > context.version => CommandResult::TooEarly(context.version),
-            [_, ones @ .., 0] if !ones.contains(&0) && !is_too_deep => {
-                self.0 += to_u64(ones.len());
+        let expected = match &command[COMMAND_PREFIX_BYTES..] {
+            [version_min, ..] if u16::from(*version_min) > context.version => {
+                CommandResult::TooEarly(context.version)
+            }
+            [_version_min, successors @ .., ZERO] if !successors.contains(&ZERO) && !is_too_deep => {
+                self.0 += to_u64(successors.len());
                 CommandResult::Answer(self.0)
             }
             _ => CommandResult::Malformed,
@@ -155,8 +168,11 @@ impl Total {
     }
 
     pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine) {
-        let mut query = codec::encode(&(self.0 + rng.below(2), rng.below(3)));
-        query.truncate(query.len() - below(rng, 2));
+        let seen_total = self.0 + rng.below(2);
+        let suffix = rng.below(3);
+        let mut query = codec::encode(&(seen_total, suffix));
+        let dropped_bytes = below(rng, 2);
+        query.truncate(query.len() - dropped_bytes);
         let served = Total::serve_query(&query, |_| Ok(self.0));
         assert_eq!(served.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
     }

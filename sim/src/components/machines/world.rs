@@ -19,6 +19,7 @@ use rivven_cluster::session::{
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::RulesInForce;
 use rivven_cluster::{StateMachine as _, Typed};
+use serde::Serialize;
 
 use super::entries::{self, CallerInfo, control, with_caller_info};
 use super::keys::{self, Keys};
@@ -27,7 +28,7 @@ use super::replica::{Call, Replica};
 use super::sessions::{Session, SessionUse};
 use super::tokens;
 use super::typed::{self, Counter, Total};
-use crate::cluster::checkers::model::tokens::{DAY, Enrollment};
+use crate::cluster::checkers::model::tokens::{Change as EnrollmentChange, DAY, Enrollment};
 use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
 use crate::kit::runtime::choice::pick;
@@ -46,14 +47,27 @@ const KNOBS: [Knob; 8] = [
     Knob::MapChunk,
 ];
 
+/// Value of a knob that leaves its limit at the default.
+const KNOB_UNSET: u16 = 0;
+/// First index of the log of a restored cluster, which begins far ahead.
+const RESTORED_LOG_START: u64 = 1 << 41;
+/// The lineage in each `BEGIN_LINEAGE` entry. Its value does not matter here.
+const LINEAGE: u64 = 7;
+/// Number of bytes of each entry that are printed.
+const PRINTED_BYTES_MAX: usize = 60;
+
 pub(super) struct World {
     rng: Stream,
     narrates: bool,
     pub(super) marks: Counts,
+    /// Index of the last applied entry.
     index: LogIndex,
     time: ClusterTime,
-    map_since: u16,
-    machine_since: u16,
+    /// First version of the application that has the key-value store.
+    store_version_min: u16,
+    /// First version of the application that has the counter.
+    counter_version_min: u16,
+    /// A replica in its initial state, into which snapshots are restored.
     empty: Replica,
     /// The replica that only applies entries.
     steady: Replica,
@@ -67,20 +81,20 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(mut rng: Stream, narrates: bool) -> World {
-        let (map_since, machine_since) = *pick(&mut rng, &[(1, 1), (1, 2), (2, 1)]);
+        let (store_version_min, counter_version_min) = *pick(&mut rng, &[(1, 1), (1, 2), (2, 1)]);
         let counter = Counter { reports_keys: rng.chance(1, 2), ..Counter::default() };
-        let machine = WithMap::new(Typed::new(counter)).map_since(map_since).machine_since(machine_since);
+        let machine =
+            WithMap::new(Typed::new(counter)).map_since(store_version_min).machine_since(counter_version_min);
         let empty = Replica { state: ClusterState::default(), machine };
         World {
             keys: Keys::new(&mut rng),
-            // The log of a restored cluster begins far ahead.
-            index: LogIndex::new(*pick(&mut rng, &[1, 1 << 41])),
+            index: LogIndex::new(*pick(&mut rng, &[1, RESTORED_LOG_START])),
             rng,
             narrates,
             marks: Counts::default(),
             time: ClusterTime::default(),
-            map_since,
-            machine_since,
+            store_version_min,
+            counter_version_min,
             steady: empty.clone(),
             restored: empty.clone(),
             empty,
@@ -91,15 +105,8 @@ impl World {
     }
 
     pub(super) fn run(&mut self) {
-        let lowered_knob = |knob| {
-            // The groups are joined until half of their limit remains, which must not be 0.
-            let lowest = if knob == Knob::ChangeGroups { 2 } else { 1 };
-            Some((knob, NonZeroU16::new(*pick(&mut self.rng, &[0, 0, lowest, 2, 4]))?))
-        };
-        let _scope = KNOBS.into_iter().filter_map(lowered_knob).collect::<Knobs>().enter();
-        let address = "host:1".parse().expect("an address");
-        let new = Registration::new(node_id(1), Token::new(1), BootId::new(1), address);
-        self.apply_metadata(Command::RegisterNode(Registration { features: FEATURE_LEVEL, ..new }));
+        let _knobs = self.random_knobs().enter();
+        self.register_node();
         for _ in 0..self.rng.below(FEATURE_LEVEL.into()) {
             self.raise_level();
         }
@@ -108,38 +115,70 @@ impl World {
         }
         if self.rng.chance(1, 32) {
             for _ in 0..FLOOD {
-                self.enroll(true);
+                let change = tokens::random_addition(&self.enrollment, &mut self.rng);
+                self.apply_enrollment(change);
             }
         }
         self.restore();
     }
 
+    /// Lowers some of the limits, so that a short log reaches them.
+    fn random_knobs(&mut self) -> Knobs {
+        let mut lowered_knobs = Vec::new();
+        for knob in KNOBS {
+            // Groups of changes are merged until half of their limit remains, which must not be 0.
+            let lowest_limit = if knob == Knob::ChangeGroups { 2 } else { 1 };
+            let limit = *pick(&mut self.rng, &[KNOB_UNSET, KNOB_UNSET, lowest_limit, 2, 4]);
+            if let Some(limit) = NonZeroU16::new(limit) {
+                lowered_knobs.push((knob, limit));
+            }
+        }
+        Knobs::from_iter(lowered_knobs)
+    }
+
+    /// Registers a node that supports every feature level, so that the level can be raised.
+    fn register_node(&mut self) {
+        let address = "host:1".parse().expect("an address");
+        let registration = Registration::new(node_id(1), Token::new(1), BootId::new(1), address);
+        self.apply_metadata(Command::RegisterNode(Registration { features: FEATURE_LEVEL, ..registration }));
+    }
+
     fn step(&mut self) {
-        let time = self.time;
         let level = self.steady.level();
         match self.rng.below(100) {
             0 => self.raise_level(),
-            1 | 2 => {
-                let rules = RulesInForce::new(typed::NAME, typed::VERSION_MAX.min(self.steady.version() + 1));
-                self.apply(&control(time, entries::IN_FORCE, &rules));
-            }
-            3 => self.time = time.after(DAY / 3),
-            4..=8 => self.time = time.after(Duration::from_millis(500 * self.rng.below(4))),
-            9 => self.index = LogIndex::new(self.index.value() + self.rng.below(1 << 22)),
+            1 | 2 => self.raise_version(),
+            3 => self.time = self.time.after(DAY / 3),
+            4..=8 => self.time = self.time.after(Duration::from_millis(500 * self.rng.below(4))),
+            9 => self.skip_indexes(),
             10..=12 => self.restore(),
-            13 | 14 => drop(self.apply(&control(time, entries::TIMER, &()))),
-            15 if level >= ACCESS_CHANGES => drop(self.apply(&control(time, entries::BEGIN_LINEAGE, &7_u64))),
+            13 | 14 => self.apply_control(entries::TIMER, &()),
+            15 if level >= ACCESS_CHANGES => self.apply_control(entries::BEGIN_LINEAGE, &LINEAGE),
             16 if level >= ACCESS_CHANGES => self.terminate(),
             17 | 18 => self.change_policy(),
-            19..=33 => self.enroll(false),
+            19..=33 => {
+                let change = tokens::random_change(&self.enrollment, &mut self.rng);
+                self.apply_enrollment(change);
+            }
             34..=40 => self.open(),
             41..=48 => {
                 let command = self.random_command();
-                self.apply(&Proposal::Command(command).seal(time));
+                self.apply(&Proposal::Command(command).seal(self.time));
             }
             49..=64 => self.query(),
             _ => self.use_session(),
         }
+    }
+
+    /// Lets the log index jump ahead.
+    fn skip_indexes(&mut self) {
+        self.index = LogIndex::new(self.index.value() + self.rng.below(1 << 22));
+    }
+
+    /// Puts the next version of the application in force.
+    fn raise_version(&mut self) {
+        let version = typed::VERSION_MAX.min(self.steady.version() + 1);
+        self.apply_control(entries::IN_FORCE, &RulesInForce::new(typed::NAME, version));
     }
 
     fn raise_level(&mut self) {
@@ -152,6 +191,11 @@ impl World {
         self.apply(&Proposal::Metadata(Box::new(command)).seal(self.time));
     }
 
+    fn apply_control(&mut self, kind: u8, content: &impl Serialize) {
+        self.apply(&control(self.time, kind, content));
+    }
+
+    /// Replaces the restored replica with one that is built from its snapshot, and compares the replicas.
     fn restore(&mut self) {
         tokens::check(&self.enrollment, &self.steady.state);
         let snapshot = self.restored.snapshot();
@@ -172,7 +216,7 @@ impl World {
             _ => Change::Revoke(Revocation::Name(caller)),
         };
         let was_restricted = self.steady.state.policy().grants_of(&caller).is_some();
-        self.apply(&control(self.time, entries::ACCESS, &change));
+        self.apply_control(entries::ACCESS, &change);
         let is_restricted = self.steady.state.policy().grants_of(&caller).is_some();
         assert!(
             matches!(change, Change::Restrict(..)) || is_restricted == was_restricted,
@@ -180,30 +224,31 @@ impl World {
         );
     }
 
-    fn enroll(&mut self, floods: bool) {
-        let change = tokens::random_change(&self.enrollment, &mut self.rng, floods);
-        self.apply(&control(self.time, entries::ENROLL, &change));
-        let last = self.enrollment.last;
+    /// Applies a change of the join tokens or admissions to the replicas and to the model.
+    fn apply_enrollment(&mut self, change: EnrollmentChange) {
+        self.apply_control(entries::ENROLL, &change);
+        let previous_admitted_id = self.enrollment.last;
         let has_capacity = self.enrollment.apply(self.time.elapsed(), change);
         self.marks.add(Mark::EnrollmentFull, u64::from(!has_capacity));
-        self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > last));
+        self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > previous_admitted_id));
     }
 
     fn open(&mut self) {
         let owner = self.random_caller_info();
         let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
         let is_full = self.steady.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
-        let evicts = is_full && self.steady.level() < SESSIONS_END;
-        for session in self.sessions.values_mut() {
-            session.may_be_evicted |= evicts;
+        // At the earlier levels, a full table evicts a session. At the later ones, it refuses the new session.
+        let evicts_session = is_full && self.steady.level() < SESSIONS_END;
+        if evicts_session {
+            for session in self.sessions.values_mut() {
+                session.may_be_evicted = true;
+            }
         }
-        let Applied::Opened(id) =
-            self.apply(&with_caller_info(owner, Proposal::Open { lifetime }.seal(self.time)))
-        else {
-            assert!(
-                (is_full && !evicts) || owner.is_some_and(|it| it.is_restricted),
-                "a session was refused"
-            );
+        let entry = with_caller_info(owner, Proposal::Open { lifetime }.seal(self.time));
+        let Applied::Opened(id) = self.apply(&entry) else {
+            let has_no_capacity = is_full && !evicts_session;
+            let is_restricted = owner.is_some_and(|owner| owner.is_restricted);
+            assert!(has_no_capacity || is_restricted, "a session was refused");
             return;
         };
         self.sessions.insert(
@@ -212,6 +257,7 @@ impl World {
         );
     }
 
+    /// Ends a session as an operator does.
     fn terminate(&mut self) {
         let Some(id) = self.random_session() else { return };
         let release = *pick(&mut self.rng, &[Release::AtExpiry, Release::UnsafeImmediate]);
@@ -219,53 +265,55 @@ impl World {
         if release == Release::UnsafeImmediate {
             self.session(id).expires = self.time;
         }
-        self.apply(&control(self.time, entries::END_SESSIONS, &(vec![id], release)));
+        self.apply_control(entries::END_SESSIONS, &(vec![id], release));
     }
 
+    /// Applies a command, a retry, a renewal or the end of a session, sometimes from a caller that does not own it.
     fn use_session(&mut self) {
         let Some(id) = self.random_session() else { return self.open() };
         let Session { owner, next, .. } = self.sessions[&id];
-        let other_callers_in_four = if owner.is_none() { 3 } else { 1 };
-        let caller_info =
-            if self.rng.chance(other_callers_in_four, 4) { self.random_caller_info() } else { owner };
+        let has_random_caller = if owner.is_none() { self.rng.chance(3, 4) } else { self.rng.chance(1, 4) };
+        let caller_info = if has_random_caller { self.random_caller_info() } else { owner };
+        // A request without a command renews or ends the session.
         let has_command = self.steady.level() < LEASES || self.rng.chance(4, 5);
         let number = match self.rng.below(4) {
             0 if !has_command => Ticket::END,
+            // The owner retries one of its last commands.
             0 if caller_info == owner => next.saturating_sub(self.rng.below(5)),
             _ => next,
         };
-        let ticket = Ticket { session: id, number, oldest: if self.rng.chance(1, 10) { next } else { 0 } };
+        let releases_answers = self.rng.chance(1, 10);
+        let ticket = Ticket { session: id, number, oldest: if releases_answers { next } else { 0 } };
         let command = if has_command { self.random_command() } else { Bytes::new() };
         let applied =
             self.apply(&with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.time)));
         let session = self.sessions.get_mut(&id).expect("the session was drawn");
         session.check(self.time, &SessionUse { ticket, caller_info, has_command }, &applied, &mut self.marks);
-        session.is_ended |=
-            number == Ticket::END && applied != Applied::Expired && self.steady.level() >= SESSIONS_END;
+        let is_end_accepted = number == Ticket::END && applied != Applied::Expired;
+        if is_end_accepted && self.steady.level() >= SESSIONS_END {
+            session.is_ended = true;
+        }
     }
 
     fn query(&mut self) {
         let replica = if self.rng.chance(1, 2) { &self.steady } else { &self.restored };
-        if replica.version() >= self.map_since {
+        if replica.version() >= self.store_version_min {
             self.keys.check_query(&mut self.rng, &replica.machine, &mut self.marks);
         }
-        if replica.version() >= self.machine_since {
+        if replica.version() >= self.counter_version_min {
             self.total.check_query(&mut self.rng, &replica.machine);
         }
     }
 
+    /// Applies the next entry to both replicas, and checks its results and the watches that it must wake.
     fn apply(&mut self, entry: &[u8]) -> Applied {
-        let after = self.index;
-        let watch = if self.picks_key_value_store() {
-            Query::Watch { range: keys::random_range(&mut self.rng), after }.encode()
-        } else {
-            self.total.watch()
-        };
-        let watched = self.restored.machine.waits_for(&watch);
-        self.index = after.next();
+        let previous_index = self.index;
+        let watch = self.random_watch();
+        let watched_prefix = self.restored.machine.waits_for(&watch);
+        self.index = previous_index.next();
         let at = Position { index: self.index, term: Term::new(1) };
         if self.narrates {
-            let head = entry[..entry.len().min(60)].escape_ascii();
+            let head = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
             println!("{} at {:?}, level {}: {head}", at.index, self.time.elapsed(), self.steady.level());
         }
         let result = self.steady.apply(at, entry);
@@ -276,25 +324,40 @@ impl World {
         );
         let (applied, calls) = result;
         assert!(applied != Applied::Malformed, "entry {} was not understood", at.index);
-        let has_steps = calls.len() > 1;
+        let has_several_calls = calls.len() > 1;
         for call in calls {
             self.check_call(entry, call);
         }
-        if has_steps {
-            self.keys.check_watches(after, &self.steady.machine, &mut self.marks);
+        if has_several_calls {
+            self.keys.check_watches(previous_index, &self.steady.machine, &mut self.marks);
         }
-        if let Some(prefix) = watched
+        // A node wakes a watch only if a changed key has its prefix, so a watch that no longer waits needs such a key.
+        if let Some(prefix) = watched_prefix
             && self.restored.machine.waits_for(&watch).is_none()
-            && let Some(changed) = self.restored.machine.changed_keys(after)
+            && let Some(changed_keys) = self.restored.machine.changed_keys(previous_index)
         {
-            assert!(changed.iter().any(|key| key.starts_with(&prefix)), "entry {} wakes no watch", at.index);
+            assert!(
+                changed_keys.iter().any(|key| key.starts_with(&prefix)),
+                "entry {} wakes no watch",
+                at.index
+            );
         }
         applied
     }
 
+    /// Draws a query that waits for a change after the last applied entry.
+    fn random_watch(&mut self) -> Bytes {
+        if self.picks_key_value_store() {
+            Query::Watch { range: keys::random_range(&mut self.rng), after: self.index }.encode()
+        } else {
+            self.total.watch()
+        }
+    }
+
     fn check_call(&mut self, entry: &[u8], call: Call) {
+        let counter_prefix = own_command(b"");
         match call {
-            Call::Command { context, command, answer } if command.starts_with(&own_command(b"")) => {
+            Call::Command { context, command, answer } if command.starts_with(&counter_prefix) => {
                 self.total.check_command(&context, &command, &answer);
             }
             Call::Command { context, command, answer } => {
@@ -306,7 +369,8 @@ impl World {
                     println!("  session {id} ends");
                 }
                 let ticket = rivven_cluster::session::command_in(entry).and_then(|(ticket, _)| ticket);
-                let is_requested = ticket.is_some_and(|it| it.session == id && it.number == Ticket::END);
+                let is_requested =
+                    ticket.is_some_and(|ticket| ticket.session == id && ticket.number == Ticket::END);
                 let session = &self.sessions[&id];
                 assert!(
                     is_requested || session.may_be_evicted || session.expires <= self.time,
@@ -321,12 +385,13 @@ impl World {
         self.sessions.get_mut(&id).expect("the session was drawn")
     }
 
+    /// Draws one of the three newest sessions. Usually, only live sessions count.
     fn random_session(&mut self) -> Option<LogIndex> {
-        let needs_live = self.rng.chance(7, 8);
-        let sessions =
-            self.sessions.iter().filter(|(_, it)| !needs_live || (!it.is_ended && self.time < it.expires));
-        let recent: Vec<LogIndex> = sessions.rev().take(3).map(|(id, _)| *id).collect();
-        if recent.is_empty() { None } else { Some(*pick(&mut self.rng, &recent)) }
+        let must_be_live = self.rng.chance(7, 8);
+        let candidates =
+            self.sessions.iter().filter(|(_, session)| !must_be_live || session.is_live(self.time));
+        let newest_ids: Vec<LogIndex> = candidates.rev().take(3).map(|(id, _)| *id).collect();
+        if newest_ids.is_empty() { None } else { Some(*pick(&mut self.rng, &newest_ids)) }
     }
 
     fn random_caller_info(&mut self) -> Option<CallerInfo> {
@@ -349,6 +414,9 @@ impl World {
     /// Draws whether a request is for the key-value store or for the typed state machine.
     fn picks_key_value_store(&mut self) -> bool {
         let version = self.steady.version();
-        version < self.machine_since || (version >= self.map_since && self.rng.chance(4, 5))
+        if version < self.counter_version_min {
+            return true;
+        }
+        version >= self.store_version_min && self.rng.chance(4, 5)
     }
 }

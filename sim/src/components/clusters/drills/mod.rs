@@ -23,7 +23,7 @@ use super::fleet::Fleet;
 use crate::components::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), narrates));

@@ -15,6 +15,8 @@ const STEPS: usize = 12;
 const CONTACT_MILLIS: u64 = 1000;
 /// Time within which they halt after that.
 const HALT_MILLIS: u64 = 7000;
+/// Downtime of a member after which its recovered copy could pass for its successor.
+const LONG_DOWNTIME_MILLIS: u64 = 4000;
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -49,6 +51,7 @@ struct Operator<'a> {
     site: &'a mut Site,
     /// Copies of the members, from various times.
     backups: Vec<Host>,
+    /// The highest node ID that production has used.
     last_id: u64,
 }
 
@@ -107,9 +110,8 @@ impl Operator<'_> {
     /// Returns a host without a member, and often a retired one. A test system on it is stopped.
     fn free_host(&mut self) -> u64 {
         let site = &mut *self.site;
-        let mut hosts: Vec<u64> =
-            (1..=HOSTS).filter(|host| !site.members.values().any(|it| it == host)).collect();
-        let is_idle = |host: &u64| !site.fleet.links.contains_key(host);
+        let mut hosts: Vec<u64> = (1..=HOSTS).filter(|host| !site.has_member_on(*host)).collect();
+        let is_idle = |host: &u64| !site.fleet.is_running(*host);
         let retired: Vec<u64> =
             hosts.iter().copied().filter(|host| site.used.contains(host) && is_idle(host)).collect();
         if !retired.is_empty() && site.fleet.rng.chance(2, 3) {
@@ -141,7 +143,7 @@ impl Operator<'_> {
 
     fn back_up(&mut self) {
         let member = self.random_member();
-        self.backups.push(self.site.fleet.hosts[&self.site.members[&member]].clone());
+        self.backups.push(self.site.installation_of(member));
     }
 
     fn join(&mut self, host: u64) {
@@ -154,7 +156,7 @@ impl Operator<'_> {
 
     /// Starts a stopped member on a host.
     fn start(&mut self, member: NodeId, host: u64) {
-        let mut installed = self.site.fleet.hosts[&self.site.members[&member]].clone();
+        let mut installed = self.site.installation_of(member);
         installed.config.address = address(host);
         self.site.start_member(host, installed);
     }
@@ -166,7 +168,8 @@ impl Operator<'_> {
         let downtime = self.site.fleet.pick(&[0, 1000, 6000]);
         self.site.run_for_millis(downtime);
         for member in members {
-            if downtime > 4000 && self.site.takeover.has_known_copy(&self.site.fleet, *member) {
+            if downtime > LONG_DOWNTIME_MILLIS && self.site.takeover.has_known_copy(&self.site.fleet, *member)
+            {
                 self.site.marks.add(Mark::CopyOutlivedMember, 1);
             }
             self.start(*member, self.site.members[member]);
@@ -184,7 +187,7 @@ impl Operator<'_> {
         site.fleet.isolated.clear();
     }
 
-    /// Adds a member and removes one. Another one may miss that, and return when a test system has the retired host.
+    /// Adds a member and removes one. A third member may miss the removal, and return when a test system has the retired host.
     fn replace(&mut self, member: NodeId) {
         let host = self.free_host();
         self.join(host);
@@ -209,14 +212,15 @@ impl Operator<'_> {
     fn remove(&mut self, member: NodeId) {
         let site = &mut *self.site;
         let host = site.members[&member];
-        // It halts when it learns of its removal, and may lead until then.
+        // The member halts when it learns of its removal, and may lead until then.
         site.stopped.insert(member);
         let is_removed =
             |site: &Site, host: u64| site.fleet.node(host).cluster_state().directory().find(member).is_none();
         site.wait_for("it removes a member", |site| {
             let hosts = site.serving_hosts();
             let leaders = site.fleet.processes.leaders();
-            if let Some(leader) = leaders.into_iter().find(|it| *it == host || hosts.contains(it)) {
+            if let Some(leader) = leaders.into_iter().find(|leader| *leader == host || hosts.contains(leader))
+            {
                 site.fleet.send_request(
                     leader,
                     Caller::Operator,
@@ -276,16 +280,17 @@ impl Operator<'_> {
     fn resume_production(&mut self) {
         let site = &mut *self.site;
         for host in site.fleet.running() {
-            if !site.members.values().any(|it| *it == host) {
+            if !site.has_member_on(host) {
                 site.fleet.stop(host);
             }
         }
-        // The members still count what they have seen, and tell each other.
+        // Members that have already seen the takeover still halt, and make the others halt.
         site.run_for_millis(HALT_MILLIS);
         let mut has_resumed = false;
         for (member, host) in site.members.clone() {
             site.stop_member(member);
-            has_resumed |= resume(site.fleet.hosts.get_mut(&host).expect("a member has a host"));
+            let was_superseded = resume(site.fleet.hosts.get_mut(&host).expect("a member has a host"));
+            has_resumed |= was_superseded;
         }
         for member in self.members() {
             self.start(member, self.site.members[&member]);
@@ -299,14 +304,14 @@ impl Operator<'_> {
     /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
     fn recover_from_disaster(&mut self, survivor: NodeId) {
         let size = self.site.members.len();
-        // Right after a move, a member's host is a new address to the others, where they need not meet or believe anyone.
+        // Right after a move, the others do not know the member's new address, so they need not dial or trust it.
         let can_reconnect = self.site.are_addresses_listed();
         for member in self.members() {
             self.site.stop_member(member);
         }
         let succession =
             self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
-        let mut installed = self.site.fleet.hosts[&self.site.members[&survivor]].clone();
+        let mut installed = self.site.installation_of(survivor);
         let has_moved = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
         // A backup can also be restored on the host of another member, and its own node can then return.
         let displaced = if succession == Succession::Restore { self.random_member() } else { survivor };
@@ -314,7 +319,7 @@ impl Operator<'_> {
         installed.config.address = address(host);
         let mut lost = Vec::new();
         for member in self.members().into_iter().filter(|member| *member != displaced) {
-            let mut node = self.site.fleet.hosts[&self.site.members[&member]].clone();
+            let mut node = self.site.installation_of(member);
             // Nodes that have all moved cannot find each other.
             if !has_moved && displaced == survivor && self.site.fleet.rng.chance(1, 3) {
                 let elsewhere = self.free_host();
@@ -324,12 +329,13 @@ impl Operator<'_> {
             lost.push((self.site.members[&member], node));
         }
         let site = &mut *self.site;
-        // The test systems are of the lost cluster, and a second later, their generations are earlier ones.
+        // The test systems descend from the lost cluster. The wait makes the new generation later than theirs.
         for host in site.fleet.running() {
             site.fleet.stop(host);
         }
         site.run_for_millis(1000);
-        site.fleet.begin_generation(&mut installed, succession, false);
+        let is_independent = false;
+        site.fleet.begin_generation(&mut installed, succession, is_independent);
         let earlier = site.production.take().expect("production has a lineage");
         site.members.clear();
         site.takeover = TakeoverModel::default();
@@ -346,7 +352,9 @@ impl Operator<'_> {
         self.back_up();
     }
 
-    /// Starts the lost nodes, and checks that they halt. They may be resumed, and must then halt again.
+    /// Starts the lost nodes, each on the host that it is paired with, and checks that they halt.
+    ///
+    /// They may be resumed, and must then halt again.
     fn restart_lost_nodes(&mut self, earlier: Lineage, mut lost: Vec<(u64, Host)>) {
         let site = &mut *self.site;
         let restarts = site.fleet.pick(&[1, 2]);
@@ -378,7 +386,7 @@ impl Operator<'_> {
     }
 }
 
-/// Undoes the halt of a superseded node. Returns whether it was one.
+/// Undoes the halt of a superseded node. Returns whether the node was superseded.
 fn resume(host: &mut Host) -> bool {
     let Some(batch) = host.disk.recover().expect("memory does not fail").resume() else { return false };
     host.disk.write(&batch).is_ok()

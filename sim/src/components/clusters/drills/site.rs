@@ -85,6 +85,15 @@ impl Site {
         }
     }
 
+    pub(super) fn has_member_on(&self, host: u64) -> bool {
+        self.members.values().any(|member_host| *member_host == host)
+    }
+
+    /// Returns a copy of the configuration, the binary and the disk of a member.
+    pub(super) fn installation_of(&self, member: NodeId) -> Host {
+        self.fleet.hosts[&self.members[&member]].clone()
+    }
+
     /// Returns the hosts of the members that should run.
     pub(super) fn serving_hosts(&self) -> Vec<u64> {
         self.members.iter().filter(|(node, _)| !self.stopped.contains(node)).map(|(_, host)| *host).collect()
@@ -119,7 +128,7 @@ impl Site {
         }
     }
 
-    /// Waits for something that a sound cluster achieves. Gives up if a place is taken.
+    /// Waits for something that a sound cluster achieves. Stops waiting after a takeover.
     pub(super) fn wait_for(&mut self, goal: &str, mut condition: impl FnMut(&mut Site) -> bool) {
         for _ in 0..RECOVERY_TIMEOUT_MILLIS / CHECK_INTERVAL_MILLIS {
             if self.takeover.has_takeover || condition(self) {
@@ -146,20 +155,19 @@ impl Site {
                     return true;
                 }
             }
+            // The first attempt, or a retry after a rejection.
             request = site.leader().map(|leader| site.fleet.propose(leader));
             false
         });
         self.wait_for("all of its nodes apply a command", |site| {
-            site.serving_hosts().into_iter().all(|host| Some(site.fleet.processes.applied(host)) >= index)
+            let has_applied = |host| index.is_none_or(|index| site.fleet.processes.applied(host) >= index);
+            site.serving_hosts().into_iter().all(has_applied)
         });
     }
 
     fn check_members(&self) {
         for host in self.serving_hosts() {
-            assert!(
-                self.fleet.links.contains_key(&host),
-                "no member's place was taken, but host {host} has halted"
-            );
+            assert!(self.fleet.is_running(host), "no member's place was taken, but host {host} has halted");
             let node = self.fleet.node(host);
             if let Some(lineage) = node.lineage()
                 && let Some(production) = self.production

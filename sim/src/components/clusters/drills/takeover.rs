@@ -13,7 +13,7 @@ use rivven_cluster::time::Instant;
 use crate::components::clusters::fleet::Fleet;
 use crate::components::clusters::host::{Link, address};
 
-/// Time for which production must see a generation beside a member, while it has a leader, before it must remember that.
+/// Time after which production, while it has a leader, must know that a generation beside a running member is a copy.
 const COEXISTENCE_MIN: Duration = Duration::from_secs(3);
 
 /// A test system that is a later generation of production.
@@ -21,7 +21,7 @@ struct TestSystem {
     lineage: Lineage,
     /// Whether `recover` has made it, so that its nodes claim the identities of members.
     is_recovered: bool,
-    /// Time for which production has seen it beside each member, without a break until that was long enough.
+    /// How long production has seen it beside each running member. A gap resets a time below [`COEXISTENCE_MIN`].
     coexistence: SortedMap<NodeId, Duration>,
 }
 
@@ -81,7 +81,9 @@ impl TakeoverModel {
                 let listed = self.directory.find(*member).map(|record| &record.address);
                 let is_at_address = |host: &u64| host == member_host || Some(&address(*host)) == listed;
                 let is_in_place = hosts.iter().any(is_at_address) || system.has_identity_of(fleet, *member);
-                self.has_takeover |= is_in_place && !is_running && !system.is_known_copy_of(*member);
+                if is_in_place && !is_running && !system.is_known_copy_of(*member) {
+                    self.has_takeover = true;
+                }
             }
         }
     }
