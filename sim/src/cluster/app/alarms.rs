@@ -11,29 +11,30 @@ const ALARMS_PER_CALL: usize = 2;
 /// One delay in this many sets several alarms in the same millisecond, for which a leader appends bursts of timers.
 const BURST_EVERY: u128 = 8;
 /// Number of alarms in such a burst.
-const BURST_ALARMS: u64 = 20;
+const ALARMS_PER_BURST: u64 = 20;
 
 /// Alarms that clients have set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Alarms {
-    pending: BTreeSet<Duration>,
+    deadlines: BTreeSet<Duration>,
     /// Sum of the log indexes at which alarms have rung. It differs between nodes whose timers fire at different indexes.
-    rung: u64,
+    rung_index_sum: u64,
     /// Cluster time of the last alarm that was set or has rung.
-    pub(crate) latest: Duration,
+    pub(crate) last_activity_time: Duration,
     has_rung_early: bool,
 }
 
 impl Alarms {
     pub(crate) fn set(&mut self, context: &Context, delay: Duration) {
-        self.latest = context.time;
+        self.last_activity_time = context.time;
         let is_burst = delay.as_millis() % BURST_EVERY == 1;
-        let count = if is_burst { BURST_ALARMS } else { 1 };
-        self.pending.extend((0..count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
+        let alarm_count = if is_burst { ALARMS_PER_BURST } else { 1 };
+        self.deadlines
+            .extend((0..alarm_count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
     }
 
     pub(crate) fn next(&self) -> Option<Duration> {
-        self.pending.first().copied()
+        self.deadlines.first().copied()
     }
 
     pub(crate) fn ring(&mut self, context: &Context) {
@@ -41,11 +42,11 @@ impl Alarms {
         if !is_due(self) {
             self.has_rung_early = true;
         }
-        self.latest = context.time;
+        self.last_activity_time = context.time;
         for _ in 0..ALARMS_PER_CALL {
             if is_due(self) {
-                self.pending.pop_first();
-                self.rung = self.rung.wrapping_add(context.index.value());
+                self.deadlines.pop_first();
+                self.rung_index_sum = self.rung_index_sum.wrapping_add(context.index.value());
             }
         }
     }

@@ -180,7 +180,7 @@ impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
 pub(crate) trait AnyMemory<'a> {
     fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call;
     fn told(&mut self, call: &Call, answer: &[u8]);
-    fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a>;
+    fn clone_boxed(&self) -> Box<dyn AnyMemory<'a> + 'a>;
 }
 
 impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
@@ -192,13 +192,13 @@ impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
         self.app.told(&mut self.value, call, answer);
     }
 
-    fn copy(&self) -> Box<dyn AnyMemory<'a> + 'a> {
+    fn clone_boxed(&self) -> Box<dyn AnyMemory<'a> + 'a> {
         Box::new(self.clone())
     }
 }
 
 impl<'a> Clone for Box<dyn AnyMemory<'a> + 'a> {
     fn clone(&self) -> Self {
-        self.copy()
+        self.clone_boxed()
     }
 }

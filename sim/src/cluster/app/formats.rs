@@ -10,19 +10,19 @@ use super::ticket::Ticket;
 
 /// First part of all keys of this workload, except those of the recipes. It is short, because the store tells the
 /// compacted changes of keys apart by their first 16 bytes.
-pub(crate) const PREFIX: &str = "app/";
+pub(crate) const KEY_PREFIX: &str = "app/";
 
 /// Longest lifetime of a session of these programs, in seconds.
 pub const LIFETIME_MAX: u64 = 3;
 
 /// First byte of a transaction in the log.
-const TRANSACTION: u8 = 0xc1;
+const TRANSACTION_TAG: u8 = 0xc1;
 
 /// Key of the transactions that read the past. Their outcome depends on compaction, so the model leaves them out.
-pub(crate) const UNMODELLED: &str = "atomic key";
+pub(crate) const UNMODELLED_KEY: &str = "atomic key";
 
 /// Format of the opaque batches. Their bytes are encoded records.
-pub(crate) const FORMAT: u8 = 7;
+pub(crate) const OPAQUE_FORMAT: u8 = 7;
 
 /// Name of the consumer group.
 pub(crate) const GROUP: &str = "workers";
@@ -30,14 +30,16 @@ pub(crate) const GROUP: &str = "workers";
 /// Checks whether a command is a transaction of this workload that the model executes.
 pub fn is_transaction(command: &[u8]) -> bool {
     let mentions_unmodelled_key =
-        || command.windows(UNMODELLED.len()).any(|part| part == UNMODELLED.as_bytes());
+        || command.windows(UNMODELLED_KEY.len()).any(|part| part == UNMODELLED_KEY.as_bytes());
     // The command of an application's client has a ticket, whose first byte may look like the tag.
-    command.first() == Some(&TRANSACTION) && Ticket::unwrap(command).is_none() && !mentions_unmodelled_key()
+    command.first() == Some(&TRANSACTION_TAG)
+        && Ticket::unwrap(command).is_none()
+        && !mentions_unmodelled_key()
 }
 
 /// Checks whether a key of the store is that of an account.
 pub(crate) fn is_account(key: &[u8]) -> bool {
-    key.strip_prefix(PREFIX.as_bytes()).is_some_and(|rest| rest.starts_with(b"account "))
+    key.strip_prefix(KEY_PREFIX.as_bytes()).is_some_and(|rest| rest.starts_with(b"account "))
 }
 
 /// Decodes a command, if it is a transaction of this workload.
@@ -49,15 +51,15 @@ pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
 }
 
 /// Returns the start of the value of a record, for a producer that sends its records in the order of their numbers.
-pub(crate) fn ordered_value(producer: u64, number: u64) -> Vec<u8> {
-    format!("record {producer}/{number} ").into_bytes()
+pub(crate) fn ordered_value(producer: u64, sequence: u64) -> Vec<u8> {
+    format!("record {producer}/{sequence} ").into_bytes()
 }
 
 /// Returns the producer and the number of a record whose value is an [`ordered_value`].
 pub(crate) fn origin_of(value: &[u8]) -> Option<(u64, u64)> {
-    let word = value.strip_prefix(b"record ")?.split(|byte| *byte == b' ').next()?;
-    let (producer, number) = str::from_utf8(word).ok()?.split_once('/')?;
-    Some((producer.parse().ok()?, number.parse().ok()?))
+    let origin = value.strip_prefix(b"record ")?.split(|byte| *byte == b' ').next()?;
+    let (producer, sequence) = str::from_utf8(origin).ok()?.split_once('/')?;
+    Some((producer.parse().ok()?, sequence.parse().ok()?))
 }
 
 /// Decodes the bytes of a batch, whether it is opaque or not.
@@ -80,7 +82,7 @@ mod tests {
         let transaction = Transaction::new().then(Operation::hold("rivven/lock/1/a/1", "alone"));
         assert_eq!(transaction_in(&transaction.encode()), Some(transaction.clone()));
         assert_eq!(transaction_in(&Transaction::new().encode()), Some(Transaction::new()));
-        let ticket = Ticket { client: u64::from(TRANSACTION), operation: 1 };
+        let ticket = Ticket { client: u64::from(TRANSACTION_TAG), operation: 1 };
         assert_eq!(transaction_in(&ticket.wrap(&transaction.encode())), None);
     }
 }

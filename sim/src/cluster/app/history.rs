@@ -73,23 +73,23 @@ pub struct Counts {
 pub struct History {
     operations: Vec<Operation>,
     /// Index of each call in `operations`.
-    positions: SortedMap<Ticket, usize>,
+    index_by_ticket: SortedMap<Ticket, usize>,
 }
 
 impl History {
     /// Records a call.
-    pub fn call(&mut self, ticket: Ticket, call: Call, at: u64) {
-        self.positions.insert(ticket, self.operations.len());
+    pub fn call(&mut self, ticket: Ticket, call: Call, now_ns: u64) {
+        self.index_by_ticket.insert(ticket, self.operations.len());
         let returned = None;
         let outcome = Outcome::Unknown;
-        self.operations.push(Operation { ticket, call, called: at, returned, outcome });
+        self.operations.push(Operation { ticket, call, called: now_ns, returned, outcome });
     }
 
     /// Records the outcome of a call.
-    pub fn end(&mut self, ticket: Ticket, at: u64, outcome: Outcome) {
-        let Some(position) = self.positions.get(&ticket) else { return };
+    pub fn end(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
+        let Some(position) = self.index_by_ticket.get(&ticket) else { return };
         let operation = &mut self.operations[*position];
-        operation.returned = Some(at);
+        operation.returned = Some(now_ns);
         operation.outcome = outcome;
     }
 
@@ -100,7 +100,7 @@ impl History {
 
     /// Returns the call with this ticket.
     pub fn find(&self, ticket: Ticket) -> Option<&Operation> {
-        self.positions.get(&ticket).map(|position| &self.operations[*position])
+        self.index_by_ticket.get(&ticket).map(|position| &self.operations[*position])
     }
 
     /// Counts the calls by outcome.
@@ -200,13 +200,13 @@ fn register_fields(call: RegisterCall) -> OperationFields {
 }
 
 fn hex_fields(operation: &Operation, answer: Option<&Bytes>) -> OperationFields {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let result = answer.map(|answer| hex(answer)).into();
+    let to_hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let result = answer.map(|answer| to_hex(answer)).into();
     let name = match operation.call {
         Call::Command(_) => "command",
         Call::Query(_) => "query",
     };
-    OperationFields { op: name, key: String::new(), value: hex(operation.call.bytes()).into(), result }
+    OperationFields { op: name, key: String::new(), value: to_hex(operation.call.bytes()).into(), result }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub const DEFECT: &str = "the ledger has a defect";
 /// Name of the ledger in the grants of a restricted client.
 pub const LEDGER: &str = "ledger";
 /// Number of accounts.
-const ACCOUNTS: u64 = 12;
+const ACCOUNT_COUNT: u64 = 12;
 /// Cost of a transfer from version 2 on.
 const TRANSFER_FEE: u64 = 1;
 
@@ -38,10 +38,10 @@ pub struct Ledger<const RELEASE: u16> {
     fees: u64,
     alarms: Alarms,
     /// A value that no result depends on.
-    scribble: u64,
+    unobserved_value: u64,
     /// A cache of `deposited` that belongs to the process. A state that was only loaded has none.
     #[serde(skip)]
-    cache: Option<u64>,
+    cached_deposited: Option<u64>,
 }
 
 impl<const RELEASE: u16> Default for Ledger<RELEASE> {
@@ -52,8 +52,8 @@ impl<const RELEASE: u16> Default for Ledger<RELEASE> {
             encoding: Encoding::default(),
             fees: 0,
             alarms: Alarms::default(),
-            scribble: 0,
-            cache: Some(0),
+            unobserved_value: 0,
+            cached_deposited: Some(0),
         }
     }
 }
@@ -100,17 +100,17 @@ pub enum Query {
     NextAlarm(u64),
 }
 
-fn account(rng: &mut Stream) -> String {
-    format!("account {}", rng.below(ACCOUNTS))
+fn random_account(rng: &mut Stream) -> String {
+    format!("account {}", rng.below(ACCOUNT_COUNT))
 }
 
 impl Command {
     /// Draws a command that leaves the encoding alone.
     pub fn draw(rng: &mut Stream) -> Command {
         match rng.below(8) {
-            0 => Command::Close(account(rng)),
-            1..4 => Command::Deposit(account(rng), rng.between(1, 100)),
-            _ => Command::Transfer(account(rng), account(rng), rng.between(1, 50)),
+            0 => Command::Close(random_account(rng)),
+            1..4 => Command::Deposit(random_account(rng), rng.between(1, 100)),
+            _ => Command::Transfer(random_account(rng), random_account(rng), rng.between(1, 50)),
         }
     }
 }
@@ -118,7 +118,7 @@ impl Command {
 impl Query {
     /// Draws a query for a balance.
     pub fn draw(rng: &mut Stream) -> Query {
-        Query::Balance(account(rng))
+        Query::Balance(random_account(rng))
     }
 }
 
@@ -130,16 +130,16 @@ impl<const RELEASE: u16> Ledger<RELEASE> {
     /// Describes what is wrong.
     pub fn audit(&self) -> Result<(), String> {
         self.alarms.check()?;
-        if self.cache != Some(self.deposited) {
+        if self.cached_deposited != Some(self.deposited) {
             return Err(format!(
                 "the cache of the ledger has {:?} instead of {}",
-                self.cache, self.deposited
+                self.cached_deposited, self.deposited
             ));
         }
-        let held = self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees;
+        let total_balance = self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees;
         let deposited = self.deposited;
-        if held != deposited {
-            return Err(format!("the ledger holds {held} of {deposited}"));
+        if total_balance != deposited {
+            return Err(format!("the ledger holds {total_balance} of {deposited}"));
         }
         Ok(())
     }
@@ -189,18 +189,18 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
                 0
             }
             Command::Scribble(value) => {
-                self.scribble = value;
+                self.unobserved_value = value;
                 0
             }
             Command::Deposit(account, amount) => {
                 self.deposited += amount;
-                self.cache = self.cache.map(|cached| cached + amount);
+                self.cached_deposited = self.cached_deposited.map(|cached| cached + amount);
                 self.credit(account, amount)
             }
             Command::Transfer(from, to, amount) => {
                 let fee = if context.version >= 2 { TRANSFER_FEE } else { 0 };
-                if let Some(left) = self.balance(&from).checked_sub(amount + fee) {
-                    self.balances.insert(from.clone(), left);
+                if let Some(remaining_balance) = self.balance(&from).checked_sub(amount + fee) {
+                    self.balances.insert(from.clone(), remaining_balance);
                     self.credit(to, amount);
                     self.fees += fee;
                 }
@@ -230,7 +230,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
 
     /// Returns a wrong result if the time of the query is before that of the state.
     fn query_in(&self, context: &QueryContext, query: Query) -> u64 {
-        if context.time < self.alarms.latest { u64::MAX } else { self.query(query) }
+        if context.time < self.alarms.last_activity_time { u64::MAX } else { self.query(query) }
     }
 
     fn is_long_query(query: &Query) -> bool {
@@ -250,7 +250,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn restored(&mut self, previous: &mut Self) {
-        self.cache = previous.cache.is_some().then_some(self.deposited);
+        self.cached_deposited = previous.cached_deposited.is_some().then_some(self.deposited);
     }
 
     fn save(&self, version: u16) -> Vec<u8> {
@@ -265,7 +265,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             balances,
             deposited,
             encoding,
-            cache: None,
+            cached_deposited: None,
             ..Ledger::default()
         };
         let decoded = match version {

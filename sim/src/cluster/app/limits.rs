@@ -10,7 +10,7 @@ use rivven_cluster::knobs::Knobs;
 #[derive(Default)]
 pub(crate) struct LimitsByIndex {
     /// The highest index that any replica has applied.
-    applied: LogIndex,
+    applied_index_max: LogIndex,
     /// In ascending order of their indexes.
     changes: Vec<LimitChange>,
 }
@@ -24,12 +24,12 @@ struct LimitChange {
 impl LimitsByIndex {
     /// Sets the limits of all entries that no replica has applied yet.
     pub(crate) fn change(&mut self, limits: Knobs) {
-        self.changes.push(LimitChange { after: self.applied, limits });
+        self.changes.push(LimitChange { after: self.applied_index_max, limits });
     }
 
     /// Records that a replica applies an entry, and returns the limits for that entry.
     pub(super) fn at(&mut self, index: LogIndex) -> Knobs {
-        self.applied = self.applied.max(index);
+        self.applied_index_max = self.applied_index_max.max(index);
         match self.changes.iter().rfind(|change| change.after < index) {
             Some(change) => change.limits,
             None => Knobs::default(),

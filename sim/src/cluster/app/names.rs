@@ -23,7 +23,7 @@ pub(crate) const KEYS: [TenantKey; 7] = [
 ];
 
 /// Name of the lock, the election, the semaphore and the service.
-pub(crate) const RECIPE: &str = "work";
+pub(crate) const RECIPE_NAME: &str = "work";
 
 /// Name of the topic that is created first.
 pub(crate) const FIRST_TOPIC: &str = "topic-0";

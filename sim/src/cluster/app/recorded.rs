@@ -37,7 +37,7 @@ pub(crate) struct Condition {
     /// Whether it has restored a snapshot since the checkers last asked.
     has_restored: bool,
     /// The deadline that it has last told its node.
-    deadline: Option<Duration>,
+    reported_deadline: Option<Duration>,
 }
 
 /// Returns the command at which a state machine fails during the fault `poison`.
@@ -50,19 +50,19 @@ pub struct Recorded<M> {
     machine: M,
     /// Applied commands, or `None` if recording is off.
     executed: Option<RefCell<Vec<Executed>>>,
-    ended: RefCell<Vec<SessionEnd>>,
+    ended_sessions: RefCell<Vec<SessionEnd>>,
     /// All calls that have changed it, if the checkers compare databases with them.
     changes: Option<RefCell<Vec<(Context, Change)>>>,
     /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
-    wrong_results: Cell<Option<u64>>,
+    wrong_result_count: Cell<Option<u64>>,
     /// Whether it behaves like a state machine that leaves the methods for speed and size to their defaults.
     has_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
-    marks: Cell<ComparisonMarks>,
+    comparison_marks: Cell<ComparisonMarks>,
     condition: Cell<Condition>,
     /// Command that is applied in addition to the [`probe`], instead of a wrong result.
-    silent: RefCell<Option<Bytes>>,
+    silent_command: RefCell<Option<Bytes>>,
     /// Limits that are lowered for a part of the run only.
     limits: Option<Arc<Mutex<LimitsByIndex>>>,
 }
@@ -118,19 +118,19 @@ pub struct SessionEnd {
 }
 
 impl<M> Recorded<M> {
-    /// Wraps a state machine. Calls are recorded only if `records` is true.
-    pub fn new(machine: M, records: bool) -> Recorded<M> {
+    /// Wraps a state machine. Calls are recorded only if `is_recording` is true.
+    pub fn new(machine: M, is_recording: bool) -> Recorded<M> {
         Recorded {
             machine,
-            executed: records.then(RefCell::default),
-            ended: RefCell::default(),
+            executed: is_recording.then(RefCell::default),
+            ended_sessions: RefCell::default(),
             changes: None,
-            wrong_results: Cell::new(None),
+            wrong_result_count: Cell::new(None),
             has_default_methods: false,
             has_tickets: true,
-            marks: Cell::default(),
+            comparison_marks: Cell::default(),
             condition: Cell::default(),
-            silent: RefCell::default(),
+            silent_command: RefCell::default(),
             limits: None,
         }
     }
@@ -146,14 +146,14 @@ impl<M> Recorded<M> {
         Recorded {
             machine: self.machine,
             executed: other.executed.clone(),
-            ended: other.ended.clone(),
+            ended_sessions: other.ended_sessions.clone(),
             changes: other.changes.clone(),
-            wrong_results: other.wrong_results.clone(),
+            wrong_result_count: other.wrong_result_count.clone(),
             has_default_methods: other.has_default_methods,
             has_tickets: other.has_tickets,
-            marks: other.marks.clone(),
+            comparison_marks: other.comparison_marks.clone(),
             condition: other.condition.clone(),
-            silent: other.silent.clone(),
+            silent_command: other.silent_command.clone(),
             limits: other.limits.clone(),
         }
     }
@@ -180,14 +180,14 @@ impl<M> Recorded<M> {
     /// Returns a command as its client has created it.
     fn strip_ticket<'a>(&self, command: &'a [u8]) -> &'a [u8] {
         match Ticket::unwrap(command) {
-            Some((_, bare)) if self.has_tickets => bare,
+            Some((_, bare_command)) if self.has_tickets => bare_command,
             Some(_) | None => command,
         }
     }
 
     /// Sets whether it records all changes.
-    pub(crate) fn recording_changes(self, records: bool) -> Recorded<M> {
-        Recorded { changes: records.then(RefCell::default), ..self }
+    pub(crate) fn recording_changes(self, is_recording: bool) -> Recorded<M> {
+        Recorded { changes: is_recording.then(RefCell::default), ..self }
     }
 
     fn record_change(&self, context: &Context, change: impl FnOnce() -> Change) {
@@ -222,7 +222,7 @@ impl<M> Recorded<M> {
 
     /// Returns the deadline that it has last told its node.
     pub(crate) fn reported_deadline(&self) -> Option<Duration> {
-        self.condition.get().deadline
+        self.condition.get().reported_deadline
     }
 
     /// Returns the place of a call that the node's task has made, although it has an executor.
@@ -243,8 +243,8 @@ impl<M> Recorded<M> {
 
     /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
     pub(crate) fn end_step(&self) -> Option<&'static str> {
-        self.marks.update(ComparisonMarks::on_leave);
-        self.marks.get().fault
+        self.comparison_marks.update(ComparisonMarks::on_leave);
+        self.comparison_marks.get().fault
     }
 
     /// Returns the commands that were applied since the last call.
@@ -254,25 +254,25 @@ impl<M> Recorded<M> {
 
     /// Returns the sessions that have ended since the last call.
     pub fn take_ended(&self) -> Vec<SessionEnd> {
-        self.ended.take()
+        self.ended_sessions.take()
     }
 
     /// Begins to return wrong results for the [`probe`], or to apply a `silent` command with it.
     pub(crate) fn diverge(&self, silent: Option<Bytes>) {
-        self.silent.replace(silent);
-        self.wrong_results.set(Some(0));
+        self.silent_command.replace(silent);
+        self.wrong_result_count.set(Some(0));
     }
 
     /// Returns correct results again. Returns the number of wrong ones.
     pub(crate) fn converge(&self) -> u64 {
-        self.wrong_results.take().unwrap_or_default()
+        self.wrong_result_count.take().unwrap_or_default()
     }
 }
 
 /// A view of a state machine in which only the required methods are its own.
-struct Required<'a, M>(&'a M);
+struct RequiredMethodsOnly<'a, M>(&'a M);
 
-impl<M: StateMachine> StateMachine for Required<'_, M> {
+impl<M: StateMachine> StateMachine for RequiredMethodsOnly<'_, M> {
     fn apply(&mut self, _: LogIndex, _: &[u8]) -> Bytes {
         unreachable!("a view is never mutable")
     }
@@ -292,8 +292,8 @@ impl<M: StateMachine> StateMachine for Required<'_, M> {
 
 impl<M: StateMachine> Recorded<M> {
     /// Calls an optional method: that of the state machine, or its default.
-    fn optional<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> T {
-        if self.has_default_methods { call(&Required(&self.machine)) } else { call(&self.machine) }
+    fn call_optional_method<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> T {
+        if self.has_default_methods { call(&RequiredMethodsOnly(&self.machine)) } else { call(&self.machine) }
     }
 
     /// Returns a wrong result for the [`probe`], or changes the state silently and returns the correct `answer`.
@@ -304,18 +304,18 @@ impl<M: StateMachine> Recorded<M> {
         wrong_count: u64,
     ) -> Result<Bytes, ApplyError> {
         if let Some(stored) = self.machine.stored()
-            && let Some(silent) = self.silent.get_mut()
+            && let Some(silent) = self.silent_command.get_mut()
         {
             // The database gets its commands without the prefix that separates them from those of the key-value store.
             let bare_command = silent.strip_prefix(&own_command(&[])[..]).unwrap_or(silent);
             let has_tampered = stored.tamper(context, bare_command);
             if has_tampered {
-                self.wrong_results.set(Some(wrong_count + 1));
+                self.wrong_result_count.set(Some(wrong_count + 1));
             }
             return Ok(answer);
         }
-        self.wrong_results.set(Some(wrong_count + 1));
-        match self.silent.get_mut() {
+        self.wrong_result_count.set(Some(wrong_count + 1));
+        match self.silent_command.get_mut() {
             Some(silent) => {
                 self.machine.try_apply(context, silent)?;
                 Ok(answer)
@@ -360,17 +360,17 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             std::panic::resume_unwind(Box::new(INJECTED));
         }
         let _limits = self.enter_limits(context);
-        let bare = self.strip_ticket(command);
+        let bare_command = self.strip_ticket(command);
         // A command can reach the disk although its commit fails.
-        self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
-        let answer = self.machine.try_apply(context, bare)?;
+        self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare_command)));
+        let answer = self.machine.try_apply(context, bare_command)?;
         if let Some(executed) = &self.executed {
             let index = context.index;
             let version = context.version;
             let command = Bytes::copy_from_slice(command);
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
-        match self.wrong_results.get() {
+        match self.wrong_result_count.get() {
             Some(wrong_count) if command == probe() => self.diverge_at_probe(context, answer, wrong_count),
             Some(_) | None => Ok(answer),
         }
@@ -379,7 +379,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn next_deadline(&self) -> Option<Duration> {
         self.track_call();
         let deadline = self.machine.next_deadline();
-        self.update(|condition| condition.deadline = deadline);
+        self.update(|condition| condition.reported_deadline = deadline);
         deadline
     }
 
@@ -401,7 +401,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
         self.track_call();
-        self.optional(|machine| machine.freeze_query(context, query))
+        self.call_optional_method(|machine| machine.freeze_query(context, query))
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
@@ -410,7 +410,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         let _limits = self.enter_limits(context);
         self.machine.session_ended(context, session);
         if self.executed.is_some() {
-            self.ended.borrow_mut().push(SessionEnd { session, index: context.index });
+            self.ended_sessions.borrow_mut().push(SessionEnd { session, index: context.index });
         }
     }
 
@@ -425,7 +425,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn grows(&self, command: &[u8]) -> bool {
         self.track_call();
-        self.optional(|machine| machine.grows(self.strip_ticket(command)))
+        self.call_optional_method(|machine| machine.grows(self.strip_ticket(command)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
@@ -439,7 +439,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
         self.track_call();
-        self.optional(|machine| machine.changed_keys(after))
+        self.call_optional_method(|machine| machine.changed_keys(after))
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -449,29 +449,29 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn snapshot(&self) -> Bytes {
         self.track_call();
         let state = self.machine.snapshot();
-        self.marks.update(|marks| marks.on_encode(state.len()));
+        self.comparison_marks.update(|marks| marks.on_encode(state.len()));
         state
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
         self.track_call();
-        let is_larger = self.optional(|machine| machine.is_larger_than(bytes));
-        self.marks.update(|marks| marks.on_size_query(bytes, is_larger));
+        let is_larger = self.call_optional_method(|machine| machine.is_larger_than(bytes));
+        self.comparison_marks.update(|marks| marks.on_size_query(bytes, is_larger));
         is_larger
     }
 
     fn verifier(&self) -> Option<Decoder> {
         self.track_call();
-        self.optional(|machine| machine.verifier())
+        self.call_optional_method(|machine| machine.verifier())
     }
 
     fn freeze(&self) -> Frozen {
         self.track_call();
-        self.optional(|machine| machine.freeze())
+        self.call_optional_method(|machine| machine.freeze())
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        self.optional(|machine| machine.decoder())
+        self.call_optional_method(|machine| machine.decoder())
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 /// Length of a ticket in bytes: the number of the client, then that of the operation.
 const TICKET_BYTES: usize = 16;
 /// Number that no client reaches. A command whose first bytes are a higher number has no ticket.
-const CLIENTS_END: u64 = 1 << 32;
+const CLIENT_NUMBERS_END: u64 = 1 << 32;
 
 /// The unique ID of a command: a client number and an operation number, which starts at 1.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -34,6 +34,6 @@ impl Ticket {
         let (operation, command) = rest.split_first_chunk::<8>()?;
         let ticket =
             Ticket { client: u64::from_le_bytes(*client), operation: u64::from_le_bytes(*operation) };
-        (ticket.client < CLIENTS_END).then_some((ticket, command))
+        (ticket.client < CLIENT_NUMBERS_END).then_some((ticket, command))
     }
 }

@@ -23,7 +23,7 @@ const SMALL_CAPACITY: u64 = 4 * 1024 * 1024;
 /// Decides whether the built-in ledger is on disk, and with which limits.
 pub fn add_database(
     kind: Kind,
-    stream: &mut Stream,
+    rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
     faults: &mut Vec<Window>,
@@ -32,14 +32,14 @@ pub fn add_database(
     let has_unreadable_state = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
     let is_in_memory = has_unreadable_state || shape.has_default_methods || shape.program == Program::Map;
     // Few runs lose their quorum, and a database makes that much harder.
-    let thirds = if faults.iter().any(is_loss) { 2 } else { 1 };
-    if !stream.chance(thirds, 3) || is_in_memory || shape.is_large() {
+    let chance_in_thirds = if faults.iter().any(is_data_loss) { 2 } else { 1 };
+    if !rng.chance(chance_in_thirds, 3) || is_in_memory || shape.is_large() {
         return;
     }
-    let journal_bytes = *pick(stream, &[0, 0, 2000, 1 << 30]);
+    let journal_bytes = *pick(rng, &[0, 0, 2000, 1 << 30]);
     shape.on_disk = Some(OnDisk {
         journal_bytes,
-        transfer_rate: *pick(stream, &[20_000, 1 << 30]),
+        transfer_rate: *pick(rng, &[20_000, 1 << 30]),
         capacity: CAPACITY,
         fills: false,
         hides_growth: false,
@@ -47,27 +47,27 @@ pub fn add_database(
         copies_file: false,
     });
     shape.offloads = true;
-    if stream.chance(2, 3) {
+    if rng.chance(2, 3) {
         // A copy of the ledger then takes several chunks.
         shape.snapshot_part_bytes = shape.snapshot_part_bytes.min(100);
     }
-    shape.set_knob(Knob::BatchBytes, *pick(stream, &[1, 200, 60_000]));
-    shape.set_knob(Knob::UnsyncedBytes, *pick(stream, &[1, 1, 500, 60_000]));
+    shape.set_knob(Knob::BatchBytes, *pick(rng, &[1, 200, 60_000]));
+    shape.set_knob(Knob::UnsyncedBytes, *pick(rng, &[1, 1, 500, 60_000]));
     let has_operation = faults
         .iter()
         .map(|window| window.fault.kind())
         .any(|kind| kind.is_operation() && kind != FaultKind::SlowMachine);
     let is_plain = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb) && !has_operation;
     let can_replace_databases = world == WorldKind::Pure && is_plain && shape.initial_members() >= 3;
-    if !can_replace_databases || stream.chance(1, 3) {
+    if !can_replace_databases || rng.chance(1, 3) {
         return;
     }
-    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
     plan.remove_node_losses();
     for _ in 0..2 {
         let node = plan.random_node();
         let (begins, ends) = plan.random_period(4000);
-        let substitute = *pick(plan.stream, &[Substitute::Empty, Substitute::Stale, Substitute::Foreign]);
+        let substitute = *pick(plan.rng, &[Substitute::Empty, Substitute::Stale, Substitute::Foreign]);
         plan.add(begins, ends, Fault::WrongDatabase { node, by: substitute });
     }
 }
@@ -75,41 +75,41 @@ pub fn add_database(
 /// Decides how a ledger on disk is copied, and what makes it short of space.
 pub fn add_scarcity(
     kind: Kind,
-    stream: &mut Stream,
+    rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
-    let Some(mut limits) = shape.on_disk else { return };
+    let Some(mut settings) = shape.on_disk else { return };
     let is_plain = matches!(kind, Kind::Short | Kind::Long | Kind::Redb);
     if is_plain {
-        shape.set_knob(Knob::ReaderBytes, *pick(stream, &[300, 3000]));
+        shape.set_knob(Knob::ReaderBytes, *pick(rng, &[300, 3000]));
     }
     let can_fill = kind == Kind::Short && world == WorldKind::Pure && shape.program != Program::MapUpgrade;
-    limits.fills = can_fill && stream.chance(1, 5);
-    limits.copies_file = !limits.fills && stream.chance(1, 3);
-    if limits.fills || limits.copies_file {
-        limits.transfer_rate = 1 << 30;
+    settings.fills = can_fill && rng.chance(1, 5);
+    settings.copies_file = !settings.fills && rng.chance(1, 3);
+    if settings.fills || settings.copies_file {
+        settings.transfer_rate = 1 << 30;
     }
-    if limits.fills {
-        limits.capacity = SMALL_CAPACITY;
-        limits.hides_growth = stream.chance(1, 2);
+    if settings.fills {
+        settings.capacity = SMALL_CAPACITY;
+        settings.hides_growth = rng.chance(1, 2);
         shape.snapshot_part_bytes = 16 * 1024;
     }
-    shape.on_disk = Some(limits);
+    shape.on_disk = Some(settings);
     // The faults that were added after the random bursts need a calm cluster.
     let has_only_bursts = faults.iter().all(|window| window.id < BURST_IDS_END);
-    if kind == Kind::Short && limits.journal_bytes == 0 && has_only_bursts {
-        Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).stall_fetch();
+    if kind == Kind::Short && settings.journal_bytes == 0 && has_only_bursts {
+        Plan::new(rng, shape, faults).numbered_from(FIRST_ID + 100).stall_fetch();
     }
     if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
-        faults.iter().find(|window| is_loss(window))
+        faults.iter().find(|window| is_data_loss(window))
     {
-        Plan::new(stream, shape, faults).numbered_from(FIRST_ID + 100).fetch_at(node, begins);
+        Plan::new(rng, shape, faults).numbered_from(FIRST_ID + 100).fetch_at(node, begins);
     }
 }
 
-fn is_loss(window: &Window) -> bool {
+fn is_data_loss(window: &Window) -> bool {
     matches!(window.fault.kind(), FaultKind::Recovery | FaultKind::Restore)
 }
 
@@ -117,56 +117,57 @@ impl Plan<'_> {
     /// Cuts a node off in the middle of a fetch, for as long as the faults last.
     fn stall_fetch(&mut self) {
         let node = self.random_node();
-        let at = 4500;
-        if self.shape.nodes >= 3 && at < self.shape.faults_until {
-            self.fetch_at(node, at);
-            self.add(at, self.shape.faults_until, Fault::Isolation { node });
+        let at_ms = 4500;
+        if self.shape.nodes >= 3 && at_ms < self.shape.faults_until {
+            self.fetch_at(node, at_ms);
+            self.add(at_ms, self.shape.faults_until, Fault::Isolation { node });
         }
     }
 
     /// Cuts a node off until shortly before a time, so that it probably fetches its state then.
-    fn fetch_at(&mut self, node: u64, at: u64) {
-        self.ensure_transfers(at - 1500);
-        if self.shape.on_disk.is_some_and(|limits| !limits.fills) {
+    fn fetch_at(&mut self, node: u64, at_ms: u64) {
+        self.force_state_transfers(at_ms - 1500);
+        if self.shape.on_disk.is_some_and(|settings| !settings.fills) {
             self.shape.snapshot_part_bytes = 100;
         }
-        let returns = at - self.stream.between(50, 500);
-        self.add(returns - 2500, returns, Fault::Isolation { node });
+        let returns_at = at_ms - self.rng.between(50, 500);
+        self.add(returns_at - 2500, returns_at, Fault::Isolation { node });
     }
 
     /// Ensures that a node which misses a burst of commands has to fetch them.
-    fn ensure_transfers(&mut self, burst_at: u64) {
+    fn force_state_transfers(&mut self, burst_at: u64) {
         self.shape.snapshot_entries = 1;
         self.shape.retained_entries = 0;
-        self.shape.on_disk = self.shape.on_disk.map(|limits| OnDisk { burst_at, ..limits });
+        self.shape.on_disk = self.shape.on_disk.map(|settings| OnDisk { burst_at, ..settings });
     }
 
     /// Loses a minority with the leader for good. Of the other nodes, one is fetching its state, and the rest have not heard
     /// that their last entries are committed.
     pub(super) fn lose_leader_during_fetch(&mut self, begins: u64) {
         let leader = 1;
-        let fetching = self.shape.nodes / 2 + 1;
+        let fetching_node = self.shape.nodes / 2 + 1;
         let cut_at = begins + 1500;
-        let returns = begins + 4000;
+        let returns_at = begins + 4000;
         let lost_at = begins + 5500;
         self.remove_node_losses();
-        self.ensure_transfers(begins);
+        self.force_state_transfers(begins);
         self.shape.extend_faults(2500);
         self.shape.snapshot_part_bytes = 16 * 1024;
         self.shape.has_priorities = false;
-        for at in [begins - 1500, begins - 500] {
-            self.add(at, at + 900, Fault::HandOver { node: leader });
+        for at_ms in [begins - 1500, begins - 500] {
+            self.add(at_ms, at_ms + 900, Fault::HandOver { node: leader });
         }
-        self.add(begins + 500, returns, Fault::Isolation { node: fetching });
+        self.add(begins + 500, returns_at, Fault::Isolation { node: fetching_node });
         for step in 0..3 {
-            let strike = Fault::Strike { transition: Transition::Fetch, step, victim: Victim::Message };
-            self.add(returns, lost_at, strike);
+            let targeted_fault =
+                Fault::Strike { transition: Transition::Fetch, step, victim: Victim::Message };
+            self.add(returns_at, lost_at, targeted_fault);
         }
-        for node in fetching + 1..=self.shape.nodes {
+        for node in fetching_node + 1..=self.shape.nodes {
             self.add(cut_at, lost_at, Fault::OneWay { from: leader, to: node });
             self.add(cut_at + 100, lost_at, Fault::Isolation { node });
         }
-        for node in leader..fetching {
+        for node in leader..fetching_node {
             // A kill may wait for a write.
             self.add(lost_at, lost_at + 1000, Fault::Isolation { node });
             self.add(lost_at, self.shape.quorum_until, Fault::Restart { node });

@@ -10,31 +10,36 @@ use crate::kit::faults::bursts::{Plan, minority};
 use crate::kit::faults::{FaultKind, Window};
 
 /// Draws the faults of a run.
-pub fn plan(stream: Stream, world: WorldKind, shape: &Shape, without: &BTreeSet<FaultKind>) -> Vec<Window> {
+pub fn plan(
+    rng: Stream,
+    world: WorldKind,
+    shape: &Shape,
+    excluded_kinds: &BTreeSet<FaultKind>,
+) -> Vec<Window> {
     let plan = Plan::new(world, shape.nodes, shape.initial_members(), shape.faults_until);
-    let mut windows = plan.complete(stream, |kind| kind.fits(world, shape));
+    let mut windows = plan.complete(rng, |kind| kind.fits(world, shape));
     // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
-    windows.retain(|window| !without.contains(&window.fault.kind()));
+    windows.retain(|window| !excluded_kinds.contains(&window.fault.kind()));
     windows
 }
 
 /// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
-pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
+pub(crate) fn of_tape(mut rng: Stream, shape: &Shape) -> Vec<Window> {
     let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_members(), shape.faults_until);
     let kinds = plan.kinds(|kind| kind.fits(WorldKind::Pure, shape));
-    let mut now = 200;
-    while stream.tape_left() > 0 && now < shape.faults_until {
-        now += stream.below(256);
-        plan.add_some(&mut stream, &kinds, now, (now + 600).min(shape.faults_until - 200));
+    let mut now_ms = 200;
+    while rng.tape_left() > 0 && now_ms < shape.faults_until {
+        now_ms += rng.below(256);
+        plan.add_some(&mut rng, &kinds, now_ms, (now_ms + 600).min(shape.faults_until - 200));
     }
     plan.windows
 }
 
-/// Returns the number of nodes that may be lost for good, if operators remove or demote `taken` initial members.
+/// Returns the number of nodes that may be lost for good, if operators remove or demote `removed_count` initial members.
 ///
 /// Only the remaining initial members count, because the others may not have joined yet.
-pub fn budget(shape: &Shape, taken: usize) -> usize {
-    minority(shape.initial_members(), taken)
+pub fn budget(shape: &Shape, removed_count: usize) -> usize {
+    minority(shape.initial_members(), removed_count)
 }
 
 /// Returns the nodes that never come back under their IDs.
@@ -43,8 +48,8 @@ pub fn budget(shape: &Shape, taken: usize) -> usize {
 /// rejected.
 pub fn lost_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
     let kinds = [FaultKind::DiskWiped, FaultKind::OldDisk, FaultKind::FounderEmptied];
-    let lasting = windows.into_iter().filter(|window| kinds.contains(&window.fault.kind()));
-    lasting.filter_map(|window| window.fault.target()).collect()
+    let permanent_losses = windows.into_iter().filter(|window| kinds.contains(&window.fault.kind()));
+    permanent_losses.filter_map(|window| window.fault.target()).collect()
 }
 
 impl FaultKind {

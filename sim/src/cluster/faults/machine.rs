@@ -14,74 +14,74 @@ use crate::kit::runtime::choice::pick;
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 2000;
 /// Time by which a cluster without faults has formed, in milliseconds.
-const FORMED_BY: u64 = 2500;
+const FORMED_BY_MS: u64 = 2500;
 /// Time for which the state of a node differs silently, in milliseconds. Large states are compared every five seconds.
 const SILENT_DIVERGENCE_MILLIS: u64 = 9000;
 
 /// Decides how the state machine runs, and adds its faults.
 pub fn add_machine(
     kind: Kind,
-    stream: &mut Stream,
+    rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
     // Only a state machine that verifies its snapshots notices that they are unreadable.
-    let verifies = faults.iter().any(|window| window.fault == Fault::UnreadableState);
-    let may_omit_methods = !verifies && !shape.is_large();
-    shape.has_default_methods = shape.has_defaults || (stream.chance(1, 6) && may_omit_methods);
-    shape.offloads = stream.chance(1, 2) || shape.has_default_methods;
-    shape.sets_alarms = stream.chance(1, 2) && shape.program == Program::Ledger;
+    let must_verify_snapshots = faults.iter().any(|window| window.fault == Fault::UnreadableState);
+    let may_omit_methods = !must_verify_snapshots && !shape.is_large();
+    shape.has_default_methods = shape.has_defaults || (rng.chance(1, 6) && may_omit_methods);
+    shape.offloads = rng.chance(1, 2) || shape.has_default_methods;
+    shape.sets_alarms = rng.chance(1, 2) && shape.program == Program::Ledger;
     if world != WorldKind::Pure || shape.is_large() {
         return;
     }
-    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
-    let has = |plan: &Plan<'_>, kind| plan.faults.iter().any(|window| window.fault.kind() == kind);
-    if has(&plan, FaultKind::Divergence) {
-        return plan.silence_divergence();
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
+    let has_fault = |plan: &Plan<'_>, kind| plan.faults.iter().any(|window| window.fault.kind() == kind);
+    if has_fault(&plan, FaultKind::Divergence) {
+        return plan.make_divergence_silent();
     }
     if matches!(kind, Kind::Short | Kind::Lasting) {
-        match plan.stream.below(24) {
-            0 | 1 => plan.poison(),
-            2 | 3 if !plan.shape.has_defaults => plan.failing_restore(),
-            4 => return plan.wrong_founder(),
+        match plan.rng.below(24) {
+            0 | 1 => plan.add_poison(),
+            2 | 3 if !plan.shape.has_defaults => plan.add_failing_restore(),
+            4 => return plan.add_wrong_initial_member(),
             _ => {}
         }
     }
-    let needs_calm = [FaultKind::SplitBrain, FaultKind::Clone].into_iter().any(|kind| has(&plan, kind));
-    if plan.shape.offloads && !needs_calm && plan.stream.chance(1, 2) {
-        plan.slow_machines();
+    let needs_calm = [FaultKind::SplitBrain, FaultKind::Clone].into_iter().any(|kind| has_fault(&plan, kind));
+    if plan.shape.offloads && !needs_calm && plan.rng.chance(1, 2) {
+        plan.add_slow_machines();
     }
 }
 
 impl Plan<'_> {
-    /// Draws a period of up to `longest` milliseconds, after the cluster has formed and before the faults end.
-    pub(super) fn random_period(&mut self, longest: u64) -> (u64, u64) {
-        let begins = self.stream.between(FORMED_BY, self.shape.faults_until - 1500);
-        let ends = begins + self.stream.between(1000, longest);
+    /// Draws a period of up to `duration_ms_max` milliseconds, after the cluster has formed and before the faults end.
+    pub(super) fn random_period(&mut self, duration_ms_max: u64) -> (u64, u64) {
+        let begins = self.rng.between(FORMED_BY_MS, self.shape.faults_until - 1500);
+        let ends = begins + self.rng.between(1000, duration_ms_max);
         (begins, ends.min(self.shape.faults_until - 1))
     }
 
     /// Slows the state machines of all nodes down, or those of some.
-    fn slow_machines(&mut self) {
+    fn add_slow_machines(&mut self) {
         let (begins, ends) = self.random_period(5000);
-        let is_everywhere = self.stream.chance(1, 2);
-        let command = *pick(self.stream, &[2, 30, 200, 700]);
-        let query = *pick(self.stream, &[1, 100, 3500]);
+        let is_everywhere = self.rng.chance(1, 2);
+        let command_ms = *pick(self.rng, &[2, 30, 200, 700]);
+        let query_ms = *pick(self.rng, &[1, 100, 3500]);
         for node in 1..=self.shape.nodes {
-            if is_everywhere || self.stream.chance(1, 2) {
-                self.add(begins, ends, Fault::SlowMachine { node, command, query });
+            if is_everywhere || self.rng.chance(1, 2) {
+                self.add(begins, ends, Fault::SlowMachine { node, command: command_ms, query: query_ms });
             }
         }
     }
 
-    fn poison(&mut self) {
+    fn add_poison(&mut self) {
         let (begins, ends) = self.random_period(3000);
         self.add(begins, ends, Fault::Poison);
     }
 
     /// Lets a node miss so much that it needs a snapshot.
-    fn failing_restore(&mut self) {
+    fn add_failing_restore(&mut self) {
         let node = self.random_node();
         self.shape.snapshot_entries = self.shape.snapshot_entries.min(30);
         self.shape.retained_entries = self.shape.retained_entries.min(2);
@@ -92,18 +92,18 @@ impl Plan<'_> {
     }
 
     /// Starts one initial member with another program or another state while the cluster forms.
-    fn wrong_founder(&mut self) {
+    fn add_wrong_initial_member(&mut self) {
         if self.shape.initial_members() > 1 {
-            self.remove_faults_in(0, FORMED_BY + 1000);
-            let node = self.stream.between(1, self.shape.initial_members() + 1);
-            let has_other_program = self.stream.chance(1, 2);
-            self.add(0, FORMED_BY, Fault::WrongFounder { node, has_other_program });
+            self.remove_faults_in(0, FORMED_BY_MS + 1000);
+            let node = self.rng.between(1, self.shape.initial_members() + 1);
+            let has_other_program = self.rng.chance(1, 2);
+            self.add(0, FORMED_BY_MS, Fault::WrongFounder { node, has_other_program });
         }
     }
 
     /// Makes half of the divergences show only in a state that is too large for the frequent comparison.
-    fn silence_divergence(&mut self) {
-        if self.stream.chance(1, 2) {
+    fn make_divergence_silent(&mut self) {
+        if self.rng.chance(1, 2) {
             return;
         }
         self.shape.diverges_silently = true;

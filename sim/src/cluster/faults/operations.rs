@@ -26,29 +26,29 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::scenario::WorldKind;
-use crate::cluster::scenario::kind::VARIANTS;
+use crate::cluster::scenario::kind::VARIANT_COUNT;
 use crate::cluster::scenario::shape::{NODES_MAX, Shape};
 use crate::kit::faults::{Fault, FaultKind, Window};
 
 /// First ID of these faults, above the IDs of all others.
 const FIRST_ID: u64 = 1001;
 /// Time by which all nodes have joined, in milliseconds.
-pub(super) const ALL_JOINED_BY: u64 = 14_000;
+pub(super) const ALL_JOINED_BY_MS: u64 = 14_000;
 /// Time without faults in which all joining nodes become voters, in milliseconds.
-const ALL_VOTE_WITHIN: u64 = 7000;
+const ALL_VOTE_WITHIN_MS: u64 = 7000;
 /// Time after its start in which the initial member finds its cluster, or bootstraps another one, in milliseconds.
 const BOOTSTRAP_MILLIS: u64 = 6000;
 /// Longest time that a wall clock is wrong, in milliseconds.
 const WRONG_CLOCK_MILLIS_MAX: u64 = 3500;
 /// Largest error of a wall clock, in seconds.
-const WALL_CLOCK_MAX: u64 = 250_000_000;
+const WALL_CLOCK_ERROR_SECONDS_MAX: u64 = 250_000_000;
 
 /// Adds the operation of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)). Changes the shape if the operation
 /// needs another one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "what is left of the operations")]
 pub fn add_operation(
     variant: u64,
-    stream: &mut Stream,
+    rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
     faults: &mut Vec<Window>,
@@ -56,37 +56,38 @@ pub fn add_operation(
     let is_possible =
         |kind: &FaultKind| (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_of(world);
     // A loss of data concerns every feature, so these two get twice as many runs.
-    let losses = [FaultKind::Recovery, FaultKind::Restore];
-    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().chain(losses).filter(is_possible).collect();
-    let position = variant * to_u64(kinds.len()) / VARIANTS;
+    let data_losses = [FaultKind::Recovery, FaultKind::Restore];
+    let kinds: Vec<FaultKind> =
+        FaultKind::ALL.iter().copied().chain(data_losses).filter(is_possible).collect();
+    let position = variant * to_u64(kinds.len()) / VARIANT_COUNT;
     let Some(kind) = usize::try_from(position).ok().and_then(|position| kinds.get(position)) else { return };
-    let mut plan = Plan::new(stream, shape, faults);
+    let mut plan = Plan::new(rng, shape, faults);
     match kind {
-        FaultKind::Recovery => plan.recovery(),
-        FaultKind::Restore => plan.restore(),
+        FaultKind::Recovery => plan.add_recovery(),
+        FaultKind::Restore => plan.add_restore(),
         FaultKind::FounderEmptied => plan.wipe_initial_member(Fault::FounderEmptied { node: 1 }, world),
         FaultKind::FounderDamaged => plan.wipe_initial_member(Fault::FounderDamaged { node: 1 }, world),
-        FaultKind::SplitBrain => plan.split_brain(),
-        FaultKind::TwoNames => plan.two_names(),
-        FaultKind::Relocation => plan.relocation(),
-        FaultKind::JointRemoval => plan.joint_removal(),
-        FaultKind::Clone => plan.clone_host(),
-        FaultKind::WallClock => plan.wall_clocks(),
-        _ => plan.reassignments(),
+        FaultKind::SplitBrain => plan.add_split_brain(),
+        FaultKind::TwoNames => plan.add_two_names(),
+        FaultKind::Relocation => plan.add_relocation(),
+        FaultKind::JointRemoval => plan.add_joint_removal(),
+        FaultKind::Clone => plan.add_cloned_host(),
+        FaultKind::WallClock => plan.add_wrong_wall_clocks(),
+        _ => plan.add_reassignments(),
     }
 }
 
 /// A fault plan and a shape, to which operations are added.
 pub(super) struct Plan<'a> {
-    pub(super) stream: &'a mut Stream,
+    pub(super) rng: &'a mut Stream,
     pub(super) shape: &'a mut Shape,
     pub(super) faults: &'a mut Vec<Window>,
     next_id: u64,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(stream: &'a mut Stream, shape: &'a mut Shape, faults: &'a mut Vec<Window>) -> Plan<'a> {
-        Plan { stream, shape, faults, next_id: FIRST_ID }
+    pub(super) fn new(rng: &'a mut Stream, shape: &'a mut Shape, faults: &'a mut Vec<Window>) -> Plan<'a> {
+        Plan { rng, shape, faults, next_id: FIRST_ID }
     }
 
     pub(super) fn numbered_from(self, next_id: u64) -> Plan<'a> {
@@ -100,14 +101,14 @@ impl<'a> Plan<'a> {
 
     /// Draws the ID of a node.
     pub(super) fn random_node(&mut self) -> u64 {
-        self.stream.between(1, self.shape.nodes + 1)
+        self.rng.between(1, self.shape.nodes + 1)
     }
 
     /// Ensures a minimum number of initial members.
-    pub(super) fn ensure_initial_members(&mut self, min: u64) {
-        let missing = min.saturating_sub(self.shape.initial_members());
-        self.shape.nodes = (self.shape.nodes + missing).min(NODES_MAX);
-        self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - min);
+    pub(super) fn ensure_initial_members(&mut self, count_min: u64) {
+        let missing_count = count_min.saturating_sub(self.shape.initial_members());
+        self.shape.nodes = (self.shape.nodes + missing_count).min(NODES_MAX);
+        self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - count_min);
     }
 
     /// Ensures that one node bootstraps the cluster, and at least two others join it.
@@ -119,11 +120,11 @@ impl<'a> Plan<'a> {
 
     /// Removes faults that damage or remove a node, or leave it broken when a quorum is healed: all nodes are needed.
     pub(super) fn remove_node_losses(&mut self) {
-        let healed = self.shape.faults_until;
+        let healed_at = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
             let loses_node = kind.damages() || kind.takes_a_voter();
-            let begins_after_healing = window.begins >= healed && !kind.is_procedure();
+            let begins_after_healing = window.begins >= healed_at && !kind.is_procedure();
             !loses_node && !begins_after_healing
         });
     }
@@ -131,7 +132,7 @@ impl<'a> Plan<'a> {
     /// Draws the start of an operation. A short plan begins it within a second.
     fn random_start(&mut self, earliest: u64, latest: u64) -> u64 {
         let latest = latest.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest + 1000);
-        self.stream.between(earliest, latest)
+        self.rng.between(earliest, latest)
     }
 
     /// Lets the faults last beyond this time.
@@ -145,40 +146,40 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds up to two nodes that join the remaining one.
-    fn add_successors(&mut self, survivor: u64, goes_on_at: u64) {
-        let count = self.stream.below(3).min(NODES_MAX - self.shape.nodes);
-        self.shape.nodes += count;
-        self.shape.newcomers += count;
-        self.shape.successors = count;
+    fn add_successors(&mut self, survivor: u64, resumes_at: u64) {
+        let successor_count = self.rng.below(3).min(NODES_MAX - self.shape.nodes);
+        self.shape.nodes += successor_count;
+        self.shape.newcomers += successor_count;
+        self.shape.successors = successor_count;
         self.shape.survivor = survivor;
-        self.shape.goes_on_at = goes_on_at;
-        self.extend_faults_beyond(goes_on_at + 4000);
+        self.shape.goes_on_at = resumes_at;
+        self.extend_faults_beyond(resumes_at + 4000);
     }
 
-    fn recovery(&mut self) {
+    fn add_recovery(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY, 22_000);
-        let ends = begins + self.stream.between(500, 3000);
+        let begins = self.random_start(ALL_JOINED_BY_MS, 22_000);
+        let ends = begins + self.rng.between(500, 3000);
         self.remove_faults_in(begins - 500, ends + 2000);
         let node = self.random_node();
         self.add(begins, ends, Fault::Recovery { node });
         self.add_successors(node, ends);
     }
 
-    fn restore(&mut self) {
+    fn add_restore(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY, 20_000);
-        let ends = begins + self.stream.between(2000, self.shape.faults_until / 4);
+        let begins = self.random_start(ALL_JOINED_BY_MS, 20_000);
+        let ends = begins + self.rng.between(2000, self.shape.faults_until / 4);
         let node = self.random_node();
         // The node restarts a few times before it is backed up.
-        let starts = self.stream.below(6);
-        self.remove_faults_in(begins - 500 * (starts + 1), begins + 1000);
+        let restart_count = self.rng.below(6);
+        self.remove_faults_in(begins - 500 * (restart_count + 1), begins + 1000);
         self.remove_faults_in(ends - 500, ends + 2000);
-        for start in 1..=starts {
-            let killed = begins - 500 * start;
-            self.add(killed, killed + 50, Fault::Restart { node });
+        for restart_number in 1..=restart_count {
+            let killed_at = begins - 500 * restart_number;
+            self.add(killed_at, killed_at + 50, Fault::Restart { node });
         }
         self.add(begins, ends, Fault::Restore { node });
         self.add_successors(node, ends);
@@ -187,7 +188,7 @@ impl<'a> Plan<'a> {
     fn wipe_initial_member(&mut self, fault: Fault, world: WorldKind) {
         self.ensure_one_initial_member();
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY + 2000, 25_000);
+        let begins = self.random_start(ALL_JOINED_BY_MS + 2000, 25_000);
         // Two thirds of the runs in the pure world have a founding record.
         if world == WorldKind::Pure && !begins.is_multiple_of(3) {
             return self.wipe_with_founding_record(fault);
@@ -197,7 +198,7 @@ impl<'a> Plan<'a> {
         self.extend_faults_beyond(ends + BOOTSTRAP_MILLIS);
         // A node that restarts with another version is absent for a moment, too.
         self.shape.cancel_upgrade();
-        if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
+        if world == WorldKind::Turmoil && self.rng.chance(3, 4) {
             self.stall_initial_member(begins);
         }
         self.add(begins, ends, fault);
@@ -206,10 +207,10 @@ impl<'a> Plan<'a> {
     /// Takes the disk of the initial member with a founding record at any time. Often no member can reach it then.
     fn wipe_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
-        let begins = self.stream.between(1, self.shape.faults_until * 3 / 5);
+        let begins = self.rng.between(1, self.shape.faults_until * 3 / 5);
         let ends = self.shape.faults_until - 1;
-        let silent_until = begins + self.stream.between(500, 4000);
-        match self.stream.below(3) {
+        let silent_until = begins + self.rng.between(500, 4000);
+        match self.rng.below(3) {
             0 => self.add(begins, silent_until, Fault::Partition { island: vec![1] }),
             1 => {
                 for node in 2..=self.shape.nodes {
@@ -230,11 +231,11 @@ impl<'a> Plan<'a> {
         self.add(until - 800, until, Fault::Pause { node: 1 });
     }
 
-    fn split_brain(&mut self) {
+    fn add_split_brain(&mut self) {
         self.ensure_one_initial_member();
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY, 18_000);
-        self.remove_faults_in(begins - ALL_VOTE_WITHIN, u64::MAX);
+        let begins = self.random_start(ALL_JOINED_BY_MS, 18_000);
+        self.remove_faults_in(begins - ALL_VOTE_WITHIN_MS, u64::MAX);
         self.extend_faults_beyond(begins + 15_000);
         self.shape.cancel_upgrade();
         self.shape.rest = None;
@@ -242,13 +243,13 @@ impl<'a> Plan<'a> {
         self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: 1 });
     }
 
-    pub(super) fn two_names(&mut self) {
+    pub(super) fn add_two_names(&mut self) {
         self.ensure_initial_members(2);
         self.add(0, self.shape.faults_until - 1, Fault::TwoNames);
     }
 
-    fn relocation(&mut self) {
-        if self.stream.chance(1, 2) {
+    fn add_relocation(&mut self) {
+        if self.rng.chance(1, 2) {
             self.ensure_one_initial_member();
         } else {
             self.ensure_initial_members(2);
@@ -256,33 +257,34 @@ impl<'a> Plan<'a> {
         self.remove_node_losses();
         // With gossip, the members would find each other in another way.
         self.shape.gossip_period = 0;
-        let begins = self.random_start(ALL_JOINED_BY, 25_000);
-        let ends = begins + self.stream.between(300, 2000);
+        let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        let ends = begins + self.rng.between(300, 2000);
         self.remove_faults_in(begins - 500, ends + 1000);
         self.add(begins, ends, Fault::Relocation);
     }
 
-    fn joint_removal(&mut self) {
+    fn add_joint_removal(&mut self) {
         self.ensure_initial_members(5);
         self.remove_node_losses();
         self.shape.replace_after = 0;
         // The leaders alone choose their successors.
         self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
-        let founders = self.shape.initial_members();
-        let count = self.stream.between(2, founders - 1);
-        let first = self.stream.below(founders);
-        let nodes = (first..first + count).map(|node| node % founders + 1).collect();
-        let begins = self.random_start(ALL_JOINED_BY, 25_000);
+        let initial_member_count = self.shape.initial_members();
+        let removed_count = self.rng.between(2, initial_member_count - 1);
+        let first_index = self.rng.below(initial_member_count);
+        let nodes =
+            (first_index..first_index + removed_count).map(|node| node % initial_member_count + 1).collect();
+        let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
         self.extend_faults_beyond(begins + 6000);
         self.add(begins, begins + 5000, Fault::JointRemoval { nodes });
     }
 
-    fn clone_host(&mut self) {
+    fn add_cloned_host(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY, 25_000);
-        let ends = begins + self.stream.between(3000, 8000);
-        let node = self.stream.between(1, self.shape.initial_members() + 1);
+        let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        let ends = begins + self.rng.between(3000, 8000);
+        let node = self.rng.between(1, self.shape.initial_members() + 1);
         self.remove_faults_in(begins - 500, ends + 1000);
         self.extend_faults_beyond(ends + 1000);
         self.shape.gossip_period = 200;
@@ -298,27 +300,28 @@ impl<'a> Plan<'a> {
 
     /// Sets wall clocks wrong, one at a time. Monotonic clocks stay right, because the checker needs them to measure
     /// ages.
-    fn wall_clocks(&mut self) {
+    fn add_wrong_wall_clocks(&mut self) {
         self.ensure_partitions();
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
         // A node trusts its clock from the second reading on, after 10 s.
-        let mut begins = self.stream.between(6000, 14_000);
+        let mut begins = self.rng.between(6000, 14_000);
         while begins + WRONG_CLOCK_MILLIS_MAX < self.shape.faults_until {
-            let ends = begins + self.stream.between(200, WRONG_CLOCK_MILLIS_MAX);
+            let ends = begins + self.rng.between(200, WRONG_CLOCK_MILLIS_MAX);
             let node = self.random_node();
-            let seconds = i64::try_from(self.stream.between(100, WALL_CLOCK_MAX)).unwrap_or_default();
-            let ahead = if self.stream.chance(1, 2) { seconds } else { -seconds };
-            self.add(begins, ends, Fault::WallClock { node, ahead });
-            begins = ends + self.stream.between(200, 4000);
+            let seconds =
+                i64::try_from(self.rng.between(100, WALL_CLOCK_ERROR_SECONDS_MAX)).unwrap_or_default();
+            let seconds_ahead = if self.rng.chance(1, 2) { seconds } else { -seconds };
+            self.add(begins, ends, Fault::WallClock { node, ahead: seconds_ahead });
+            begins = ends + self.rng.between(200, 4000);
         }
     }
 
-    fn reassignments(&mut self) {
+    fn add_reassignments(&mut self) {
         self.ensure_initial_members(4);
         self.ensure_partitions();
         let begins = self.random_start(6000, 20_000);
-        let ends = begins + self.stream.between(5000, 12_000);
+        let ends = begins + self.rng.between(5000, 12_000);
         self.add(begins, ends, Fault::Reassignments);
     }
 }

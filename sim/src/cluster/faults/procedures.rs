@@ -24,22 +24,22 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
-use super::operations::{ALL_JOINED_BY, Plan};
+use super::operations::{ALL_JOINED_BY_MS, Plan};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, RecordLimits};
-use crate::cluster::scenario::kind::VARIANTS;
+use crate::cluster::scenario::kind::VARIANT_COUNT;
 use crate::cluster::scenario::shape::{NEVER, Shape, Store};
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::below;
 
 /// Time that one procedure may take, in milliseconds.
-const PROCEDURE_MAX: u64 = 90_000;
+const PROCEDURE_MS_MAX: u64 = 90_000;
 /// Time within which the wrong results of a member must be reported, in milliseconds.
 const DIVERGENCE_MILLIS: u64 = 4500;
 /// Time for which a member must be silent before a joining node replaces it, in milliseconds.
-const SHORT_SILENCE: u64 = 2000;
-/// An alternative to [`SHORT_SILENCE`] that is much longer than a join.
-const LONG_SILENCE: u64 = 6000;
+const SHORT_SILENCE_MS: u64 = 2000;
+/// An alternative to [`SHORT_SILENCE_MS`] that is much longer than a join.
+const LONG_SILENCE_MS: u64 = 6000;
 
 /// The kinds of maintenance, in the order in which a run with several of them has them.
 const KINDS: [FaultKind; 10] = [
@@ -62,30 +62,30 @@ const COMBINABLE_KIND_COUNT: usize = 7;
 /// Adds the maintenance of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)), and adapts the shape to it.
 pub fn add_maintenance(
     variant: u64,
-    stream: &mut Stream,
+    rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
     let kinds: Vec<FaultKind> = KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
-    let position = variant * to_u64(kinds.len()) / VARIANTS;
+    let position = variant * to_u64(kinds.len()) / VARIANT_COUNT;
     let kind = kinds[to_usize(position)];
-    Plan::new(stream, shape, faults).add_maintenance(kind);
+    Plan::new(rng, shape, faults).add_maintenance(kind);
 }
 
 /// Adds several cluster operations at once, and adapts the shape to them.
-pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
-    let mut plan = Plan::new(stream, shape, faults);
+pub fn add_everything(rng: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let mut plan = Plan::new(rng, shape, faults);
     plan.ensure_initial_members(4);
-    let begins = plan.stream.between(2500, 4000);
+    let begins = plan.rng.between(2500, 4000);
     plan.add(begins, plan.shape.faults_until - 1, Fault::Reassignments);
-    if plan.stream.chance(1, 3) {
-        plan.two_names();
+    if plan.rng.chance(1, 3) {
+        plan.add_two_names();
     }
     let mut kinds: Vec<FaultKind> =
         KINDS[..COMBINABLE_KIND_COUNT].iter().copied().filter(|kind| kind.is_of(world)).collect();
     while kinds.len() > 3 {
-        kinds.remove(below(plan.stream, kinds.len()));
+        kinds.remove(below(plan.rng, kinds.len()));
     }
     for kind in kinds {
         plan.add_maintenance(kind);
@@ -106,36 +106,36 @@ impl Plan<'_> {
                 // The operator upgrades the nodes, and no schedule does.
                 self.shape.upgrade_at = NEVER;
                 self.shape.knobs.remove(&Knob::Sessions);
-                self.procedure(Fault::RollingUpgrade);
+                self.add_procedure(Fault::RollingUpgrade);
             }
-            FaultKind::ScaleUp => self.procedure(Fault::ScaleUp),
-            FaultKind::RollingRestart => self.procedure(Fault::RollingRestart),
+            FaultKind::ScaleUp => self.add_procedure(Fault::ScaleUp),
+            FaultKind::RollingRestart => self.add_procedure(Fault::RollingRestart),
             FaultKind::VolumeReplacement => {
-                let silence = if node.is_multiple_of(2) { LONG_SILENCE } else { SHORT_SILENCE };
-                self.shape.set_knob(Knob::ReplacementMillis, silence);
-                let count = self.stream.between(1, 3);
-                let nodes = (0..count).map(|step| (node + step) % self.shape.nodes + 1).collect();
-                self.procedure(Fault::VolumeReplacement { nodes });
+                let silence_ms = if node.is_multiple_of(2) { LONG_SILENCE_MS } else { SHORT_SILENCE_MS };
+                self.shape.set_knob(Knob::ReplacementMillis, silence_ms);
+                let replaced_count = self.rng.between(1, 3);
+                let nodes = (0..replaced_count).map(|step| (node + step) % self.shape.nodes + 1).collect();
+                self.add_procedure(Fault::VolumeReplacement { nodes });
             }
-            FaultKind::ScaleDown => self.procedure(Fault::ScaleDown { node }),
-            FaultKind::Decay => self.decay(),
-            FaultKind::DiskFills => self.full_disks(),
-            FaultKind::UnreadableState => self.unreadable_state(),
-            FaultKind::Ailment => self.slow_disks(node),
-            _ => self.divergence(node),
+            FaultKind::ScaleDown => self.add_procedure(Fault::ScaleDown { node }),
+            FaultKind::Decay => self.add_decay(),
+            FaultKind::DiskFills => self.add_full_disks(),
+            FaultKind::UnreadableState => self.add_unreadable_state(),
+            FaultKind::Ailment => self.add_slow_disks(node),
+            _ => self.add_divergence(node),
         }
     }
 
     /// Adds a procedure. Half of them start during the other faults.
-    fn procedure(&mut self, fault: Fault) {
-        let healed = self.shape.faults_until;
-        let is_early = self.stream.chance(1, 2) && self.shape.trial.is_none();
-        let begins = if is_early { self.stream.between(healed / 2, healed) } else { healed };
-        if self.stream.chance(2, 3) {
+    fn add_procedure(&mut self, fault: Fault) {
+        let healed_at = self.shape.faults_until;
+        let is_early = self.rng.chance(1, 2) && self.shape.trial.is_none();
+        let begins = if is_early { self.rng.between(healed_at / 2, healed_at) } else { healed_at };
+        if self.rng.chance(2, 3) {
             self.ensure_partitions();
         }
         self.add(begins, begins + 1, fault);
-        self.shape.extend_quorum(PROCEDURE_MAX);
+        self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
 
     /// Ensures that the records are large enough to fill segments.
@@ -147,7 +147,7 @@ impl Plan<'_> {
     }
 
     /// Lets old records decay. They must be read from the disk.
-    fn decay(&mut self) {
+    fn add_decay(&mut self) {
         self.ensure_large_records();
         let shape = &mut *self.shape;
         shape.rest = None;
@@ -155,40 +155,40 @@ impl Plan<'_> {
         let unwritten_bytes = 1_000_000;
         shape.record_limits =
             Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
-        let healed = shape.faults_until;
-        self.add(healed / 2, healed - 1, Fault::Decay);
-        self.shape.extend_quorum(PROCEDURE_MAX);
+        let healed_at = shape.faults_until;
+        self.add(healed_at / 2, healed_at - 1, Fault::Decay);
+        self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
 
     /// Lets records fill the disks of some nodes, for long enough that these restart and work without free space.
-    fn full_disks(&mut self) {
+    fn add_full_disks(&mut self) {
         self.ensure_large_records();
-        let begins = self.stream.between(3000, 5000);
+        let begins = self.rng.between(3000, 5000);
         self.remove_faults_in(begins, u64::MAX);
         self.shape.rest = None;
         self.shape.upgrade_at = 0;
         self.shape.extend_faults(4000);
-        let full_node_count = self.stream.between(1, self.shape.nodes + 1);
+        let full_node_count = self.rng.between(1, self.shape.nodes + 1);
         for node in 1..=full_node_count {
             self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
         }
-        self.shape.extend_quorum(PROCEDURE_MAX);
+        self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
 
-    fn unreadable_state(&mut self) {
+    fn add_unreadable_state(&mut self) {
         if self.shape.upgrade_at != NEVER {
             self.shape.program = Program::Ledger;
         }
         // A node cannot continue from an image whose state cannot be decoded.
         self.shape.snapshot_entries = 30;
         self.shape.records_flights = false;
-        let begins = self.stream.between(1500, 3500);
-        let ends = begins + self.stream.between(1500, 3500);
+        let begins = self.rng.between(1500, 3500);
+        let ends = begins + self.rng.between(1500, 3500);
         self.add(begins, ends, Fault::UnreadableState);
     }
 
     /// Lets a node answer differently, while nothing keeps the nodes from comparing their answers.
-    fn divergence(&mut self, node: u64) {
+    fn add_divergence(&mut self, node: u64) {
         let shape = &mut *self.shape;
         shape.program = Program::Ledger;
         shape.upgrade_at = 0;
@@ -197,7 +197,7 @@ impl Plan<'_> {
         let begins = shape.faults_until - DIVERGENCE_MILLIS;
         // A node has no answers to compare until it has joined.
         if node > shape.initial_members() {
-            shape.extend_faults(ALL_JOINED_BY.saturating_sub(begins));
+            shape.extend_faults(ALL_JOINED_BY_MS.saturating_sub(begins));
         }
         let ends = shape.faults_until - 1;
         self.remove_faults_in(0, ends);

@@ -10,37 +10,38 @@ use crate::kit::runtime::choice::pick;
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 5000;
 /// Time before which no such fault occurs, in milliseconds.
-const QUIET_START: u64 = 1500;
+const QUIET_START_MS: u64 = 1500;
 
 /// Aims some faults at the transitions that the run can have. They also occur while an operator follows a procedure.
-pub(super) fn add_targeted_faults(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
-    let has = |kind: FaultKind| faults.iter().any(|window| window.fault.kind() == kind);
-    let joins = shape.newcomers > 0 || has(FaultKind::ScaleUp) || has(FaultKind::VolumeReplacement);
+pub(super) fn add_targeted_faults(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let has_fault = |kind: FaultKind| faults.iter().any(|window| window.fault.kind() == kind);
+    let has_joins =
+        shape.newcomers > 0 || has_fault(FaultKind::ScaleUp) || has_fault(FaultKind::VolumeReplacement);
     let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
     let takes_snapshots = shape.snapshot_entries <= 300;
-    let possible = [
+    let candidates = [
         (Transition::Snapshot, takes_snapshots),
-        (Transition::Transfer, joins || takes_snapshots),
-        (Transition::Join, joins),
+        (Transition::Transfer, has_joins || takes_snapshots),
+        (Transition::Join, has_joins),
         (Transition::Backup, shape.backs_up),
-        (Transition::Repair, has(FaultKind::Decay)),
+        (Transition::Repair, has_fault(FaultKind::Decay)),
         (Transition::Upgrade, shape.has_upgrade()),
-        (Transition::HandOver, has_procedure || has(FaultKind::HandOver)),
+        (Transition::HandOver, has_procedure || has_fault(FaultKind::HandOver)),
         (Transition::Fetch, shape.on_disk.is_some()),
     ];
     let ends = if has_procedure { shape.quorum_until } else { shape.faults_until - 1 };
-    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
-    for (transition, is_possible) in possible {
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
+    for (transition, is_possible) in candidates {
         if !is_possible {
             continue;
         }
         // A fetch is rare, and has to continue after each interruption.
-        let fault_count = plan.stream.below(if transition == Transition::Fetch { 12 } else { 3 });
+        let fault_count = plan.rng.below(if transition == Transition::Fetch { 12 } else { 3 });
         for _ in 0..fault_count {
-            let steps = *pick(plan.stream, &[1, 4, 16]);
-            let step = plan.stream.below(steps);
-            let victim = *pick(plan.stream, &[Victim::Node, Victim::Peer, Victim::Leader, Victim::Message]);
-            let begins = plan.stream.between(QUIET_START, plan.shape.faults_until / 2);
+            let step_count = *pick(plan.rng, &[1, 4, 16]);
+            let step = plan.rng.below(step_count);
+            let victim = *pick(plan.rng, &[Victim::Node, Victim::Peer, Victim::Leader, Victim::Message]);
+            let begins = plan.rng.between(QUIET_START_MS, plan.shape.faults_until / 2);
             plan.add(begins, ends, Fault::Strike { transition, step, victim });
         }
     }

@@ -25,7 +25,7 @@ const CHECKED_MILLIS: [u64; 5] = [6000, 6000, 6000, 6000, LONG_CHECK_MILLIS];
 /// A time that exceeds the 30 s of a node's longest timers.
 const LONG_CHECK_MILLIS: u64 = 32_000;
 /// Time by which a cluster without faults has formed, in milliseconds.
-const FORMED_BY: u64 = 4000;
+const FORMED_BY_MS: u64 = 4000;
 /// Time without commands, in milliseconds. The sessions of the clients expire in its first five seconds.
 const IDLE_MILLIS: u64 = 17_000;
 
@@ -40,60 +40,65 @@ pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, fa
     if has_targeted_faults && world == WorldKind::Pure {
         add_targeted_faults(&mut root.stream("strikes", 0), shape, faults);
     }
-    let stream = &mut root.stream("trial", 0);
+    let rng = &mut root.stream("trial", 0);
     if kind == Kind::Lasting {
-        add_lasting(stream, world, shape, faults);
+        add_lasting(rng, world, shape, faults);
     } else if kind == Kind::Graceful {
-        add_graceful(stream, shape, faults);
-    } else if kind == Kind::Short && stream.chance(1, 12) {
-        add_idleness(stream, shape, faults);
+        add_graceful(rng, shape, faults);
+    } else if kind == Kind::Short && rng.chance(1, 12) {
+        add_idleness(rng, shape, faults);
     }
 }
 
 /// Lets faults of a minority last while the other nodes must serve.
-fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
-    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+fn add_lasting(rng: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
     plan.ensure_initial_members(3);
     plan.enter_liveness_mode(Trial::Lasting);
-    let spare_nodes = |plan: &Plan<'_>| {
+    let spare_node_count = |plan: &Plan<'_>| {
         let budget = budget(plan.shape, voters_taken(plan.faults.iter()));
         budget.saturating_sub(damaged_nodes(plan.faults.iter()).len())
     };
-    if spare_nodes(&plan) == 0 {
+    if spare_node_count(&plan) == 0 {
         plan.remove_node_losses();
     }
-    let damaged = damaged_nodes(plan.faults.iter());
-    let mut healthy: Vec<u64> = (1..=plan.shape.nodes).filter(|node| !damaged.contains(node)).collect();
+    let damaged_node_ids = damaged_nodes(plan.faults.iter());
+    let mut healthy_nodes: Vec<u64> =
+        (1..=plan.shape.nodes).filter(|node| !damaged_node_ids.contains(node)).collect();
     let begins = plan.shape.faults_until + ONSET_MILLIS;
     plan.shape.extend_faults(IN_EFFECT_MILLIS);
-    plan.shape.extend_quorum(plan.shape.service_bound() + pick(plan.stream, &CHECKED_MILLIS));
-    plan.shape.pace = *pick(plan.stream, &[1, 4, 4, 4, 4, 4]);
-    let is_odd = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
-    if plan.shape.on_disk.is_some() && is_odd && damaged.is_empty() && plan.stream.chance(3, 4) {
+    plan.shape.extend_quorum(plan.shape.service_bound() + pick(plan.rng, &CHECKED_MILLIS));
+    plan.shape.pace = *pick(plan.rng, &[1, 4, 4, 4, 4, 4]);
+    let has_odd_voter_count = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
+    if plan.shape.on_disk.is_some()
+        && has_odd_voter_count
+        && damaged_node_ids.is_empty()
+        && plan.rng.chance(3, 4)
+    {
         return plan.lose_leader_during_fetch(begins);
     }
     // The diagnosis of a gray failure is checked without other faults.
-    if world == WorldKind::Pure && damaged.is_empty() && plan.stream.chance(1, 5) {
-        let node = *pick(plan.stream, &healthy);
+    if world == WorldKind::Pure && damaged_node_ids.is_empty() && plan.rng.chance(1, 5) {
+        let node = *pick(plan.rng, &healthy_nodes);
         return plan.add_gray_failure(node, begins);
     }
-    let count_max = to_u64(spare_nodes(&plan));
-    for _ in 0..plan.stream.between(1, count_max + 1) {
-        let node = healthy.remove(below(plan.stream, healthy.len()));
+    let faulty_count_max = to_u64(spare_node_count(&plan));
+    for _ in 0..plan.rng.between(1, faulty_count_max + 1) {
+        let node = healthy_nodes.remove(below(plan.rng, healthy_nodes.len()));
         plan.add_lasting_fault(world, node, begins);
     }
 }
 
 /// Replaces the faults by a graceful procedure and some transfers of the leadership.
-fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+fn add_graceful(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     use FaultKind::{RollingRestart, RollingUpgrade, ScaleDown, ScaleUp};
     faults.clear();
-    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
-    let kind = *pick(plan.stream, &[RollingRestart, RollingRestart, RollingUpgrade, ScaleUp, ScaleDown]);
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
+    let kind = *pick(plan.rng, &[RollingRestart, RollingRestart, RollingUpgrade, ScaleUp, ScaleDown]);
     plan.enter_liveness_mode(Trial::Graceful);
     let shape = &mut *plan.shape;
-    let formed = FORMED_BY + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
-    shape.end_faults_at(formed);
+    let formed_at = FORMED_BY_MS + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
+    shape.end_faults_at(formed_at);
     shape.rest = None;
     // The scenario itself upgrades a node by killing it.
     shape.upgrade_at = 0;
@@ -104,24 +109,24 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     let replaces_authority = shape.renews_certificates && kind != ScaleUp;
     plan.add_maintenance(kind);
     plan.shape.renews_certificates = replaces_authority;
-    for _ in 0..plan.stream.below(3) {
+    for _ in 0..plan.rng.below(3) {
         let node = plan.random_node();
-        let begins = formed + plan.stream.below(3000);
+        let begins = formed_at + plan.rng.below(3000);
         plan.add(begins, begins + 500, Fault::HandOver { node });
     }
 }
 
 /// Keeps all commands away while a long session is open, and then restarts all nodes.
-fn add_idleness(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
-    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+fn add_idleness(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
     let from = plan.shape.faults_until;
     plan.shape.extend_faults(IDLE_MILLIS + 1000);
     plan.shape.rest = Some(Rest { traffic: Traffic::Log, from, until: plan.shape.faults_until });
     plan.shape.has_long_session = true;
     plan.shape.knobs.remove(&Knob::Sessions);
     for node in 1..=plan.shape.nodes {
-        let down = plan.stream.between(50, 900);
-        plan.add(from + IDLE_MILLIS, from + IDLE_MILLIS + down, Fault::Restart { node });
+        let downtime_ms = plan.rng.between(50, 900);
+        plan.add(from + IDLE_MILLIS, from + IDLE_MILLIS + downtime_ms, Fault::Restart { node });
     }
 }
 
@@ -141,22 +146,22 @@ impl Plan<'_> {
 
     /// Gives a node a lasting fault. It is often the leader when that begins, or is made the leader afterwards.
     fn add_lasting_fault(&mut self, world: WorldKind, node: u64, begins: u64) {
-        let other = (node + self.stream.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
+        let other_node = (node + self.rng.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
         // Only the pure world has disks that fill and slow state machines.
         let choice_count = if world == WorldKind::Pure { 14 } else { 8 };
-        let fault = match self.stream.below(choice_count) {
+        let fault = match self.rng.below(choice_count) {
             0 => Fault::Isolation { node },
             1 => Fault::Partition { island: vec![node] },
             2 => {
-                if self.stream.chance(1, 2) {
+                if self.rng.chance(1, 2) {
                     self.shape.has_priorities = true;
                 }
-                Fault::OneWay { from: node, to: other }
+                Fault::OneWay { from: node, to: other_node }
             }
             3 => Fault::Pause { node },
             4 => Fault::Restart { node },
             5 => Fault::FullDisk { node },
-            6 | 7 => Fault::SlowSync { node, most: *pick(self.stream, &[300, 1500, 8000]) },
+            6 | 7 => Fault::SlowSync { node, most: *pick(self.rng, &[300, 1500, 8000]) },
             8..11 => {
                 self.ensure_large_records();
                 Fault::DiskFills { node }
@@ -170,7 +175,7 @@ impl Plan<'_> {
     /// Often makes a node the leader just before its fault begins, and again just before the quorum is checked.
     fn transfer_leadership_to(&mut self, node: u64, begins: u64) {
         for at in [begins - 1000, self.shape.faults_until - 1000] {
-            if self.stream.chance(2, 3) {
+            if self.rng.chance(2, 3) {
                 self.add(at, at + 900, Fault::HandOver { node });
             }
         }
@@ -179,19 +184,19 @@ impl Plan<'_> {
     /// Slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.
     fn slow_machine(&mut self, node: u64, begins: u64) -> Fault {
         self.shape.offloads = true;
-        if self.stream.chance(2, 3) {
+        if self.rng.chance(2, 3) {
             self.shape.snapshot_entries = 100_000;
             self.shape.snapshot_bytes = 0;
             self.add(begins, begins + 300, Fault::Restart { node });
         }
-        let command = *pick(self.stream, &[30, 200, 700]);
-        let query = *pick(self.stream, &[1, 100, 3500]);
-        Fault::SlowMachine { node, command, query }
+        let command_ms = *pick(self.rng, &[30, 200, 700]);
+        let query_ms = *pick(self.rng, &[1, 100, 3500]);
+        Fault::SlowMachine { node, command: command_ms, query: query_ms }
     }
 
     fn add_gray_failure(&mut self, node: u64, begins: u64) {
-        let lasting = Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks);
-        let failure = *pick(self.stream, &lasting.collect::<Vec<_>>());
+        let single_node_failures = Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks);
+        let failure = *pick(self.rng, &single_node_failures.collect::<Vec<_>>());
         // Nodes take long to be sure of a diagnosis.
         let checked_from = self.shape.faults_until + self.shape.service_bound();
         self.shape.extend_quorum(checked_from + LONG_CHECK_MILLIS - self.shape.quorum_until);
@@ -204,7 +209,7 @@ impl Plan<'_> {
     }
 
     /// Slows all disks down after the other faults, for long enough that the nodes diagnose it. No quorum is healthy meanwhile.
-    pub(super) fn slow_disks(&mut self, node: u64) {
+    pub(super) fn add_slow_disks(&mut self, node: u64) {
         self.shape.upgrade_at = 0;
         self.shape.rest = None;
         let begins = self.shape.faults_until + ONSET_MILLIS;

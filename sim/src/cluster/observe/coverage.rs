@@ -232,7 +232,7 @@ impl Mark {
 }
 
 /// Kind of the message with which a node whose state is on disk asks for another snapshot.
-const ASKS_FOR_SNAPSHOT: u64 = 3;
+const SNAPSHOT_REQUEST_KIND: u64 = 3;
 /// The bit in the number of a `ReadIndex` message that makes it a readiness probe instead of a read.
 const READINESS_PROBE_BIT: u64 = 1 << 63;
 
@@ -320,7 +320,7 @@ impl Coverage {
                 let is_about_database = parcel.at.index.value() == 0;
                 if !is_about_database {
                     reachable!(self, SnapshotSent);
-                } else if parcel.length == ASKS_FOR_SNAPSHOT {
+                } else if parcel.length == SNAPSHOT_REQUEST_KIND {
                     reachable!(self, SnapshotAsked);
                 }
             }
@@ -370,8 +370,8 @@ impl Coverage {
         }
         let Some(first) = batch.entries.first() else { return };
         let Some(last) = batch.entries.last() else { return };
-        let end = self.last_indexes.insert(node, last.at.index);
-        if end.is_some_and(|end| first.at.index <= end) {
+        let previous_last_index = self.last_indexes.insert(node, last.at.index);
+        if previous_last_index.is_some_and(|previous_last_index| first.at.index <= previous_last_index) {
             reachable!(self, TailReplaced);
         }
     }
@@ -421,14 +421,14 @@ impl Coverage {
     }
 
     fn observe_members(&mut self, node: u64, members: &Membership) {
-        let before = self.members.insert(node, members.clone()).unwrap_or_default();
+        let previous_members = self.members.insert(node, members.clone()).unwrap_or_default();
         if members.is_joint() {
             reachable!(self, Joint);
         }
-        if members.suspended().keys().any(|node| !before.suspended().contains_key(node)) {
+        if members.suspended().keys().any(|node| !previous_members.suspended().contains_key(node)) {
             reachable!(self, Suspended);
         }
-        if before.learners().iter().any(|node| members.voters().contains(node)) {
+        if previous_members.learners().iter().any(|node| members.voters().contains(node)) {
             reachable!(self, Promoted);
         }
     }

@@ -50,114 +50,111 @@ const LAPSE_SECONDS: u64 = 4;
 
 impl Shape {
     /// Draws the application, the speed of hosts and links, and a period of rest.
-    pub fn draw_conditions(&mut self, stream: &mut Stream) {
+    pub fn draw_conditions(&mut self, rng: &mut Stream) {
         use super::conditions::Program::{Ledger, LedgerUpgrade, Map, MapUpgrade};
         self.program =
-            *pick(stream, &[Ledger, Ledger, Ledger, Ledger, LedgerUpgrade, LedgerUpgrade, MapUpgrade, Map]);
-        self.stall_micros = *pick(stream, &[0, 1000, 5000, 30_000]);
-        self.tidies = stream.chance(1, 2);
-        if self.has_upgrade() && stream.chance(1, 2) {
-            let level = stream.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
+            *pick(rng, &[Ledger, Ledger, Ledger, Ledger, LedgerUpgrade, LedgerUpgrade, MapUpgrade, Map]);
+        self.stall_micros = *pick(rng, &[0, 1000, 5000, 30_000]);
+        self.tidies = rng.chance(1, 2);
+        if self.has_upgrade() && rng.chance(1, 2) {
+            let level = rng.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
             // Most upgrades start from the last release.
-            self.old_level = if stream.chance(1, 2) {
-                FEATURE_LEVEL - 1
-            } else {
-                u16::try_from(level).unwrap_or_default()
-            };
+            self.old_level =
+                if rng.chance(1, 2) { FEATURE_LEVEL - 1 } else { u16::try_from(level).unwrap_or_default() };
         }
         if self.is_large() {
             return;
         }
-        self.link_kbits = *pick(stream, &[0, 0, 2000, 2000, 10_000, 100_000]);
-        self.record_bytes_max = *pick(stream, &[0, 0, 300, 300, 3000]);
-        if self.link_kbits == 2000 && stream.chance(1, 4) {
+        self.link_kbits = *pick(rng, &[0, 0, 2000, 2000, 10_000, 100_000]);
+        self.record_bytes_max = *pick(rng, &[0, 0, 300, 300, 3000]);
+        if self.link_kbits == 2000 && rng.chance(1, 4) {
             self.record_bytes_max = 12_000;
         }
         let tolerates_slow_syncs = self.slow_write_in >= 20 && self.patience >= 2000;
-        if stream.chance(1, 10) && tolerates_slow_syncs {
+        if rng.chance(1, 10) && tolerates_slow_syncs {
             self.slow_write = 900;
         }
-        if self.has_partitions() && stream.chance(1, 5) {
-            let traffic = *pick(stream, &[Traffic::Log, Traffic::Log, Traffic::Records]);
-            let from = stream.between(self.faults_until / 3, self.faults_until / 2);
+        if self.has_partitions() && rng.chance(1, 5) {
+            let traffic = *pick(rng, &[Traffic::Log, Traffic::Log, Traffic::Records]);
+            let from = rng.between(self.faults_until / 3, self.faults_until / 2);
             self.rest = Some(Rest { traffic, from, until: self.faults_until });
         }
-        self.records_flights = stream.chance(1, 16);
-        self.has_hasty_producer = self.has_partitions() && stream.chance(1, 2);
+        self.records_flights = rng.chance(1, 16);
+        self.has_hasty_producer = self.has_partitions() && rng.chance(1, 2);
     }
 
     /// Draws the faults of DNS, and the renewal of certificates.
-    pub(super) fn sample_names_and_certificates(&mut self, stream: &mut Stream) {
-        if stream.chance(1, 4) {
+    pub(super) fn sample_names_and_certificates(&mut self, rng: &mut Stream) {
+        if rng.chance(1, 4) {
             self.slow_down_names();
         }
-        self.stale_names = stream.chance(1, 4);
-        self.renews_certificates = stream.chance(1, 4);
-        self.certificate_seconds = *pick(stream, &[0, 0, 0, 6, 8, 16]);
+        self.stale_names = rng.chance(1, 4);
+        self.renews_certificates = rng.chance(1, 4);
+        self.certificate_seconds = *pick(rng, &[0, 0, 0, 6, 8, 16]);
     }
 
     /// Draws the optional features of the nodes, and the programs that use them.
-    pub(super) fn sample_features(&mut self, stream: &mut Stream, kind: Kind, world: WorldKind) {
+    pub(super) fn sample_features(&mut self, rng: &mut Stream, kind: Kind, world: WorldKind) {
         let is_pure = world == WorldKind::Pure;
-        self.has_custom_driver = is_pure && stream.chance(3, 4);
-        self.lease_reads = stream.chance(2, 5) && !self.has_defaults;
-        self.without_gossip_seeds = stream.chance(1, 4);
-        self.gossips_at_wildcard = is_pure && stream.chance(1, 8);
-        self.backs_up = is_pure && stream.chance(1, 6);
-        self.has_priorities = stream.chance(1, 5);
+        self.has_custom_driver = is_pure && rng.chance(3, 4);
+        self.lease_reads = rng.chance(2, 5) && !self.has_defaults;
+        self.without_gossip_seeds = rng.chance(1, 4);
+        self.gossips_at_wildcard = is_pure && rng.chance(1, 8);
+        self.backs_up = is_pure && rng.chance(1, 6);
+        self.has_priorities = rng.chance(1, 5);
         self.is_monitored = true;
         let has_joiner = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
-        self.adds_by_hand = has_joiner && stream.chance(1, 6);
+        self.adds_by_hand = has_joiner && rng.chance(1, 6);
         if !self.is_large() {
-            self.blunders = stream.chance(1, 8);
-            self.explorers = *pick(stream, &[0, 1, 1, 2]);
-            self.restricts = stream.chance(1, 5);
-            self.suspends_access = self.restricts && stream.chance(2, 3);
+            self.blunders = rng.chance(1, 8);
+            self.explorers = *pick(rng, &[0, 1, 1, 2]);
+            self.restricts = rng.chance(1, 5);
+            self.suspends_access = self.restricts && rng.chance(2, 3);
         }
-        self.has_noisy_neighbor = !is_pure && !self.has_defaults && stream.chance(1, 5);
+        self.has_noisy_neighbor = !is_pure && !self.has_defaults && rng.chance(1, 5);
     }
 
     /// Returns a knob whose value is lower than any that a seed draws, and that minimum.
     pub(super) fn knob_below_minimum(&self) -> Option<(Knob, u64)> {
-        let is_low = |(knob, min, _): &(Knob, u64, u64)| {
+        let is_below_minimum = |(knob, min, _): &(Knob, u64, u64)| {
             self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *min)
         };
-        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_low).map(|(knob, min, _)| (knob, min))
+        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_below_minimum).map(|(knob, min, _)| (knob, min))
     }
 
     /// Lowers a random subset of the limits, in three of four runs.
-    pub fn lower_limits(&mut self, stream: &mut Stream) {
-        let share = *pick(stream, &[0, 3, 6, 8]);
+    pub fn lower_limits(&mut self, rng: &mut Stream) {
+        let lowered_tenths = *pick(rng, &[0, 3, 6, 8]);
         if self.is_large() {
             return;
         }
         for (knob, min, max) in KNOBS {
-            let is_lowered = stream.chance(share, 10);
-            let value = stream.between(min, max + 1);
+            let is_lowered = rng.chance(lowered_tenths, 10);
+            let value = rng.between(min, max + 1);
             // Below feature level 4, a full session table ends sessions that are in use.
             let must_keep_default = knob == Knob::Sessions && self.has_upgrade();
             if is_lowered && !must_keep_default {
                 self.set_knob(knob, value);
             }
         }
-        if stream.chance(share, 10) {
-            self.snapshot_bytes = *pick(stream, &[20_000, 100_000]);
+        if rng.chance(lowered_tenths, 10) {
+            self.snapshot_bytes = *pick(rng, &[20_000, 100_000]);
         }
-        if stream.chance(share, 10) {
+        if rng.chance(lowered_tenths, 10) {
             let batch_bytes_max = self.record_bytes_max * 4;
             self.record_limits = Some(RecordLimits {
-                tail_bytes: *pick(stream, &[0, 2000, 50_000]),
-                answer_bytes: batch_bytes_max.max(*pick(stream, &[200, 2000, 1_000_000])),
-                unwritten_bytes: batch_bytes_max.max(*pick(stream, &[1000, 1_000_000])),
-                waiting: *pick(stream, &[24, 8192]),
+                tail_bytes: *pick(rng, &[0, 2000, 50_000]),
+                answer_bytes: batch_bytes_max.max(*pick(rng, &[200, 2000, 1_000_000])),
+                unwritten_bytes: batch_bytes_max.max(*pick(rng, &[1000, 1_000_000])),
+                waiting: *pick(rng, &[24, 8192]),
             });
         }
-        if stream.chance(share, 20) {
+        if rng.chance(lowered_tenths, 20) {
             self.retained_bytes = 2000;
         }
         for (knob, min, max) in RECORD_KNOBS {
-            if self.has_partitions() && stream.chance(share, 10) {
-                self.set_knob(knob, stream.between(min, max + 1));
+            if self.has_partitions() && rng.chance(lowered_tenths, 10) {
+                self.set_knob(knob, rng.between(min, max + 1));
             }
         }
     }
@@ -174,21 +171,21 @@ impl Shape {
         self.knobs.iter().map(|(knob, value)| (*knob, *value)).collect()
     }
 
-    /// Returns when this traffic resumes, if it pauses at the time `at`. Both are in milliseconds.
-    pub fn idle_until(&self, traffic: Traffic, at: u64) -> Option<u64> {
+    /// Returns when this traffic resumes, if it pauses at the time `at_ms`. Both are in milliseconds.
+    pub fn idle_until(&self, traffic: Traffic, at_ms: u64) -> Option<u64> {
         let rest = self.rest?;
-        let is_resting = rest.traffic == traffic && (rest.from..rest.until).contains(&at);
+        let is_resting = rest.traffic == traffic && (rest.from..rest.until).contains(&at_ms);
         is_resting.then_some(rest.until)
     }
 
     /// Returns the seconds of the run in which the restricted programs get no new certificate, so that theirs expire.
     pub(crate) fn certificate_lapse(&self) -> Option<Range<u64>> {
-        let begins = match self.trial {
+        let begins_ms = match self.trial {
             Some(Trial::Lasting) => self.faults_until + self.service_bound(),
             Some(Trial::Graceful) => self.faults_until + 1000,
             None => self.faults_until.saturating_sub(5000) / 2,
         };
-        let first_second = begins / 1000;
+        let first_second = begins_ms / 1000;
         let do_certificates_expire = self.certificate_seconds > 0;
         (self.suspends_access && do_certificates_expire).then_some(first_second..first_second + LAPSE_SECONDS)
     }

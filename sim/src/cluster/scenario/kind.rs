@@ -58,8 +58,8 @@ pub enum Scale {
 }
 
 impl Scale {
-    pub(super) fn draw(kind: Kind, stream: &mut Stream) -> Scale {
-        let percentile = stream.below(100);
+    pub(super) fn draw(kind: Kind, rng: &mut Stream) -> Scale {
+        let percentile = rng.below(100);
         match (kind, percentile) {
             (Kind::Large, _) | (_, 0..4) => Scale::Full,
             (Kind::Short, 4..12) | (Kind::Lasting, 4..14) | (Kind::Graceful, 4..34) => Scale::Ordinary,
@@ -69,7 +69,7 @@ impl Scale {
 }
 
 /// Number of runs of each kind in a thousand seeds of the pure world.
-const PURE: [(Kind, u64); 9] = [
+const PURE_WEIGHTS: [(Kind, u64); 9] = [
     (Kind::Short, 620),
     (Kind::Lasting, 110),
     (Kind::Graceful, 55),
@@ -81,7 +81,7 @@ const PURE: [(Kind, u64); 9] = [
     (Kind::Everything, 6),
 ];
 /// The same for the turmoil world, which has no large clusters.
-const TURMOIL: [(Kind, u64); 8] = [
+const TURMOIL_WEIGHTS: [(Kind, u64); 8] = [
     (Kind::Short, 330),
     (Kind::Lasting, 100),
     (Kind::Graceful, 140),
@@ -96,10 +96,10 @@ const TURMOIL: [(Kind, u64); 8] = [
 pub const FIRST_SHORT: u64 = 4;
 
 /// Number of variants of each kind of run.
-pub const VARIANTS: u64 = 1000;
+pub const VARIANT_COUNT: u64 = 1000;
 
 impl Kind {
-    /// Returns the kind of a seed, and a number below [`VARIANTS`] that is spread evenly over the runs of this kind.
+    /// Returns the kind of a seed, and a number below [`VARIANT_COUNT`] that is spread evenly over the runs of this kind.
     #[must_use]
     pub fn of(seed: u64, world: WorldKind) -> (Kind, u64) {
         if world == WorldKind::Pure && seed < FIRST_SHORT {
@@ -108,15 +108,15 @@ impl Kind {
         // The multiples of the golden ratio, without their whole parts, are spread evenly. So each kind is spread evenly
         // over any range of seeds, and over the shards of a sweep.
         const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
-        // The fraction has 32 bits, and is scaled to a position below `1000 * VARIANTS`.
+        // The fraction has 32 bits, and is scaled to a position below `1000 * VARIANT_COUNT`.
         let fraction = seed.wrapping_mul(GOLDEN_RATIO) >> 32;
-        let mut position = (fraction * 1000 * VARIANTS) >> 32;
-        let kinds: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE } else { &TURMOIL };
-        for (kind, count) in kinds {
-            if position < count * VARIANTS {
-                return (*kind, position / count);
+        let mut position = (fraction * 1000 * VARIANT_COUNT) >> 32;
+        let kinds: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE_WEIGHTS } else { &TURMOIL_WEIGHTS };
+        for (kind, weight) in kinds {
+            if position < weight * VARIANT_COUNT {
+                return (*kind, position / weight);
             }
-            position -= count * VARIANTS;
+            position -= weight * VARIANT_COUNT;
         }
         (Kind::Short, 0)
     }
@@ -138,7 +138,7 @@ mod tests {
     fn the_runs_of_a_kind_are_spread_over_its_variants() {
         let operations = (0..1000).map(|seed| Kind::of(seed, WorldKind::Pure));
         let operations = operations.filter(|(kind, _)| *kind == Kind::Operation);
-        let tenths: Vec<u64> = operations.map(|(_, variant)| variant * 10 / VARIANTS).collect();
+        let tenths: Vec<u64> = operations.map(|(_, variant)| variant * 10 / VARIANT_COUNT).collect();
         assert!(
             (0..10).all(|tenth| tenths.iter().filter(|found| **found == tenth).count() >= 3),
             "{tenths:?}"
@@ -152,11 +152,11 @@ mod tests {
             for number in 0..1000 {
                 *counts.entry(Kind::of(from + number * step, WorldKind::Pure).0).or_default() += 1;
             }
-            for (kind, count) in PURE {
+            for (kind, count) in PURE_WEIGHTS {
                 let found = counts.get(&kind).copied().unwrap_or_default();
                 assert!(found.abs_diff(count) <= 12, "{found} of {kind:?}, from {from} in steps of {step}");
             }
         }
-        assert!(PURE.iter().chain(&TURMOIL).map(|(_, count)| count).sum::<u64>() == 2000);
+        assert!(PURE_WEIGHTS.iter().chain(&TURMOIL_WEIGHTS).map(|(_, count)| count).sum::<u64>() == 2000);
     }
 }

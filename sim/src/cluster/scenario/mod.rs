@@ -58,7 +58,7 @@ pub enum ScenarioError {
     },
     /// The values of the scenario contradict each other or are out of range.
     #[error("the scenario is invalid: {0}")]
-    Senseless(String),
+    Invalid(String),
 }
 
 impl Scenario {
@@ -68,8 +68,8 @@ impl Scenario {
     }
 
     /// Generates the scenario for a seed, excluding the given kinds of faults.
-    pub fn draw_without(seed: u64, world: WorldKind, without: &BTreeSet<FaultKind>) -> Scenario {
-        Scenario::draw_sized(seed, world, None, without)
+    pub fn draw_without(seed: u64, world: WorldKind, excluded_kinds: &BTreeSet<FaultKind>) -> Scenario {
+        Scenario::draw_sized(seed, world, None, excluded_kinds)
     }
 
     /// Like [`Scenario::draw_without`], with a given number of nodes. A seed whose kind needs another number becomes a short run.
@@ -81,18 +81,18 @@ impl Scenario {
         seed: u64,
         world: WorldKind,
         nodes: Option<u64>,
-        without: &BTreeSet<FaultKind>,
+        excluded_kinds: &BTreeSet<FaultKind>,
     ) -> Scenario {
         assert!(
             nodes.is_none_or(|nodes| (1..=Scenario::nodes_max(world)).contains(&nodes)),
             "{nodes:?} nodes"
         );
         let (kind, variant) = Kind::of(seed, world);
-        let mut scenario = Scenario::of_kind(seed, world, kind, variant, nodes, without);
+        let mut scenario = Scenario::of_kind(seed, world, kind, variant, nodes, excluded_kinds);
         if nodes.is_some_and(|nodes| nodes != scenario.shape.nodes) {
-            scenario = Scenario::of_kind(seed, world, Kind::Short, variant, nodes, without);
+            scenario = Scenario::of_kind(seed, world, Kind::Short, variant, nodes, excluded_kinds);
         }
-        scenario.faults.retain(|window| !without.contains(&window.fault.kind()));
+        scenario.faults.retain(|window| !excluded_kinds.contains(&window.fault.kind()));
         scenario
     }
 
@@ -108,7 +108,7 @@ impl Scenario {
         kind: Kind,
         variant: u64,
         nodes: Option<u64>,
-        without: &BTreeSet<FaultKind>,
+        excluded_kinds: &BTreeSet<FaultKind>,
     ) -> Scenario {
         let root = Seed::new(seed).child("scenario", 0);
         let scale = Scale::draw(kind, &mut root.stream("scale", 0));
@@ -131,12 +131,12 @@ impl Scenario {
         } else {
             shape.lower_limits(&mut root.stream("limits", 0));
         }
-        let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, without);
-        let stream = &mut root.stream("operation", 0);
+        let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, excluded_kinds);
+        let rng = &mut root.stream("operation", 0);
         match kind {
-            Kind::Operation => faults::add_operation(variant, stream, world, &mut shape, &mut faults),
-            Kind::Maintenance => faults::add_maintenance(variant, stream, world, &mut shape, &mut faults),
-            Kind::Everything => faults::add_everything(stream, world, &mut shape, &mut faults),
+            Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut faults),
+            Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut faults),
+            Kind::Everything => faults::add_everything(rng, world, &mut shape, &mut faults),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
         shape.sample_features(&mut root.stream("features", 0), kind, world);
@@ -166,7 +166,7 @@ impl Scenario {
         let (shape_bytes, fault_bytes) = rest.split_at(rest.len().min(16));
         let seed = seed_bytes.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
         let root = Seed::new(seed).child("scenario", 0);
-        let mut shape = Shape::brief(&mut root.stream("shape", 0).behind(shape_bytes));
+        let mut shape = Shape::draw_for_fuzzer(&mut root.stream("shape", 0).behind(shape_bytes));
         shape.lower_limits(&mut root.stream("limits", 0));
         let faults = faults::of_tape(root.stream("fault plan", 0).behind(fault_bytes), &shape);
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
@@ -242,9 +242,9 @@ impl Scenario {
         if !phases.is_sorted() {
             return invalid("faults_until, quorum_until, work_until and ends must not decrease".to_owned());
         }
-        let positive =
+        let positive_values =
             [shape.clients, shape.shared_keys, shape.slow_write_in, shape.slow_write, shape.value_bytes_max];
-        if positive.contains(&0) {
+        if positive_values.contains(&0) {
             return invalid("a count or size in the shape is zero".to_owned());
         }
         let times = [
@@ -286,7 +286,7 @@ impl Scenario {
 
     fn check_faults(&self) -> Result<(), ScenarioError> {
         let shape = &self.shape;
-        let mut ids = BTreeSet::new();
+        let mut seen_ids = BTreeSet::new();
         for window in &self.faults {
             let unknown_node =
                 window.fault.nodes().into_iter().find(|node| !(1..=shape.nodes).contains(node));
@@ -306,17 +306,17 @@ impl Scenario {
             if self.shape.lease_reads && !is_safe_for_leases(&window.fault) {
                 return invalid(format!("fault {}: leases for reads need a steadier clock", window.id));
             }
-            let removed = if let Fault::JointRemoval { nodes } = &window.fault {
+            let removed_count = if let Fault::JointRemoval { nodes } = &window.fault {
                 nodes.len()
             } else if kind == FaultKind::ScaleDown {
                 1
             } else {
                 0
             };
-            if to_u64(removed) >= shape.initial_members() {
+            if to_u64(removed_count) >= shape.initial_members() {
                 return invalid(format!("fault {} removes all founders", window.id));
             }
-            let is_duplicate = !ids.insert(window.id);
+            let is_duplicate = !seen_ids.insert(window.id);
             if window.begins >= window.ends || is_duplicate {
                 return invalid(format!("fault {} ends before it begins, or is there twice", window.id));
             }
@@ -346,7 +346,7 @@ fn is_safe_for_leases(fault: &Fault) -> bool {
 }
 
 fn invalid(reason: String) -> Result<(), ScenarioError> {
-    Err(ScenarioError::Senseless(reason))
+    Err(ScenarioError::Invalid(reason))
 }
 
 #[cfg(test)]
@@ -390,13 +390,13 @@ mod tests {
     #[test]
     fn some_seeds_use_lease_reads_and_steady_clocks() {
         let scenarios: Vec<Scenario> = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure)).collect();
-        let (with, without): (Vec<Scenario>, Vec<Scenario>) =
+        let (with, excluded_kinds): (Vec<Scenario>, Vec<Scenario>) =
             scenarios.into_iter().partition(|scenario| scenario.shape.lease_reads);
         assert!((15..50).contains(&with.len()), "{} of 100", with.len());
         let is_safe =
             |scenario: &Scenario| scenario.faults.iter().all(|window| is_safe_for_leases(&window.fault));
         assert!(with.iter().all(is_safe));
-        let unsafe_one = without.into_iter().find(|scenario| !is_safe(scenario));
+        let unsafe_one = excluded_kinds.into_iter().find(|scenario| !is_safe(scenario));
         let mut scenario = unsafe_one.expect("other clocks jump and drift");
         scenario.shape.lease_reads = true;
         assert!(Scenario::parse(&scenario.to_text()).unwrap_err().to_string().contains("steadier clock"));

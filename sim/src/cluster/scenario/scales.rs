@@ -13,7 +13,7 @@ use crate::kit::runtime::choice::pick;
 
 /// What a small run does beside the commands of its clients.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Focus {
+enum MainWorkload {
     /// Nothing, but the clients may be fast and the limits of Raft tiny.
     Log,
     Records,
@@ -23,33 +23,33 @@ enum Focus {
 
 impl Shape {
     /// Spends less time on heartbeats, and on the load after the faults.
-    pub(super) fn reduce_load(&mut self, stream: &mut Stream) {
-        self.heartbeat = stream.between(40, 51);
-        self.clients = stream.between(2, 4);
+    pub(super) fn reduce_load(&mut self, rng: &mut Stream) {
+        self.heartbeat = rng.between(40, 51);
+        self.clients = rng.between(2, 4);
         self.keeps_pace = true;
-        self.pace = *pick(stream, &[1, 4, 4, 4, 4, 4]);
+        self.pace = *pick(rng, &[1, 4, 4, 4, 4, 4]);
     }
 
     /// Selects the partitions, the [coordination workload](crate::cluster::workload::coordination) and the
     /// [consumer group](crate::cluster::workload::group).
-    pub(super) fn choose_workloads(&mut self, stream: &mut Stream, scale: Scale) {
-        use Focus::{Coordination, Group, Log, Records};
-        let coordinators = *pick(stream, &[4, 4, 6]);
-        let members = *pick(stream, &[2, 3]);
+    pub(super) fn choose_workloads(&mut self, rng: &mut Stream, scale: Scale) {
+        use MainWorkload::{Coordination, Group, Log, Records};
+        let coordinator_count = *pick(rng, &[4, 4, 6]);
+        let member_count = *pick(rng, &[2, 3]);
         if scale == Scale::Full {
             if !self.has_tiny_limits() {
-                self.coordinators = *pick(stream, &[0, coordinators, coordinators, coordinators]);
+                self.coordinators = *pick(rng, &[0, coordinator_count, coordinator_count, coordinator_count]);
                 self.group_members =
-                    if self.has_partitions() { *pick(stream, &[0, members, members]) } else { 0 };
+                    if self.has_partitions() { *pick(rng, &[0, member_count, member_count]) } else { 0 };
             }
         } else {
-            let focus =
-                *pick(stream, &[Log, Log, Records, Records, Records, Coordination, Coordination, Group]);
+            let main_workload =
+                *pick(rng, &[Log, Log, Records, Records, Records, Coordination, Coordination, Group]);
             self.beat_interval =
-                if matches!(focus, Records | Group) { *pick(stream, &[100, 300]) } else { 0 };
-            self.coordinators = if focus == Coordination { coordinators } else { 0 };
-            self.group_members = if focus == Group { members } else { 0 };
-            if focus != Log {
+                if matches!(main_workload, Records | Group) { *pick(rng, &[100, 300]) } else { 0 };
+            self.coordinators = if main_workload == Coordination { coordinator_count } else { 0 };
+            self.group_members = if main_workload == Group { member_count } else { 0 };
+            if main_workload != Log {
                 let (think_min, think_max) = self.think;
                 self.think = (think_min, think_max.max(300));
             }
@@ -78,16 +78,16 @@ impl Shape {
 
     /// Uses the Raft timing of production, and gives the cluster the time that it then needs to recover.
     pub(super) fn use_default_timing(&mut self) {
-        let before = self.service_bound();
+        let previous_bound = self.service_bound();
         let timing = Timing::default();
         self.election_min = saturating_u64(timing.election_timeout.start.as_millis());
         self.election_max = saturating_u64(timing.election_timeout.end.as_millis());
         self.heartbeat = saturating_u64(timing.heartbeat_interval.as_millis());
-        self.extend_work(self.service_bound().saturating_sub(before));
+        self.extend_work(self.service_bound().saturating_sub(previous_bound));
     }
 
     /// Uses the defaults of production on ordinary hosts.
-    pub(super) fn use_defaults(&mut self, stream: &mut Stream) {
+    pub(super) fn use_defaults(&mut self, rng: &mut Stream) {
         let limits = Limits::default();
         let flow = Flow::default();
         self.has_defaults = true;
@@ -101,8 +101,8 @@ impl Shape {
         self.append_bytes_max = flow.append_bytes_max;
         self.appends_in_flight_max = to_u64(flow.appends_in_flight_max);
         self.slow_write = self.slow_write.min(100);
-        self.link_kbits = *pick(stream, &[0, 100_000]);
-        self.distance = if self.nodes >= 3 { *pick(stream, &[0, 10, 35, 70]) } else { 0 };
+        self.link_kbits = *pick(rng, &[0, 100_000]);
+        self.distance = if self.nodes >= 3 { *pick(rng, &[0, 10, 35, 70]) } else { 0 };
         if self.has_gossip() {
             self.gossip_period = saturating_u64(swim::Timing::LAN.period.as_millis());
         }

@@ -22,7 +22,7 @@ use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
 use super::conditions::{OnDisk, Program, RecordLimits, Rest, Trial};
-use super::kind::{Kind, Scale, VARIANTS};
+use super::kind::{Kind, Scale, VARIANT_COUNT};
 pub use crate::kit::faults::NODES_MAX_LARGE;
 use crate::kit::faults::{Host, NetworkFaults};
 use crate::kit::runtime::choice::pick;
@@ -180,7 +180,7 @@ pub struct Shape {
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_default_methods: bool,
     /// Number of racks; 0 if the nodes have none.
-    #[serde(default = "limits::racks")]
+    #[serde(default = "defaults::racks")]
     pub racks: u64,
     /// Additional delay of each message to or from node 3, which is at a distant site; 0 if there is none. One producer
     /// then writes steadily to one partition.
@@ -237,13 +237,13 @@ pub struct Shape {
     /// Maximum number of appends in flight to one follower.
     pub appends_in_flight_max: u64,
     /// Number of applied entries after which a log is compacted.
-    #[serde(default = "limits::snapshot_entries")]
+    #[serde(default = "defaults::snapshot_entries")]
     pub snapshot_entries: u64,
     /// Number of compacted entries that stay in memory.
-    #[serde(default = "limits::retained_entries")]
+    #[serde(default = "defaults::retained_entries")]
     pub retained_entries: u64,
     /// Size of one part of a snapshot, in bytes.
-    #[serde(default = "limits::snapshot_part_bytes")]
+    #[serde(default = "defaults::snapshot_part_bytes")]
     pub snapshot_part_bytes: u64,
     /// A client's think time before its next command, as a half-open range.
     pub think: (u64, u64),
@@ -290,7 +290,7 @@ const DISTANT_NODE: u64 = 3;
 pub const GOSSIP_PORT: u16 = 7946;
 
 /// Time by which the faults of a short run have ended, in milliseconds.
-const SHORT_UNTIL: u64 = 20_000;
+const SHORT_RUN_FAULTS_END_MS: u64 = 20_000;
 /// Time after which the nodes are upgraded, in milliseconds. In short runs it is half as long.
 const UPGRADE_AT: u64 = 5000;
 /// Time between the upgrades of two nodes, in milliseconds. In short runs it is half as long, too.
@@ -301,7 +301,7 @@ const ROLLBACK_MILLIS: u64 = 3000;
 const ROLLED_BACK_NODE: u64 = 1;
 
 /// Delay in milliseconds before the first successor starts, and between the starts of two successors.
-const SUCCESSORS_DELAY: u64 = 1500;
+const SUCCESSOR_DELAY_MS: u64 = 1500;
 
 /// Largest drift of a clock while leaders have leases, in parts per million. Two clocks then differ in speed by less than
 /// the 10 percent that a lease allows.
@@ -319,43 +319,43 @@ const SMALL_SIZES: [(u64, u64); 20] = [
 
 impl Shape {
     /// Generates a random shape.
-    pub fn draw(stream: &mut Stream, scale: Scale, nodes: Option<u64>) -> Shape {
-        let election_min = stream.between(100, 300);
+    pub fn draw(rng: &mut Stream, scale: Scale, nodes: Option<u64>) -> Shape {
+        let election_min = rng.between(100, 300);
         let sizes: &[(u64, u64)] = match scale {
             Scale::Small => &SMALL_SIZES,
             Scale::Ordinary => &[(3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (5, 0)],
             Scale::Full => &[(3, 2), (4, 1), (5, 0), (5, 0), (5, 1), (5, 2), (6, 0), (7, 0), (7, 1)],
         };
-        let (founders, newcomers) = *pick(stream, sizes);
-        let nodes = nodes.unwrap_or(founders + newcomers);
-        let think_min = *pick(stream, &[0, 2, 10, 50]);
-        let write_min = *pick(stream, &[50, 500, 1000]);
-        let faults_until = stream.between(38_000, 44_000);
+        let (initial_member_count, joiner_count) = *pick(rng, sizes);
+        let nodes = nodes.unwrap_or(initial_member_count + joiner_count);
+        let think_min = *pick(rng, &[0, 2, 10, 50]);
+        let write_min = *pick(rng, &[50, 500, 1000]);
+        let faults_until = rng.between(38_000, 44_000);
         let mut shape = Shape {
             nodes,
-            newcomers: newcomers.min(nodes - 1),
-            racks: *pick(stream, &[0, 2, 3, 3]),
-            replace_after: *pick(stream, &[0, 0, 4000]),
-            clients: stream.between(2, 6),
+            newcomers: joiner_count.min(nodes - 1),
+            racks: *pick(rng, &[0, 2, 3, 3]),
+            replace_after: *pick(rng, &[0, 0, 4000]),
+            clients: rng.between(2, 6),
             election_min,
-            election_max: election_min + stream.between(50, 300),
-            heartbeat: stream.between(20, 51),
-            proposals_max: *pick(stream, &[2, 8, 1000]),
-            append_bytes_max: *pick(stream, &[1, 200, 512 * 1024]),
-            appends_in_flight_max: *pick(stream, &[1, 4, 128]),
-            snapshot_entries: *pick(stream, &[3, 30, 300, 100_000]),
-            retained_entries: *pick(stream, &[0, 2, 100]),
-            snapshot_part_bytes: *pick(stream, &[100, 1000, 256 * 1024]),
-            think: (think_min, think_min + *pick(stream, &[20, 100, 300])),
-            patience: stream.between(1200, 3000),
-            shared_keys: stream.between(1, 6),
-            value_bytes_max: *pick(stream, &[16, 64, 1000]),
-            message_micros: (*pick(stream, &[50, 300, 1000]), *pick(stream, &[1500, 4000, 8000])),
-            write_micros: (write_min, write_min + *pick(stream, &[100, 4000, 20_000])),
-            slow_write_in: stream.between(2, 60),
-            slow_write: *pick(stream, &[10, 100, 400]),
+            election_max: election_min + rng.between(50, 300),
+            heartbeat: rng.between(20, 51),
+            proposals_max: *pick(rng, &[2, 8, 1000]),
+            append_bytes_max: *pick(rng, &[1, 200, 512 * 1024]),
+            appends_in_flight_max: *pick(rng, &[1, 4, 128]),
+            snapshot_entries: *pick(rng, &[3, 30, 300, 100_000]),
+            retained_entries: *pick(rng, &[0, 2, 100]),
+            snapshot_part_bytes: *pick(rng, &[100, 1000, 256 * 1024]),
+            think: (think_min, think_min + *pick(rng, &[20, 100, 300])),
+            patience: rng.between(1200, 3000),
+            shared_keys: rng.between(1, 6),
+            value_bytes_max: *pick(rng, &[16, 64, 1000]),
+            message_micros: (*pick(rng, &[50, 300, 1000]), *pick(rng, &[1500, 4000, 8000])),
+            write_micros: (write_min, write_min + *pick(rng, &[100, 4000, 20_000])),
+            slow_write_in: rng.between(2, 60),
+            slow_write: *pick(rng, &[10, 100, 400]),
             // Mostly the segment log, as in production.
-            store: match stream.below(10) {
+            store: match rng.below(10) {
                 0 => Store::Redb,
                 1 | 2 => Store::Batches,
                 _ => Store::Segments,
@@ -364,7 +364,7 @@ impl Shape {
             ..Shape::light(0)
         };
         if scale != Scale::Full {
-            shape.reduce_load(stream);
+            shape.reduce_load(rng);
         }
         if shape.append_bytes_max == 1 && shape.appends_in_flight_max == 1 {
             // There is one entry per round trip. Clients without pauses would outrun a follower forever, and so would any
@@ -372,38 +372,38 @@ impl Shape {
             shape.think = (400, 800);
             shape.slow_write_in = shape.slow_write_in.max(10);
         }
-        shape.plan_phases(stream);
-        shape.gossip_period = *pick(stream, &[0, 0, 200, 1000, 1000]);
-        shape.beat_interval = *pick(stream, &[0, 100, 300]);
-        shape.relieve_after = *pick(stream, &[0, 3000]);
-        shape.upgrade_at = *pick(stream, &[0, 0, UPGRADE_AT]);
-        shape.choose_workloads(stream, scale);
+        shape.plan_phases(rng);
+        shape.gossip_period = *pick(rng, &[0, 0, 200, 1000, 1000]);
+        shape.beat_interval = *pick(rng, &[0, 100, 300]);
+        shape.relieve_after = *pick(rng, &[0, 3000]);
+        shape.upgrade_at = *pick(rng, &[0, 0, UPGRADE_AT]);
+        shape.choose_workloads(rng, scale);
         if shape.has_partitions() && shape.has_upgrade() {
-            shape.downgrade_at = *pick(stream, &[0, 25_000]);
+            shape.downgrade_at = *pick(rng, &[0, 25_000]);
         }
         shape
     }
 
     /// Generates the shape of a run for a fuzzer: few nodes, few seconds, and no phases after the faults.
-    pub(super) fn brief(stream: &mut Stream) -> Shape {
-        let until = *pick(stream, &[1000, 1000, 1500, 1500, 2000, 3000]);
-        let nodes = *pick(stream, &[3, 3, 3, 3, 2, 1, 4]);
+    pub(super) fn draw_for_fuzzer(rng: &mut Stream) -> Shape {
+        let until = *pick(rng, &[1000, 1000, 1500, 1500, 2000, 3000]);
+        let nodes = *pick(rng, &[3, 3, 3, 3, 2, 1, 4]);
         Shape {
             nodes,
             newcomers: if nodes == 4 { 1 } else { 0 },
-            store: *pick(stream, &[Store::Batches, Store::Batches, Store::Segments]),
-            gossip_period: *pick(stream, &[0, 0, 200]),
-            beat_interval: *pick(stream, &[0, 0, 100]),
-            coordinators: *pick(stream, &[0, 0, 0, 4]),
-            program: *pick(stream, &[Program::Map, Program::Ledger, Program::LedgerUpgrade]),
-            snapshot_entries: *pick(stream, &[100_000, 3, 10]),
-            retained_entries: *pick(stream, &[0, 2]),
-            snapshot_part_bytes: *pick(stream, &[1000, 100]),
-            append_bytes_max: *pick(stream, &[512 * 1024, 1]),
-            appends_in_flight_max: *pick(stream, &[128, 1]),
-            stall_micros: *pick(stream, &[0, 30_000]),
-            offloads: *pick(stream, &[false, true]),
-            clients: stream.between(2, 4),
+            store: *pick(rng, &[Store::Batches, Store::Batches, Store::Segments]),
+            gossip_period: *pick(rng, &[0, 0, 200]),
+            beat_interval: *pick(rng, &[0, 0, 100]),
+            coordinators: *pick(rng, &[0, 0, 0, 4]),
+            program: *pick(rng, &[Program::Map, Program::Ledger, Program::LedgerUpgrade]),
+            snapshot_entries: *pick(rng, &[100_000, 3, 10]),
+            retained_entries: *pick(rng, &[0, 2]),
+            snapshot_part_bytes: *pick(rng, &[1000, 100]),
+            append_bytes_max: *pick(rng, &[512 * 1024, 1]),
+            appends_in_flight_max: *pick(rng, &[128, 1]),
+            stall_micros: *pick(rng, &[0, 30_000]),
+            offloads: *pick(rng, &[false, true]),
+            clients: rng.between(2, 4),
             think: (20, 200),
             election_min: 100,
             election_max: 200,
@@ -416,8 +416,8 @@ impl Shape {
     }
 
     /// Makes each phase long enough to be checked.
-    fn plan_phases(&mut self, stream: &mut Stream) {
-        let checked_millis = stream.between(2000, 5000);
+    fn plan_phases(&mut self, rng: &mut Stream) {
+        let checked_millis = rng.between(2000, 5000);
         self.quorum_until = self.faults_until;
         self.work_until = self.quorum_until + self.service_bound() + checked_millis;
         self.ends = self.work_until + 15_000;
@@ -446,39 +446,39 @@ impl Shape {
 
     /// Makes DNS lookups slow, and extends the phases by the additional time that the cluster needs to recover.
     pub fn slow_down_names(&mut self) {
-        let before = self.service_bound();
+        let previous_bound = self.service_bound();
         self.slow_names = true;
-        self.extend_work(self.service_bound() - before);
+        self.extend_work(self.service_bound() - previous_bound);
     }
 
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
     /// entries. `variant` decides which, as [`Kind::of`] returns it.
-    pub fn enlarge(&mut self, variant: u64, stream: &mut Stream) {
-        match variant * 3 / VARIANTS {
+    pub fn enlarge(&mut self, variant: u64, rng: &mut Stream) {
+        match variant * 3 / VARIANT_COUNT {
             // Many members.
             0 => {
-                self.configure_large_cluster(stream.between(20, 31));
+                self.configure_large_cluster(rng.between(20, 31));
             }
             // Many partitions.
             1 => {
-                self.configure_large_cluster(*pick(stream, &[3, 5]));
+                self.configure_large_cluster(*pick(rng, &[3, 5]));
                 self.beat_interval = 300;
-                self.partitions = stream.between(1500, 3000);
+                self.partitions = rng.between(1500, 3000);
                 // A plan moves one or two hundred partitions per second.
                 self.ends += self.partitions * 10;
             }
             // Many entries, which are never compacted.
             _ => {
-                self.configure_large_cluster(*pick(stream, &[3, 5]));
+                self.configure_large_cluster(*pick(rng, &[3, 5]));
                 self.snapshot_entries = u64::from(u32::MAX);
-                self.backlog = stream.between(100_000, 300_000);
+                self.backlog = rng.between(100_000, 300_000);
             }
         }
     }
 
     /// Lets this many initial members form the cluster, without the limits that would starve a large run.
-    pub(super) fn configure_large_cluster(&mut self, founders: u64) {
-        self.nodes = founders;
+    pub(super) fn configure_large_cluster(&mut self, initial_member_count: u64) {
+        self.nodes = initial_member_count;
         self.newcomers = 0;
         self.cancel_upgrade();
         self.replace_after = 0;
@@ -488,20 +488,20 @@ impl Shape {
         self.appends_in_flight_max = 128;
         self.coordinators = 0;
         self.group_members = 0;
-        if founders > NODES_MAX {
+        if initial_member_count > NODES_MAX {
             // Within a short range of timeouts, dozens of voters split their votes again and again.
             self.use_default_timing();
         }
     }
 
     /// Switches all features on, and lifts the limits that would starve them.
-    pub fn enable_everything(&mut self, stream: &mut Stream) {
+    pub fn enable_everything(&mut self, rng: &mut Stream) {
         self.nodes = self.nodes.clamp(4, 6);
         self.newcomers = self.newcomers.min(1);
         self.append_bytes_max = 512 * 1024;
         self.appends_in_flight_max = 128;
         self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
-        self.snapshot_entries = *pick(stream, &[30, 300]);
+        self.snapshot_entries = *pick(rng, &[30, 300]);
         self.gossip_period = self.gossip_period.max(200);
         self.beat_interval = self.beat_interval.max(100);
         self.coordinators = 6;
@@ -546,7 +546,7 @@ impl Shape {
 
     /// Checks that the faults take only some seconds.
     fn is_short(&self) -> bool {
-        self.ends_early && self.faults_until < SHORT_UNTIL
+        self.ends_early && self.faults_until < SHORT_RUN_FAULTS_END_MS
     }
 
     /// Returns `true` if this is the shape of a large run.
@@ -573,9 +573,9 @@ impl Shape {
             proposals_max: 1000,
             append_bytes_max: 512 * 1024,
             appends_in_flight_max: 128,
-            snapshot_entries: limits::snapshot_entries(),
-            retained_entries: limits::retained_entries(),
-            snapshot_part_bytes: limits::snapshot_part_bytes(),
+            snapshot_entries: defaults::snapshot_entries(),
+            retained_entries: defaults::retained_entries(),
+            snapshot_part_bytes: defaults::snapshot_part_bytes(),
             think: (490, 500),
             patience: 2000,
             shared_keys: 3,
@@ -585,7 +585,7 @@ impl Shape {
             slow_write_in: u64::MAX,
             slow_write: 10,
             store: Store::Batches,
-            racks: limits::racks(),
+            racks: defaults::racks(),
             faults_until: until,
             quorum_until: until,
             work_until: until,
@@ -649,23 +649,23 @@ impl Shape {
         if self.is_successor(node) {
             // The first successor has the rank 1.
             let rank = node + self.successors - self.nodes;
-            return self.goes_on_at + SUCCESSORS_DELAY * rank;
+            return self.goes_on_at + SUCCESSOR_DELAY_MS * rank;
         }
-        let latest = if self.is_short() { 4000 } else { 9000 };
+        let spread_ms = if self.is_short() { 4000 } else { 9000 };
         // The factor spreads the starts of the joining nodes.
-        if node <= self.initial_members() { 0 } else { 2000 + node * 3701 % latest }
+        if node <= self.initial_members() { 0 } else { 2000 + node * 3701 % spread_ms }
     }
 
     /// Returns the peers in the configuration of a node.
     pub fn peers(&self, node: u64) -> Vec<u64> {
-        let founders = self.initial_members();
+        let initial_member_count = self.initial_members();
         if self.is_successor(node) {
             return vec![self.survivor];
         }
-        if node > founders {
-            return vec![node % founders + 1];
+        if node > initial_member_count {
+            return vec![node % initial_member_count + 1];
         }
-        (1..=founders).filter(|peer| *peer != node).collect()
+        (1..=initial_member_count).filter(|peer| *peer != node).collect()
     }
 
     /// Returns `true` if `node` joins as a voter rather than as a standby learner.
@@ -680,16 +680,17 @@ impl Shape {
         if !self.has_gossip() {
             return None;
         }
-        let seed = |peer: u64| format!("node{peer}:{GOSSIP_PORT}").parse().expect("a sound name");
-        let seeds = if self.without_gossip_seeds { Vec::new() } else { self.peers(node) };
+        let seed_address = |peer: u64| format!("node{peer}:{GOSSIP_PORT}").parse().expect("a sound name");
+        let seed_nodes = if self.without_gossip_seeds { Vec::new() } else { self.peers(node) };
         let period = Duration::from_millis(self.gossip_period);
         let lan = swim::Timing::LAN;
-        let scaled = swim::Timing { period, probe_timeout: period / 2, gossip_interval: period / 5, ..lan };
-        let timing = if self.has_defaults { lan } else { scaled };
+        let scaled_timing =
+            swim::Timing { period, probe_timeout: period / 2, gossip_interval: period / 5, ..lan };
+        let timing = if self.has_defaults { lan } else { scaled_timing };
         Some(Gossip {
             cluster: "simulated".parse().expect("a sound name"),
             address,
-            seeds: seeds.into_iter().map(seed).collect(),
+            seeds: seed_nodes.into_iter().map(seed_address).collect(),
             zone: u16::try_from(node % 3).unwrap_or_default(),
             timing,
             datagram_max: 1100,
@@ -715,10 +716,10 @@ impl Shape {
         self.upgrade_at + interval * node
     }
 
-    /// Returns the feature level of a node that starts at time `at`, in milliseconds.
-    pub fn features(&self, node: u64, at: u64) -> u16 {
-        let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_MILLIS).contains(&at);
-        let is_old = self.has_upgrade() && at < self.upgraded_at(node);
+    /// Returns the feature level of a node that starts at time `at_ms`, in milliseconds.
+    pub fn features(&self, node: u64, at_ms: u64) -> u16 {
+        let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_MILLIS).contains(&at_ms);
+        let is_old = self.has_upgrade() && at_ms < self.upgraded_at(node);
         let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_in_rollback;
         if is_old || is_rolled_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
     }
@@ -776,7 +777,7 @@ impl Shape {
 }
 
 /// Defaults for old scenario files.
-mod limits {
+mod defaults {
     pub(super) fn racks() -> u64 {
         3
     }

@@ -24,49 +24,49 @@ const SHORT_TIMEOUT: u64 = 1500;
 
 impl Shape {
     /// Moves the end of the faults, and with it the later phases.
-    pub(crate) fn end_faults_at(&mut self, until: u64) {
-        let before = self.faults_until;
-        self.faults_until = until;
+    pub(crate) fn end_faults_at(&mut self, end_ms: u64) {
+        let previous_end = self.faults_until;
+        self.faults_until = end_ms;
         for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
-            *time = *time - before + until;
+            *time = *time - previous_end + end_ms;
         }
     }
 
     /// Lets the recovery begin at this time, if that is later. Lasting faults end as planned, and the other phases move.
-    pub(crate) fn recover_from(&mut self, since: u64) {
-        self.faults_until = self.faults_until.max(since);
+    pub(crate) fn recover_from(&mut self, since_ms: u64) {
+        self.faults_until = self.faults_until.max(since_ms);
         self.extend_quorum(self.faults_until.saturating_sub(self.quorum_until));
     }
 
     /// Lengthens the phase with faults.
-    pub(crate) fn extend_faults(&mut self, by: u64) {
-        self.end_faults_at(self.faults_until + by);
+    pub(crate) fn extend_faults(&mut self, extension_ms: u64) {
+        self.end_faults_at(self.faults_until + extension_ms);
     }
 
     /// Lengthens the phase in which faults last, or an operator is at work.
-    pub(crate) fn extend_quorum(&mut self, by: u64) {
+    pub(crate) fn extend_quorum(&mut self, extension_ms: u64) {
         for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
-            *time += by;
+            *time += extension_ms;
         }
     }
 
     /// Lengthens the phase in which all nodes are healed.
-    pub(super) fn extend_work(&mut self, by: u64) {
-        self.work_until += by;
-        self.ends += by;
+    pub(super) fn extend_work(&mut self, extension_ms: u64) {
+        self.work_until += extension_ms;
+        self.ends += extension_ms;
     }
 
     /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
     pub fn service_bound(&self) -> u64 {
         // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
         // its full timeout for a response that never comes, and then once more to find the leader.
-        let names = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
-        2000 + 6 * self.election_max + 2 * self.patience + names
+        let lookup_delay = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
+        2000 + 6 * self.election_max + 2 * self.patience + lookup_delay
     }
 
     /// Returns whether the nodes without a planned fault must be healthy at this time.
-    pub(crate) fn is_liveness_mode_at(&self, now: u64) -> bool {
-        self.trial.is_some_and(|trial| trial == Trial::Graceful || now >= self.faults_until)
+    pub(crate) fn is_liveness_mode_at(&self, now_ms: u64) -> bool {
+        self.trial.is_some_and(|trial| trial == Trial::Graceful || now_ms >= self.faults_until)
     }
 
     /// Returns the timeout of a program's calls.
@@ -80,8 +80,8 @@ impl Shape {
     /// with a tiny limit.
     pub(crate) fn timeout_after_faults(&self) -> u64 {
         let concurrent_commands = self.clients + 3 * self.coordinators + 2 * self.group_members;
-        let queues = self.proposals_max < concurrent_commands;
-        if self.trial.is_some() || queues { PRODUCTION_TIMEOUT } else { self.patience }
+        let may_queue = self.proposals_max < concurrent_commands;
+        if self.trial.is_some() || may_queue { PRODUCTION_TIMEOUT } else { self.patience }
     }
 
     /// Returns the lifetime of the sessions of the application's clients. Without a trial, some expire while they wait for a leader.
@@ -98,9 +98,9 @@ impl Shape {
     }
 
     /// Returns the factor by which a client lengthens a pause that begins at this time.
-    pub(crate) fn pace_at(&self, now: u64) -> u64 {
-        let lasts = self.trial == Some(Trial::Lasting) && now < self.quorum_until;
-        let is_light = lasts || (self.keeps_pace && self.trial != Some(Trial::Graceful));
-        if now >= self.faults_until && is_light { self.pace.max(1) } else { 1 }
+    pub(crate) fn pace_at(&self, now_ms: u64) -> u64 {
+        let are_lasting_faults_active = self.trial == Some(Trial::Lasting) && now_ms < self.quorum_until;
+        let is_slowed = are_lasting_faults_active || (self.keeps_pace && self.trial != Some(Trial::Graceful));
+        if now_ms >= self.faults_until && is_slowed { self.pace.max(1) } else { 1 }
     }
 }

@@ -14,17 +14,17 @@ pub use crate::kit::search::inevitable::*;
 
 /// Replays a failing scenario with other random draws from a series of times on.
 ///
-/// The scenario breaks `rule` at the time `end`. Each run gets a new `app`.
+/// The scenario breaks `rule` at the time `end`. Each run gets its application from `new_app`.
 #[must_use]
 pub fn ask<A: Application>(
     scenario: &Scenario,
-    app: &(impl Fn() -> A + Sync),
+    new_app: &(impl Fn() -> A + Sync),
     rule: Rule,
     end: Duration,
     question: &Question,
 ) -> Answer {
-    search(end, question, &|at, attempt| {
-        violates(scenario, &|| Erased::new(app()), rule, at, attempt, &question.ignored)
+    search(end, question, &|redraw_at, attempt| {
+        violates(scenario, &|| Erased::new(new_app()), rule, redraw_at, attempt, &question.ignored)
     })
 }
 
@@ -34,19 +34,19 @@ pub fn ask_built_in(scenario: &Scenario, rule: Rule, end: Duration, question: &Q
     ask(scenario, &|| DefaultApp::new(&scenario.shape), rule, end, question)
 }
 
-/// Checks that the run breaks the rule when its random draws change at the time `at`. `attempt` numbers the attempt.
+/// Checks that the run breaks the rule when its random draws change at the time `redraw_at`. `attempt` numbers the attempt.
 fn violates<'a>(
     scenario: &Scenario,
-    app: &dyn Fn() -> Erased<'a>,
+    new_app: &dyn Fn() -> Erased<'a>,
     rule: Rule,
-    at: Duration,
+    redraw_at: Duration,
     attempt: u64,
     ignored: &BTreeSet<Rule>,
 ) -> bool {
     let report = contain(|report| {
         let options = Options { ignored: ignored.clone(), ..Options::default() };
-        let mut world = World::new(scenario.clone(), app(), options);
-        if world.play_until(at) {
+        let mut world = World::new(scenario.clone(), new_app(), options);
+        if world.play_until(redraw_at) {
             world.redraw(scenario.root().child("other luck", attempt));
         }
         *report = world.run();

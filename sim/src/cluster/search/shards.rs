@@ -48,7 +48,7 @@ pub struct Shard {
 
 /// Contents of a saved file.
 #[derive(Deserialize, Serialize)]
-struct Saved<S> {
+struct ShardFile<S> {
     trace_format: u64,
     shard: S,
 }
@@ -64,15 +64,15 @@ pub enum ShardError {
     Format(u64),
     /// No files were given.
     #[error("no shards to merge")]
-    Nothing,
+    NoShards,
     /// The shards are from different sweeps. Run all of them with one build and the same arguments.
     #[error("shard {0} and shard {1} were run from different commits or with different arguments")]
-    Different(u64, u64),
+    DifferentSweeps(u64, u64),
     /// Two files have the same shard. Name each file once.
     #[error("shard {0} appears twice")]
-    Twice(u64),
+    Duplicate(u64),
     /// Shards are missing. Run them, or wait until they are done.
-    #[error("of {of} shards these are missing: {}", list(.missing))]
+    #[error("of {of} shards these are missing: {}", join_numbers(.missing))]
     Missing {
         /// Numbers of the missing shards.
         missing: Vec<u64>,
@@ -81,10 +81,10 @@ pub enum ShardError {
     },
     /// A shard was stopped before its end. Run it again without `--minutes`, or with a higher limit.
     #[error("shard {0} was stopped before its end")]
-    CutShort(u64),
+    Incomplete(u64),
 }
 
-fn list(numbers: &[u64]) -> String {
+fn join_numbers(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -92,8 +92,8 @@ impl Shard {
     /// Formats the shard as a file.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let saved = Saved { trace_format: TRACE_FORMAT, shard: self };
-        serde_json::to_string_pretty(&saved).expect("it is made of numbers and names") + "\n"
+        let file = ShardFile { trace_format: TRACE_FORMAT, shard: self };
+        serde_json::to_string_pretty(&file).expect("it is made of numbers and names") + "\n"
     }
 
     /// Parses a file that [`to_text`](Shard::to_text) has written.
@@ -102,12 +102,12 @@ impl Shard {
     ///
     /// [`ShardError::Malformed`] or [`ShardError::Format`].
     pub fn parse(text: &str) -> Result<Shard, ShardError> {
-        let malformed = |error: serde_json::Error| ShardError::Malformed(error.to_string());
-        let saved: Saved<serde_json::Value> = serde_json::from_str(text).map_err(malformed)?;
-        if saved.trace_format != TRACE_FORMAT {
-            return Err(ShardError::Format(saved.trace_format));
+        let to_malformed = |error: serde_json::Error| ShardError::Malformed(error.to_string());
+        let file: ShardFile<serde_json::Value> = serde_json::from_str(text).map_err(to_malformed)?;
+        if file.trace_format != TRACE_FORMAT {
+            return Err(ShardError::Format(file.trace_format));
         }
-        serde_json::from_value(saved.shard).map_err(malformed)
+        serde_json::from_value(file.shard).map_err(to_malformed)
     }
 }
 
@@ -122,10 +122,10 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
         let (number, _) = shard.order.shard;
         let duplicate = by_number.insert(number, shard);
         if duplicate.is_some() {
-            return Err(ShardError::Twice(number));
+            return Err(ShardError::Duplicate(number));
         }
     }
-    let (first, first_shard) = by_number.first_key_value().ok_or(ShardError::Nothing)?;
+    let (first_number, first_shard) = by_number.first_key_value().ok_or(ShardError::NoShards)?;
     // The commit and the configuration, without the settings in which the shards of one sweep may differ.
     let sweep_of = |shard: &Shard| {
         let (_, shard_count) = shard.order.shard;
@@ -135,24 +135,25 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
     let (commit, order) = sweep_of(first_shard);
     for (number, shard) in &by_number {
         if sweep_of(shard) != (commit.clone(), order.clone()) {
-            return Err(ShardError::Different(*first, *number));
+            return Err(ShardError::DifferentSweeps(*first_number, *number));
         }
         if !shard.is_whole {
-            return Err(ShardError::CutShort(*number));
+            return Err(ShardError::Incomplete(*number));
         }
     }
     let (_, shard_count) = order.shard;
-    let missing: Vec<u64> = (1..=shard_count).filter(|number| !by_number.contains_key(number)).collect();
-    if !missing.is_empty() {
-        return Err(ShardError::Missing { missing, of: shard_count });
+    let missing_numbers: Vec<u64> =
+        (1..=shard_count).filter(|number| !by_number.contains_key(number)).collect();
+    if !missing_numbers.is_empty() {
+        return Err(ShardError::Missing { missing: missing_numbers, of: shard_count });
     }
-    let mut sum = Summary::default();
-    let mut took = Duration::ZERO;
+    let mut total = Summary::default();
+    let mut total_time = Duration::ZERO;
     for shard in by_number.into_values() {
-        took += shard.took;
-        sum.merge(shard.summary);
+        total_time += shard.took;
+        total.merge(shard.summary);
     }
-    Ok((Order { shard: (1, 1), ..order }, sum, took))
+    Ok((Order { shard: (1, 1), ..order }, total, total_time))
 }
 
 #[cfg(test)]
@@ -168,32 +169,32 @@ mod tests {
         let violation = Violation { rule: Rule::Committed, what: "it is not".to_owned() };
         let summary =
             Summary { seeds: number, violations: vec![(20 - number, violation)], ..Summary::default() };
-        let took = Duration::from_secs(1);
-        Shard { commit: "abc".to_owned(), order, is_whole: true, took, summary }
+        let total_time = Duration::from_secs(1);
+        Shard { commit: "abc".to_owned(), order, is_whole: true, took: total_time, summary }
     }
 
     #[test]
     fn merging_shards_in_any_order_equals_the_full_sweep() {
         let written = [3, 1, 2].map(|number| Shard::parse(&shard(number).to_text()).unwrap());
-        let (order, sum, took) = merge(written.to_vec()).unwrap();
-        assert_eq!((order.shard, sum.seeds, took), ((1, 1), 6, Duration::from_secs(3)));
-        let seeds: Vec<u64> = sum.violations.iter().map(|(seed, _)| *seed).collect();
+        let (order, total, total_time) = merge(written.to_vec()).unwrap();
+        assert_eq!((order.shard, total.seeds, total_time), ((1, 1), 6, Duration::from_secs(3)));
+        let seeds: Vec<u64> = total.violations.iter().map(|(seed, _)| *seed).collect();
         assert_eq!(seeds, [17, 18, 19]);
     }
 
     #[test]
     fn missing_duplicate_or_mismatched_shards_are_rejected() {
         let refuses = |shards: Vec<Shard>| merge(shards).map(|_| ()).unwrap_err();
-        assert_eq!(refuses(vec![]), ShardError::Nothing);
-        assert_eq!(refuses(vec![shard(1), shard(1)]), ShardError::Twice(1));
+        assert_eq!(refuses(vec![]), ShardError::NoShards);
+        assert_eq!(refuses(vec![shard(1), shard(1)]), ShardError::Duplicate(1));
         assert_eq!(refuses(vec![shard(2)]), ShardError::Missing { missing: vec![1, 3], of: 3 });
         let other = Shard { commit: "def".to_owned(), ..shard(2) };
-        assert_eq!(refuses(vec![shard(1), other, shard(3)]), ShardError::Different(1, 2));
+        assert_eq!(refuses(vec![shard(1), other, shard(3)]), ShardError::DifferentSweeps(1, 2));
         let mut fewer = shard(2);
         fewer.order.seeds = 9;
-        assert_eq!(refuses(vec![shard(1), fewer, shard(3)]), ShardError::Different(1, 2));
+        assert_eq!(refuses(vec![shard(1), fewer, shard(3)]), ShardError::DifferentSweeps(1, 2));
         let short = Shard { is_whole: false, ..shard(3) };
-        assert_eq!(refuses(vec![shard(1), shard(2), short]), ShardError::CutShort(3));
+        assert_eq!(refuses(vec![shard(1), shard(2), short]), ShardError::Incomplete(3));
     }
 
     #[test]

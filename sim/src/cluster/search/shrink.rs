@@ -24,7 +24,7 @@ pub type Shrunk<S = Scenario, V = Violation> = crate::kit::search::shrink::Shrun
 pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Report) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
-    Some(shrink_any(scenario, violation, runs_max, &|scenario| failure(run(scenario), rule)))
+    Some(shrink_any(scenario, violation, runs_max, &|scenario| violation_of(run(scenario), rule)))
 }
 
 /// Like [`shrink`], on several threads. `keep` receives each smaller scenario, and returns whether to continue.
@@ -37,48 +37,52 @@ pub fn shrink_in_parallel(
 ) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
-    let fail = |scenarios: &[Scenario]| {
+    let find_failures = |scenarios: &[Scenario]| {
         std::thread::scope(|scope| {
-            let runs = Vec::from_iter(
-                scenarios.iter().map(|candidate| scope.spawn(move || failure(run(candidate), rule))),
+            let threads = Vec::from_iter(
+                scenarios.iter().map(|candidate| scope.spawn(move || violation_of(run(candidate), rule))),
             );
-            runs.into_iter().map(|run| run.join().expect("a world contains its panics")).collect()
+            threads.into_iter().map(|run| run.join().expect("a world contains its panics")).collect()
         })
     };
-    Some(Shrinker { runs_max, jobs, fail: &fail, keep }.shrink(scenario, violation))
+    Some(Shrinker { runs_max, jobs, fail: &find_failures, keep }.shrink(scenario, violation))
 }
 
 /// Returns the violation of a run and its simulated time, if it has violated `rule`.
-fn failure(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
+fn violation_of(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
     let violation = report.violation?;
     (violation.rule == rule).then_some((violation, report.simulated))
 }
 
 /// Reruns a failing scenario once per fault, without that fault. Returns each fault with the remaining violation.
 pub fn blame(scenario: &Scenario, run: &dyn Fn(&Scenario) -> Report) -> Vec<(Window, Option<Violation>)> {
-    let each = scenario.faults.iter().map(|window| {
-        let mut without = scenario.clone();
-        without.faults.retain(|other| other.id != window.id);
-        (window.clone(), run(&without).violation)
+    let reruns = scenario.faults.iter().map(|window| {
+        let mut reduced_scenario = scenario.clone();
+        reduced_scenario.faults.retain(|other| other.id != window.id);
+        (window.clone(), run(&reduced_scenario).violation)
     });
-    each.collect()
+    reruns.collect()
 }
 
 impl Shrink for Scenario {
     const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] = &[
-        |scenario| changed(scenario, |shape| shape.coordinators = 0),
-        |scenario| changed(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1)),
-        |scenario| changed(scenario, |shape| shape.group_members = 0),
-        |scenario| changed(scenario, |shape| shape.clients = shape.clients.saturating_sub(1).max(1)),
+        |scenario| with_shape_change(scenario, |shape| shape.coordinators = 0),
+        |scenario| {
+            with_shape_change(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1))
+        },
+        |scenario| with_shape_change(scenario, |shape| shape.group_members = 0),
+        |scenario| {
+            with_shape_change(scenario, |shape| shape.clients = shape.clients.saturating_sub(1).max(1))
+        },
         without_a_node,
         |scenario| {
-            changed(scenario, |shape| {
+            with_shape_change(scenario, |shape| {
                 shape.link_kbits = 0;
                 shape.stall_micros = 0;
             })
         },
         |scenario| {
-            changed(scenario, |shape| {
+            with_shape_change(scenario, |shape| {
                 shape.rest = None;
                 shape.tidies = false;
                 shape.has_hasty_producer = false;
@@ -86,25 +90,25 @@ impl Shrink for Scenario {
             })
         },
         |scenario| {
-            changed(scenario, |shape| {
+            with_shape_change(scenario, |shape| {
                 shape.blunders = false;
                 shape.adds_by_hand = false;
                 shape.gossips_at_wildcard = false;
             })
         },
-        |scenario| changed(scenario, |shape| shape.distance = 0),
-        |scenario| changed(scenario, |shape| shape.has_noisy_neighbor = false),
-        |scenario| changed(scenario, |shape| shape.has_default_methods = false),
-        |scenario| changed(scenario, |shape| shape.explorers = 0),
-        |scenario| changed(scenario, |shape| shape.is_monitored = false),
-        |scenario| changed(scenario, |shape| shape.has_embedder = false),
-        |scenario| changed(scenario, |shape| shape.has_priorities = false),
-        |scenario| changed(scenario, |shape| shape.backs_up = false),
-        |scenario| changed(scenario, |shape| shape.certificate_seconds = 0),
-        |scenario| changed(scenario, |shape| shape.suspends_access = false),
-        |scenario| changed(scenario, |shape| shape.restricts = false),
+        |scenario| with_shape_change(scenario, |shape| shape.distance = 0),
+        |scenario| with_shape_change(scenario, |shape| shape.has_noisy_neighbor = false),
+        |scenario| with_shape_change(scenario, |shape| shape.has_default_methods = false),
+        |scenario| with_shape_change(scenario, |shape| shape.explorers = 0),
+        |scenario| with_shape_change(scenario, |shape| shape.is_monitored = false),
+        |scenario| with_shape_change(scenario, |shape| shape.has_embedder = false),
+        |scenario| with_shape_change(scenario, |shape| shape.has_priorities = false),
+        |scenario| with_shape_change(scenario, |shape| shape.backs_up = false),
+        |scenario| with_shape_change(scenario, |shape| shape.certificate_seconds = 0),
+        |scenario| with_shape_change(scenario, |shape| shape.suspends_access = false),
+        |scenario| with_shape_change(scenario, |shape| shape.restricts = false),
         |scenario| {
-            changed(scenario, |shape| {
+            with_shape_change(scenario, |shape| {
                 shape.knobs.clear();
                 shape.record_limits = None;
             })
@@ -122,24 +126,25 @@ impl Shrink for Scenario {
     /// Checks that a smaller cluster can still survive the faults.
     fn is_within_budget(&self) -> bool {
         let leaves_voters = |window: &Window| {
-            let removed = if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
-            to_u64(removed) < self.shape.initial_members()
+            let removed_count =
+                if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
+            to_u64(removed_count) < self.shape.initial_members()
         };
         if !self.faults.iter().all(leaves_voters) {
             return false;
         }
-        let lasting = self
+        let lasting_faults = self
             .faults
             .iter()
             .filter(|window| window.ends > self.shape.faults_until && !window.fault.kind().is_graceful());
-        let mut faulty = damaged_nodes(&self.faults);
-        faulty.extend(lasting.flat_map(|window| window.fault.victims()));
-        faulty.len() <= budget(&self.shape, voters_taken(&self.faults))
+        let mut faulty_nodes = damaged_nodes(&self.faults);
+        faulty_nodes.extend(lasting_faults.flat_map(|window| window.fault.victims()));
+        faulty_nodes.len() <= budget(&self.shape, voters_taken(&self.faults))
     }
 }
 
 /// Returns the scenario with a simpler shape, unless it has that already.
-fn changed(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Option<Scenario> {
+fn with_shape_change(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Option<Scenario> {
     let mut smaller = scenario.clone();
     change(&mut smaller.shape);
     (smaller != *scenario).then_some(smaller)

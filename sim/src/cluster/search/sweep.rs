@@ -186,9 +186,9 @@ impl Summary {
 
     /// Returns the rules that were checked in too few runs, each with the number that it needs.
     pub fn idle_rules(&self, world: WorldKind) -> Vec<(Rule, u64)> {
-        let mut idle = self.tally.idle_rules(self.seeds, world);
-        idle.retain(|(rule, _)| !self.ignored.contains(rule));
-        idle
+        let mut idle_rules = self.tally.idle_rules(self.seeds, world);
+        idle_rules.retain(|(rule, _)| !self.ignored.contains(rule));
+        idle_rules
     }
 
     /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
@@ -203,16 +203,16 @@ impl Summary {
 
     /// Returns `true` if no invariant was violated and the sweep reached full coverage where that is required.
     pub fn is_clean(&self, world: WorldKind) -> bool {
-        let covers = self.idle_faults().is_empty()
+        let has_full_coverage = self.idle_faults().is_empty()
             && self.idle_marks(world).is_empty()
             && self.idle_rules(world).is_empty()
             && self.idle_feature_pairs(world).is_empty();
-        self.violations.is_empty() && (covers || !self.is_covering())
+        self.violations.is_empty() && (has_full_coverage || !self.is_covering())
     }
 }
 
-/// Runs a sweep. Calls `each` after every run, and stops if it returns `false`.
-pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
+/// Runs a sweep. Calls `on_run` after every run, and stops if it returns `false`.
+pub fn sweep(order: &Order, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
     let is_selection = !order.only.is_empty() || order.only_on_disk || order.nodes.is_some();
     let summary = Mutex::new(Summary { is_selection, ignored: order.ignored.clone(), ..Summary::default() });
     let seeds = order.from..order.from.saturating_add(order.seeds);
@@ -227,7 +227,7 @@ pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) ->
         let report = run(&scenario, options);
         lock(&summary).add(&scenario, &report);
         let is_last = order.stops_at_violation && report.violation.is_some();
-        let should_continue = each(&scenario, &report);
+        let should_continue = on_run(&scenario, &report);
         should_continue && !is_last
     });
     summary.into_inner().unwrap_or_default()

@@ -65,12 +65,12 @@ pub(crate) enum Phase {
 
 impl Phase {
     /// Returns the phase at a time in milliseconds, up to [`Phase::Over`].
-    pub(crate) fn at(shape: &Shape, now: u64) -> Phase {
-        if now < shape.faults_until {
+    pub(crate) fn at(shape: &Shape, now_ms: u64) -> Phase {
+        if now_ms < shape.faults_until {
             Phase::Faults
-        } else if now < shape.quorum_until {
+        } else if now_ms < shape.quorum_until {
             Phase::Quorum
-        } else if now < shape.work_until {
+        } else if now_ms < shape.work_until {
             Phase::Healed
         } else {
             Phase::Over
@@ -81,7 +81,7 @@ impl Phase {
 /// Something that a program reports to its world.
 pub(crate) enum WorkloadEvent {
     Observed(Observation),
-    Told(ClientResponse),
+    Responded(ClientResponse),
     Delivered(Delivery),
     Violated(Rule, String),
     Called(CallReport),
@@ -97,10 +97,10 @@ pub(crate) enum WorkloadEvent {
     },
     Exempt(Exemption),
     /// The fault with this ID had an effect.
-    Effect(u64, FaultKind),
+    FaultTookEffect(u64, FaultKind),
     Reached(Mark),
     /// An operator wants these nodes to be removed.
-    Removes(Vec<u64>),
+    RemovalRequested(Vec<u64>),
     /// A joining node was given this ID.
     Enrolled(NodeId),
     BackupBegins,
@@ -109,7 +109,7 @@ pub(crate) enum WorkloadEvent {
     /// The file of a backup. Only the pure world takes backups, and restores them itself.
     BackedUp(Vec<u8>, Report),
     /// An operator runs a command on the host with this number.
-    Order(u64, HostCommand),
+    HostCommanded(u64, HostCommand),
 }
 
 /// What an operator does to a host.
@@ -136,7 +136,7 @@ impl WorkloadEvent {
     ) -> Option<(u64, HostCommand)> {
         match self {
             WorkloadEvent::Observed(observation) => checkers.on_observation(observation),
-            WorkloadEvent::Told(response) => checkers.on_client_response(response),
+            WorkloadEvent::Responded(response) => checkers.on_client_response(response),
             WorkloadEvent::Delivered(delivery) => checkers.on_delivery(delivery),
             WorkloadEvent::Violated(rule, description) => checkers.broken(rule, description),
             WorkloadEvent::Called(report) => checkers.on_call(report),
@@ -145,19 +145,19 @@ impl WorkloadEvent {
             WorkloadEvent::SuspensionEnds => checkers.on_suspension(false),
             WorkloadEvent::Health { began, health } => checkers.on_health_report(began, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
-            WorkloadEvent::Effect(id, kind) => {
+            WorkloadEvent::FaultTookEffect(id, kind) => {
                 if kind.is_procedure() {
                     checkers.count(Rule::Procedures);
                 }
                 effects.count(id, kind);
             }
             WorkloadEvent::Reached(mark) => marks.hit(mark),
-            WorkloadEvent::Removes(nodes) => checkers.on_removal_request(&nodes),
+            WorkloadEvent::RemovalRequested(nodes) => checkers.on_removal_request(&nodes),
             WorkloadEvent::Enrolled(node) => checkers.on_enroll(node),
             WorkloadEvent::BackupBegins => checkers.on_backup_start(),
             WorkloadEvent::BackupGrows(bytes) => checkers.backup_bytes = bytes,
             WorkloadEvent::BackedUp(..) => {}
-            WorkloadEvent::Order(host, order) => return Some((host, order)),
+            WorkloadEvent::HostCommanded(host, command) => return Some((host, command)),
         }
         None
     }
@@ -167,11 +167,11 @@ impl WorkloadEvent {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Moment {
     /// Simulated time in nanoseconds.
-    pub(crate) now: u64,
+    pub(crate) now_ns: u64,
     /// Highest commit index of any node.
-    pub(crate) committed: LogIndex,
+    pub(crate) commit_index: LogIndex,
     /// Last index of the longest log.
-    pub(crate) last: LogIndex,
+    pub(crate) last_index: LogIndex,
     feature_level: u16,
 }
 
@@ -184,7 +184,7 @@ struct Shared {
     has_procedure: bool,
     state: Mutex<State>,
     /// Wakes programs when the phase or the set of stopped hosts changes.
-    changed: Notify,
+    state_changed: Notify,
 }
 
 #[derive(Default)]
@@ -193,11 +193,11 @@ struct State {
     phase: Phase,
     events: Vec<WorkloadEvent>,
     /// Hosts whose nodes have stopped after a [`HostCommand::Stop`].
-    stopped: BTreeSet<u64>,
+    stopped_hosts: BTreeSet<u64>,
     /// What the operator is waiting for, until all procedures are done.
-    operator: Option<String>,
+    operator_goal: Option<String>,
     has_operator_begun: bool,
-    streams: Vec<Arc<Mutex<Stream>>>,
+    program_rngs: Vec<Arc<Mutex<Stream>>>,
 }
 
 impl WorldHandle {
@@ -205,12 +205,12 @@ impl WorldHandle {
         let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
         // The operator has not named a goal yet, but the run must already wait for the procedures.
         let operator_goal = has_procedure.then(String::new);
-        let state = State { operator: operator_goal, ..State::default() };
+        let state = State { operator_goal, ..State::default() };
         WorldHandle(Arc::new(Shared {
             shape: shape.clone(),
             has_procedure,
             state: Mutex::new(state),
-            changed: Notify::new(),
+            state_changed: Notify::new(),
         }))
     }
 
@@ -222,15 +222,15 @@ impl WorldHandle {
     /// Creates the actor of a program.
     pub(crate) fn actor(&self, environment: &Arc<dyn WorkloadEnvironment>, seed: Seed) -> Actor {
         let mut state = lock(&self.0.state);
-        let number = to_u64(state.streams.len());
-        let rng = Arc::new(Mutex::new(seed.stream("program", number)));
-        state.streams.push(Arc::clone(&rng));
+        let program_id = to_u64(state.program_rngs.len());
+        let rng = Arc::new(Mutex::new(seed.stream("program", program_id)));
+        state.program_rngs.push(Arc::clone(&rng));
         Actor {
             world: self.clone(),
             environment: Arc::clone(environment),
-            number,
+            program_id,
             rng,
-            client: None,
+            identity: None,
             node: None,
             has_crashed: Arc::default(),
         }
@@ -238,23 +238,23 @@ impl WorldHandle {
 
     /// Replaces the random streams of all programs.
     pub(crate) fn redraw(&self, seed: Seed) {
-        for (number, rng) in (0..).zip(&lock(&self.0.state).streams) {
-            *lock(rng) = seed.stream("program", number);
+        for (program_id, rng) in (0..).zip(&lock(&self.0.state).program_rngs) {
+            *lock(rng) = seed.stream("program", program_id);
         }
     }
 
     /// Sets what the programs see until the next call. The phase never goes back.
-    pub(crate) fn show(&self, now: u64, checkers: &Checkers, phase: Phase) {
+    pub(crate) fn show(&self, now_ns: u64, checkers: &Checkers, phase: Phase) {
         let mut state = lock(&self.0.state);
         state.moment = Moment {
-            now,
-            committed: checkers.commit_index(),
-            last: checkers.last_index(),
+            now_ns,
+            commit_index: checkers.commit_index(),
+            last_index: checkers.last_index(),
             feature_level: checkers.feature_level(),
         };
         if phase > state.phase {
             state.phase = phase;
-            self.0.changed.notify_waiters();
+            self.0.state_changed.notify_waiters();
         }
     }
 
@@ -265,13 +265,13 @@ impl WorldHandle {
 
     /// Records that the node of a host has stopped after a [`HostCommand::Stop`].
     pub(crate) fn has_stopped(&self, host: u64) {
-        lock(&self.0.state).stopped.insert(host);
-        self.0.changed.notify_waiters();
+        lock(&self.0.state).stopped_hosts.insert(host);
+        self.0.state_changed.notify_waiters();
     }
 
     /// Returns what the operator is waiting for, unless all procedures are done.
     pub(crate) fn operator(&self) -> Option<String> {
-        lock(&self.0.state).operator.clone()
+        lock(&self.0.state).operator_goal.clone()
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -285,7 +285,7 @@ impl WorldHandle {
 
     async fn wait_for(&self, mut is_done: impl FnMut(&mut State) -> bool) {
         loop {
-            let changed = self.0.changed.notified();
+            let changed = self.0.state_changed.notified();
             if is_done(&mut lock(&self.0.state)) {
                 return;
             }
@@ -300,10 +300,10 @@ pub(crate) struct Actor {
     world: WorldHandle,
     environment: Arc<dyn WorkloadEnvironment>,
     /// Number of the program, unique in the run.
-    pub(crate) number: u64,
+    pub(crate) program_id: u64,
     rng: Arc<Mutex<Stream>>,
     /// The identity of a restricted program; `None` for a client without a name.
-    pub(super) client: Option<Holder>,
+    pub(super) identity: Option<Holder>,
     /// The node whose own client the program uses.
     pub(crate) node: Option<u64>,
     /// Whether the program has crashed and not started again. Its calls fail meanwhile.
@@ -346,8 +346,8 @@ impl Actor {
     }
 
     /// Draws a duration from a range of milliseconds.
-    pub(crate) fn millis(&self, min: u64, max: u64) -> Duration {
-        Duration::from_millis(self.draw(|rng| rng.between(min, max)))
+    pub(crate) fn millis(&self, min_ms: u64, max_ms: u64) -> Duration {
+        Duration::from_millis(self.draw(|rng| rng.between(min_ms, max_ms)))
     }
 
     /// Returns the timeout of the program's calls.
@@ -356,37 +356,37 @@ impl Actor {
     }
 
     /// Opens a client in this role. A restricted program uses its own certificate as a client.
-    pub(crate) fn open(&self, caller: Caller) -> Client {
-        match self.client {
-            Some(holder) if caller == Caller::Client => self.open_as(holder),
-            Some(_) | None => self.open_as(caller.into()),
+    pub(crate) fn open_client(&self, caller: Caller) -> Client {
+        match self.identity {
+            Some(holder) if caller == Caller::Client => self.open_client_as(holder),
+            Some(_) | None => self.open_client_as(caller.into()),
         }
     }
 
-    pub(crate) fn open_as(&self, holder: Holder) -> Client {
+    pub(crate) fn open_client_as(&self, holder: Holder) -> Client {
         self.environment.client_of(None, holder, self.timeout(), Seed::new(self.draw(Stream::draw)))
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
-    pub(crate) fn with_client(self, client: Option<Holder>) -> Actor {
-        Actor { client, ..self }
+    pub(crate) fn with_identity(self, identity: Option<Holder>) -> Actor {
+        Actor { identity, ..self }
     }
 
     /// Checks that the cluster has committed the feature level of access control.
     pub(crate) fn has_access_control(&self) -> bool {
-        self.has_level(ACCESS_CONTROL)
+        self.has_feature_level(ACCESS_CONTROL)
     }
 
     /// Checks that the cluster has committed a feature level.
-    pub(crate) fn has_level(&self, level: u16) -> bool {
+    pub(crate) fn has_feature_level(&self, level: u16) -> bool {
         self.moment().feature_level >= level
     }
 
     /// Opens a client that knows only one address.
-    pub(crate) fn open_at(&self, address: PeerName) -> Client {
+    pub(crate) fn open_client_at(&self, address: PeerName) -> Client {
         self.environment.client_of(
             Some(address),
-            self.client.unwrap_or_else(|| Caller::Client.into()),
+            self.identity.unwrap_or_else(|| Caller::Client.into()),
             self.timeout(),
             Seed::new(self.draw(Stream::draw)),
         )
@@ -403,7 +403,7 @@ impl Actor {
 
     /// Returns the simulated time in milliseconds.
     pub(crate) fn millis_elapsed(&self) -> u64 {
-        self.moment().now / MILLISECOND
+        self.moment().now_ns / MILLISECOND
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -421,29 +421,29 @@ impl Actor {
     }
 
     /// Waits for a result, but not beyond the start of a phase.
-    pub(crate) async fn before<T>(&self, phase: Phase, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn until_phase<T>(&self, phase: Phase, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            done = work => Some(done),
+            output = work => Some(output),
             () = self.world.wait_for_phase(phase) => None,
         }
     }
 
     /// Pauses for a time from a range of milliseconds, but not beyond the end of the work.
-    pub(crate) async fn pause(&self, min: u64, max: u64) {
+    pub(crate) async fn pause(&self, min_ms: u64, max_ms: u64) {
         let pace = self.shape().pace_at(self.millis_elapsed());
-        self.before(Phase::Over, sleep(self.millis(min * pace, max * pace))).await;
+        self.until_phase(Phase::Over, sleep(self.millis(min_ms * pace, max_ms * pace))).await;
     }
 
     /// Waits until a time in milliseconds.
-    pub(crate) async fn wait_until(&self, at: u64) {
-        sleep(Duration::from_millis(at.saturating_sub(self.millis_elapsed()))).await;
+    pub(crate) async fn wait_until(&self, at_ms: u64) {
+        sleep(Duration::from_millis(at_ms.saturating_sub(self.millis_elapsed()))).await;
     }
 
     /// Waits while this traffic pauses.
     pub(crate) async fn rest(&self, traffic: Traffic) {
-        if let Some(until) = self.shape().idle_until(traffic, self.millis_elapsed()) {
-            self.wait_until(until).await;
+        if let Some(resumes_at_ms) = self.shape().idle_until(traffic, self.millis_elapsed()) {
+            self.wait_until(resumes_at_ms).await;
         }
     }
 
@@ -457,10 +457,10 @@ impl Actor {
 
     /// Reports what a producer or consumer was told.
     pub(super) fn report_response(&self, response: ClientResponse) {
-        self.report(WorkloadEvent::Told(response));
+        self.report(WorkloadEvent::Responded(response));
     }
 
-    pub(super) fn violate(&self, rule: Rule, description: String) {
+    pub(super) fn report_violation(&self, rule: Rule, description: String) {
         self.report(WorkloadEvent::Violated(rule, description));
     }
 
@@ -470,20 +470,20 @@ impl Actor {
     }
 
     /// Reports that a planned fault had an effect.
-    pub(crate) fn count(&self, window: &Window) {
-        self.report(WorkloadEvent::Effect(window.id, window.fault.kind()));
+    pub(crate) fn report_effect(&self, window: &Window) {
+        self.report(WorkloadEvent::FaultTookEffect(window.id, window.fault.kind()));
     }
 
     /// Shuts the node of a host down, and waits until it has stopped.
     pub(crate) async fn stop(&self, host: u64) {
-        self.report(WorkloadEvent::Order(host, HostCommand::Stop));
-        self.world.wait_for(|state| state.stopped.remove(&host)).await;
+        self.report(WorkloadEvent::HostCommanded(host, HostCommand::Stop));
+        self.world.wait_for(|state| state.stopped_hosts.remove(&host)).await;
     }
 
     /// Records what the operator is waiting for; `None` when all procedures are done.
     pub(crate) fn set_operator_goal(&self, goal: Option<String>) {
         let mut state = lock(&self.world.0.state);
-        state.operator = goal;
+        state.operator_goal = goal;
         state.has_operator_begun = true;
     }
 

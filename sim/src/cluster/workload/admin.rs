@@ -38,9 +38,9 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
                 Some((id, _)) if rng.chance(1, 2) => Some(id),
                 Some(_) | None => None,
             };
-            extend(metadata, first_topic.unwrap_or(sampled_topic?))
+            add_partition(metadata, first_topic.unwrap_or(sampled_topic?))
         }
-        5 | 6 => drain(metadata, rng),
+        5 | 6 => toggle_draining(metadata, rng),
         7 => plan(metadata),
         8 if rng.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
         9 => {
@@ -105,10 +105,10 @@ fn random_node(nodes: &[NodeId], rng: &mut Stream) -> Option<NodeId> {
 }
 
 pub(super) fn create(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
-    let partitions = u32::try_from(rng.between(1, 6)).ok()?;
-    let nodes = metadata.nodes().count().min(random_replica_count(rng));
-    let replicas = u16::try_from(nodes).ok()?;
-    let assignments = planning::assign(metadata, &name, (0, partitions), replicas).ok()?;
+    let partition_count = u32::try_from(rng.between(1, 6)).ok()?;
+    let replica_count = metadata.nodes().count().min(random_replica_count(rng));
+    let replicas = u16::try_from(replica_count).ok()?;
+    let assignments = planning::assign(metadata, &name, (0, partition_count), replicas).ok()?;
     let retention = random_retention(rng);
     let recovery = if rng.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
     let spec = TopicSpec { name, replicas, min_in_sync: replicas / 2 + 1, recovery, retention };
@@ -116,14 +116,14 @@ pub(super) fn create(metadata: &Metadata, name: String, rng: &mut Stream) -> Opt
 }
 
 /// Returns the command that creates the large topic, unless the topic exists.
-pub fn create_large(metadata: &Metadata, partitions: u64) -> Option<Command> {
+pub fn create_large(metadata: &Metadata, partition_count: u64) -> Option<Command> {
     let name = LARGE_TOPIC.to_owned();
     let replicas = 3;
     if metadata.topic_named(LARGE_TOPIC).is_some() {
         return None;
     }
     let assignments =
-        planning::assign(metadata, LARGE_TOPIC, (0, u32::try_from(partitions).ok()?), replicas).ok()?;
+        planning::assign(metadata, LARGE_TOPIC, (0, u32::try_from(partition_count).ok()?), replicas).ok()?;
     let recovery = Recovery::Manual;
     let retention = Retention::default();
     let spec = TopicSpec { name, replicas, min_in_sync: 2, recovery, retention };
@@ -147,7 +147,7 @@ fn random_retention(rng: &mut Stream) -> Retention {
     Retention { bytes, seconds }
 }
 
-fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
+fn add_partition(metadata: &Metadata, id: TopicId) -> Option<Command> {
     let topic = metadata.topic(id)?;
     let from = u32::try_from(topic.partitions.len()).ok()?;
     if from >= PARTITIONS_MAX {
@@ -160,7 +160,7 @@ fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
 }
 
 /// Starts or ends the draining of a node. Only one node drains at a time.
-fn drain(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
+fn toggle_draining(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let (node, is_draining) = match metadata.nodes().find(|(_, record)| record.is_draining) {
         Some((draining_node, _)) => (draining_node, false),
         None => {
@@ -181,13 +181,14 @@ pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
 
 /// Draws the next command of an operator who only starts, replaces and cancels reassignments.
 pub fn move_replicas(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
-    let moving: Vec<PartitionId> = metadata
+    let moving_partitions: Vec<PartitionId> = metadata
         .all_partitions()
         .filter(|(_, record)| record.reassignment.is_some())
         .map(|(id, _)| id)
         .collect();
-    let all: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
-    let candidates = if moving.is_empty() || rng.chance(1, 3) { all } else { moving };
+    let all_partitions: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
+    let candidates =
+        if moving_partitions.is_empty() || rng.chance(1, 3) { all_partitions } else { moving_partitions };
     let id = *candidates.get(below(rng, candidates.len().max(1)))?;
     reassign(metadata, id, metadata.partition(id)?, rng)
 }
@@ -203,12 +204,12 @@ fn reassign(
     if record.reassignment.is_some() && rng.below(2) == 0 {
         return Some(Command::CancelReassignment { partition, epoch });
     }
-    let mut nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
+    let mut candidates: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
     let mut target = Vec::new();
-    let count = random_replica_count(rng);
-    while target.len() < count {
-        let Some(node) = random_node(&nodes, rng) else { break };
-        nodes.retain(|other| *other != node);
+    let replica_count = random_replica_count(rng);
+    while target.len() < replica_count {
+        let Some(node) = random_node(&candidates, rng) else { break };
+        candidates.retain(|other| *other != node);
         target.push(node);
     }
     Some(Command::StartReassignment { partition, epoch, target })

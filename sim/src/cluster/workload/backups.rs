@@ -24,7 +24,7 @@ use crate::kit::faults::FaultKind;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The end of a backup that the quorum has served.
-enum Outcome {
+enum BackupOutcome {
     Complete(Report),
     /// A backup to a stream depends on the node that it has begun with, and that node has failed.
     Interrupted {
@@ -34,12 +34,12 @@ enum Outcome {
 }
 
 /// The destination of a backup. It reports its growth, so that a slow backup differs from one that hangs.
-struct File<'a> {
+struct BackupFile<'a> {
     actor: &'a Actor,
     bytes: Vec<u8>,
 }
 
-impl AsyncWrite for File<'_> {
+impl AsyncWrite for BackupFile<'_> {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.bytes.extend_from_slice(bytes);
         self.actor.report(WorkloadEvent::BackupGrows(self.bytes.len()));
@@ -68,17 +68,17 @@ pub(super) fn is_planned(scenario: &Scenario) -> bool {
 }
 
 /// Takes backups until one has succeeded after the work is over.
-pub(super) async fn take(actor: Actor) {
-    let client = actor.open(Caller::Operator);
+pub(super) async fn take_backups(actor: Actor) {
+    let client = actor.open_client(Caller::Operator);
     loop {
         actor.pause(300, 3000).await;
         actor.report(WorkloadEvent::BackupBegins);
-        let began = actor.moment().now;
-        let mut file = File { actor: &actor, bytes: Vec::new() };
+        let began_ns = actor.moment().now_ns;
+        let mut file = BackupFile { actor: &actor, bytes: Vec::new() };
         let backup = async {
             match client.back_up(&mut file, OnGap::Continue).await {
-                Ok(report) => Ok(Outcome::Complete(report)),
-                Err(OnlineBackupError::Interrupted { address, reason }) => Ok(Outcome::Interrupted {
+                Ok(report) => Ok(BackupOutcome::Complete(report)),
+                Err(OnlineBackupError::Interrupted { address, reason }) => Ok(BackupOutcome::Interrupted {
                     node: node_id(Address::of(&address).node),
                     failure: format!("{address} has interrupted a backup: {reason}"),
                 }),
@@ -86,16 +86,16 @@ pub(super) async fn take(actor: Actor) {
             }
         };
         let is_served = match actor.call(backup).await {
-            Ok(Outcome::Interrupted { node, failure }) => {
-                actor.report_call(began, Needs::Node(node), Some(failure));
+            Ok(BackupOutcome::Interrupted { node, failure }) => {
+                actor.report_call(began_ns, Needs::Node(node), Some(failure));
                 false
             }
-            Ok(Outcome::Complete(report)) => {
+            Ok(BackupOutcome::Complete(report)) => {
                 for gap in &report.gaps {
                     actor.report(WorkloadEvent::Exempt(Exemption::UncheckedCopy));
                     let needs = Needs::Topic(gap.topic.clone());
                     let failure = Some(format!("a backup has a gap: {gap}"));
-                    actor.report_call(began, needs, failure);
+                    actor.report_call(began_ns, needs, failure);
                 }
                 actor.report(WorkloadEvent::BackedUp(file.bytes, report));
                 true

@@ -20,7 +20,7 @@ pub(super) trait CallError: Display {
     /// Returns whether the cluster has failed to serve the call. Otherwise the error is its answer, such as a conflict.
     fn is_outage(&self) -> bool;
 
-    fn access(&self) -> AccessSignal {
+    fn access_signal(&self) -> AccessSignal {
         AccessSignal::None
     }
 }
@@ -52,9 +52,9 @@ impl Actor {
     }
 
     /// Starts the program, perhaps after a crash, and returns its new client.
-    pub(super) fn start(&self) -> Client {
+    pub(super) fn start_program(&self) -> Client {
         self.has_crashed.store(false, Ordering::Relaxed);
-        self.open(Caller::Client)
+        self.open_client(Caller::Client)
     }
 
     /// Makes a call that any quorum must serve.
@@ -75,36 +75,42 @@ impl Actor {
     ) -> impl Future<Output = Result<T, E>> {
         let location = Location::caller();
         async move {
-            let began = self.moment().now;
+            let began_ns = self.moment().now_ns;
             let result = call.await;
             // A restricted program has all the grants that it needs, so only a suspension explains a denial.
-            let signal = match &result {
-                Err(error) if self.client.is_some() => error.access(),
+            let access_signal = match &result {
+                Err(error) if self.identity.is_some() => error.access_signal(),
                 Ok(_) | Err(_) => AccessSignal::None,
             };
             let failure = match &result {
-                Err(error) if error.is_outage() || signal == AccessSignal::Denied => {
+                Err(error) if error.is_outage() || access_signal == AccessSignal::Denied => {
                     Some(format!("the call at {location} has failed: {error}"))
                 }
                 Ok(_) | Err(_) => None,
             };
-            let may_follow_suspension = signal != AccessSignal::None;
+            let may_follow_suspension = access_signal != AccessSignal::None;
             if !self.has_crashed.load(Ordering::Relaxed) {
-                self.report_outcome(began, needs, failure, may_follow_suspension);
+                self.report_outcome(began_ns, needs, failure, may_follow_suspension);
             }
             result
         }
     }
 
     /// Reports whether something that began at this time, in nanoseconds, was lost or has an unknown outcome.
-    pub(super) fn report_call(&self, began: u64, needs: Needs, failure: Option<String>) {
+    pub(super) fn report_call(&self, began_ns: u64, needs: Needs, failure: Option<String>) {
         // Only a restricted program can lose its access.
-        let may_follow_suspension = self.client.is_some();
-        self.report_outcome(began, needs, failure, may_follow_suspension);
+        let may_follow_suspension = self.identity.is_some();
+        self.report_outcome(began_ns, needs, failure, may_follow_suspension);
     }
 
-    fn report_outcome(&self, began: u64, needs: Needs, failure: Option<String>, may_follow_suspension: bool) {
-        let report = CallReport { began, node: self.node, needs, failure, may_follow_suspension };
+    fn report_outcome(
+        &self,
+        began_ns: u64,
+        needs: Needs,
+        failure: Option<String>,
+        may_follow_suspension: bool,
+    ) {
+        let report = CallReport { began: began_ns, node: self.node, needs, failure, may_follow_suspension };
         self.report(WorkloadEvent::Called(report));
     }
 
@@ -126,16 +132,17 @@ fn is_expected_denial(error: &str) -> bool {
 }
 
 impl CallError for ClientError {
-    fn access(&self) -> AccessSignal {
+    fn access_signal(&self) -> AccessSignal {
         let denial = if is_expected_denial(&self.to_string()) { None } else { self.denial() };
         AccessSignal::new(denial, matches!(self, ClientError::Unknown(_)))
     }
 
     fn is_outage(&self) -> bool {
         use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
-        if let ClientError::Unknown(last) = self {
+        if let ClientError::Unknown(last_error) = self {
             // The retry of a lost attempt was answered. The client only cannot know that each attempt was refused.
-            return !is_expected_denial(last) && !last.ends_with(&Rejection::Forbidden.to_string());
+            return !is_expected_denial(last_error)
+                && !last_error.ends_with(&Rejection::Forbidden.to_string());
         }
         matches!(
             self,
@@ -149,7 +156,7 @@ impl CallError for ClientError {
 }
 
 impl CallError for PartitionError {
-    fn access(&self) -> AccessSignal {
+    fn access_signal(&self) -> AccessSignal {
         AccessSignal::new(self.denial(), matches!(self, PartitionError::Client(ClientError::Unknown(_))))
     }
 
@@ -166,7 +173,7 @@ impl CallError for PartitionRequestError {
 }
 
 impl CallError for ProduceFailure {
-    fn access(&self) -> AccessSignal {
+    fn access_signal(&self) -> AccessSignal {
         AccessSignal::new(self.denial(), matches!(self, ProduceFailure::Unknown(_)))
     }
 
@@ -181,7 +188,7 @@ impl CallError for ProduceFailure {
 }
 
 impl CallError for ConsumeFailure {
-    fn access(&self) -> AccessSignal {
+    fn access_signal(&self) -> AccessSignal {
         AccessSignal::new(self.denial(), false)
     }
 
@@ -196,7 +203,7 @@ impl CallError for ConsumeFailure {
 }
 
 impl CallError for GroupFailure {
-    fn access(&self) -> AccessSignal {
+    fn access_signal(&self) -> AccessSignal {
         AccessSignal::new(self.denial(), matches!(self, GroupFailure::Client(ClientError::Unknown(_))))
     }
 

@@ -10,7 +10,7 @@ use crate::cluster::checkers::{Claim, Rule, State, When};
 impl Actor {
     /// Returns the states that can explain a linearizable call which begins now.
     pub(super) fn linearization_window(&self) -> When {
-        When::Since(self.moment().committed)
+        When::Since(self.moment().commit_index)
     }
 
     /// Asks the model whether one of its states in `when` explains a result.
@@ -30,9 +30,9 @@ impl Actor {
 
     /// Checks something that is true of a result in every state.
     #[track_caller]
-    pub(super) fn require(&self, is_right: bool, result: impl Debug) {
-        if !is_right {
-            self.violate(Rule::Model, self.describe(&result));
+    pub(super) fn require(&self, is_valid: bool, result: impl Debug) {
+        if !is_valid {
+            self.report_violation(Rule::Model, self.describe(&result));
         }
     }
 

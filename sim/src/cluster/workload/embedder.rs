@@ -40,9 +40,9 @@ const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(crate) struct Past {
     /// Time in nanoseconds at which the previous process began a shutdown that has to release its lock.
-    released: Option<u64>,
+    lock_released_at_ns: Option<u64>,
     /// Number of records that all processes on the host have sent.
-    sent: u64,
+    sent_record_count: u64,
 }
 
 /// One process of the application.
@@ -51,7 +51,7 @@ pub(crate) struct Embedder {
     client: Client,
     /// Name of its lock and its key, which the next process on its host uses, too.
     name: String,
-    past: Arc<Mutex<Past>>,
+    host_history: Arc<Mutex<Past>>,
     guard: Option<LockGuard>,
     watch: Option<Watch>,
     manager: Option<Arc<PartitionManager>>,
@@ -60,13 +60,13 @@ pub(crate) struct Embedder {
 
 /// Runs one process after the other, each with a new client.
 pub(super) async fn redeploy(actor: Actor) {
-    let past = Arc::default();
+    let host_history = Arc::default();
     actor.wait_until(3000).await;
     while !actor.is_over() {
-        let client = actor.open(Caller::Client);
+        let client = actor.open_client(Caller::Client);
         // Here the application has no node, and hosts are numbered from 1.
         let host = 0;
-        let mut embedder = Embedder::new(actor.clone(), client.clone(), host, Arc::clone(&past));
+        let mut embedder = Embedder::new(actor.clone(), client.clone(), host, Arc::clone(&host_history));
         tokio::select! {
             biased;
             () = actor.pause(500, 3000) => {}
@@ -77,14 +77,14 @@ pub(super) async fn redeploy(actor: Actor) {
 }
 
 impl Embedder {
-    pub(crate) fn new(actor: Actor, client: Client, host: u64, past: Arc<Mutex<Past>>) -> Embedder {
+    pub(crate) fn new(actor: Actor, client: Client, host: u64, host_history: Arc<Mutex<Past>>) -> Embedder {
         let name = format!("embedder {host}");
         let client = Client::with_timeout(&client, actor.timeout());
         Embedder {
             actor,
             client,
             name,
-            past,
+            host_history,
             guard: None,
             watch: None,
             manager: None,
@@ -134,16 +134,16 @@ impl Embedder {
             return None;
         }
         let needs = Needs::Node(node_id(actor.node?));
-        let committed = actor.moment().committed;
+        let commit_index = actor.moment().commit_index;
         // Only a watch uses the argument.
         let query = Query::Deposited(0);
         if actor.one_in(2) {
-            actor.call_with(needs.clone(), client.wait_applied(committed)).await.ok()?;
+            actor.call_with(needs.clone(), client.wait_applied(commit_index)).await.ok()?;
         }
         let ledger = client.typed::<Ledger<2>>();
         let reply =
-            actor.call_with(needs, TypedClient::query_local(&ledger, committed, &query)).await.ok()?;
-        actor.claim(When::Since(committed), reply, move |reply, state| {
+            actor.call_with(needs, TypedClient::query_local(&ledger, commit_index, &query)).await.ok()?;
+        actor.claim(When::Since(commit_index), reply, move |reply, state| {
             Some(state.accounts.as_ref()?.ledger.query(query.clone()) == *reply)
         });
         Some(())
@@ -151,15 +151,15 @@ impl Embedder {
 
     async fn take_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
-        let handover = lock(&self.past).released.take();
+        let released_at_ns = lock(&self.host_history).lock_released_at_ns.take();
         let lease = actor.call(self.client.lease(random_lifetime(actor))).await.ok()?;
-        let acquired = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
-        if let Some(began) = handover {
-            let is_held = matches!(acquired, Err(ClientError::NotFree));
+        let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
+        if let Some(began_ns) = released_at_ns {
+            let is_held = matches!(lock_result, Err(ClientError::NotFree));
             let failure = is_held.then(|| format!("{} has shut down without releasing its lock", self.name));
-            actor.report_call(began, Needs::Quorum, failure);
+            actor.report_call(began_ns, Needs::Quorum, failure);
         }
-        acquired.ok()
+        lock_result.ok()
     }
 
     /// Begins to write a key and some records. The guard proves that the client needs no other request before them.
@@ -175,15 +175,17 @@ impl Embedder {
         if !actor.is_active(Traffic::Records) {
             return;
         }
-        let Some((topic, _)) = records::choose(actor, manager) else { return };
+        let Some((topic, _)) = records::random_partition(actor, manager) else { return };
         let settings =
             ProducerSettings { timeout: actor.timeout(), batch_records: 2, ..ProducerSettings::default() };
         let producer = Arc::new(Producer::new(Arc::clone(manager), &topic, settings));
         for _ in 0..=actor.below(4) {
-            let mut past = lock(&self.past);
-            past.sent += 1;
-            let record =
-                Record { key: None, value: format!("result {}/{} ", actor.number, past.sent).into() };
+            let mut host_history = lock(&self.host_history);
+            host_history.sent_record_count += 1;
+            let record = Record {
+                key: None,
+                value: format!("result {}/{} ", actor.program_id, host_history.sent_record_count).into(),
+            };
             let sending =
                 records::send(actor.clone(), Arc::clone(&producer), topic.clone(), Acks::All, None, record);
             self.in_flight.spawn(async { _ = sending.await });
@@ -198,7 +200,7 @@ impl Embedder {
         if !self.in_flight.is_empty() {
             self.actor.hit(Mark::ShutDownUnderLoad);
         }
-        let began = self.actor.moment().now;
+        let began_ns = self.actor.moment().now_ns;
         let mut guard = self.guard.take();
         let had_lock = guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some());
         // The application cancels its work, or lets the shutdown do that.
@@ -210,20 +212,20 @@ impl Embedder {
                 guard.lost().await;
             }
         };
-        let (ended, ()) = tokio::join!(biased; shutdown, work);
-        lock(&self.past).released = had_lock.then_some(began);
+        let (output, ()) = tokio::join!(biased; shutdown, work);
+        lock(&self.host_history).lock_released_at_ns = had_lock.then_some(began_ns);
         self.try_all_objects().await;
-        ended
+        output
     }
 
     async fn try_all_objects(mut self) {
         let actor = &self.actor;
         let client = &self.client;
-        let ended = async { while self.in_flight.join_next().await.is_some() {} };
-        if timeout(FAIL_FAST_TIMEOUT, ended).await.is_err() {
-            actor.violate(Rule::Clients, "a write outlasts the shutdown of its client".to_owned());
+        let writes_ended = async { while self.in_flight.join_next().await.is_some() {} };
+        if timeout(FAIL_FAST_TIMEOUT, writes_ended).await.is_err() {
+            actor.report_violation(Rule::Clients, "a write outlasts the shutdown of its client".to_owned());
         }
-        let closed = || PartitionError::from(ClientError::Closed);
+        let closed_error = || PartitionError::from(ClientError::Closed);
         expect_failure(actor, "get", client.get("key"), ClientError::Closed).await;
         expect_failure(actor, "put", client.put("key", "value"), ClientError::Closed).await;
         expect_failure(actor, "lock", client.lock("lock", Duration::from_secs(1)), ClientError::Closed).await;
@@ -237,11 +239,11 @@ impl Embedder {
             actor,
             "Producer::send_to",
             producer.send_to(0, record),
-            ProduceFailure::from(closed()),
+            ProduceFailure::from(closed_error()),
         )
         .await;
         let mut consumer = Consumer::new(manager, "topic", 0, StartAt::Earliest);
-        expect_failure(actor, "Consumer::next", consumer.next(), ConsumeFailure::from(closed())).await;
+        expect_failure(actor, "Consumer::next", consumer.next(), ConsumeFailure::from(closed_error())).await;
     }
 }
 
@@ -250,10 +252,10 @@ async fn expect_failure<T, E: Debug + PartialEq>(
     actor: &Actor,
     name: &str,
     call: impl Future<Output = Result<T, E>>,
-    error: E,
+    expected_error: E,
 ) {
     let outcome = timeout(FAIL_FAST_TIMEOUT, call).await.map(|result| result.map(drop));
-    if outcome != Ok(Err(error)) {
-        actor.violate(Rule::Clients, format!("after a shutdown, {name} ends with {outcome:?}"));
+    if outcome != Ok(Err(expected_error)) {
+        actor.report_violation(Rule::Clients, format!("after a shutdown, {name} ends with {outcome:?}"));
     }
 }

@@ -11,12 +11,12 @@ use rivven_cluster::session::{Release, SessionSelector};
 use tokio::time::{sleep, timeout};
 
 use super::actor::{Actor, Phase};
-use super::tenants::holder;
+use super::tenants::certificate_holder;
 use crate::cluster::checkers::Needs;
 use crate::cluster::observe::coverage::Mark;
 
 /// Longest time that a guard waits before it sends its watch query, plus the time for which a node holds that query.
-const WATCH_TIME: Duration = Duration::from_secs(6);
+const GUARD_WATCH_DELAY_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug)]
 enum EvictionMethod {
@@ -42,20 +42,20 @@ fn ensure(is_true: bool, description: &'static str) -> Result<(), Failure> {
 }
 
 pub(super) async fn evict(actor: Actor) {
-    let operator = actor.open(Caller::Operator);
+    let operator = actor.open_client(Caller::Operator);
     let rounds = async {
         actor.wait_until(actor.shape().faults_until).await;
-        for number in 0..u64::MAX {
+        for round_number in 0..u64::MAX {
             sleep(actor.millis(100, 1000)).await;
             let methods = [EvictionMethod::Revoke, EvictionMethod::Withdraw, EvictionMethod::EndSession];
             let Some(method) = actor.pick(methods) else { continue };
-            if !actor.has_level(ACCESS_CHANGES) {
+            if !actor.has_feature_level(ACCESS_CHANGES) {
                 continue;
             }
-            let holder = holder(&format!("holder-{number}.client"), 0);
-            let began = actor.moment().now;
-            let client = actor.open_as(holder);
-            let signal_timeout = WATCH_TIME + actor.timeout();
+            let holder = certificate_holder(&format!("holder-{round_number}.client"), 0);
+            let began_ns = actor.moment().now_ns;
+            let client = actor.open_client_as(holder);
+            let signal_timeout = GUARD_WATCH_DELAY_MAX + actor.timeout();
             let round = Round { operator: &operator, client, name: holder.principal, signal_timeout };
             let failure = match round.run(method).await {
                 Ok(()) => {
@@ -64,10 +64,10 @@ pub(super) async fn evict(actor: Actor) {
                 }
                 Err(failure) => Some(format!("in an eviction by {method:?}, {failure}")),
             };
-            actor.report_call(began, Needs::Quorum, failure);
+            actor.report_call(began_ns, Needs::Quorum, failure);
         }
     };
-    actor.before(Phase::Over, rounds).await;
+    actor.until_phase(Phase::Over, rounds).await;
 }
 
 /// One eviction: a client takes a lock, loses it, and takes it again.
@@ -83,14 +83,14 @@ struct Round<'a> {
 impl Round<'_> {
     async fn run(&self, method: EvictionMethod) -> Result<(), Failure> {
         let Round { operator, ref client, name, signal_timeout } = *self;
-        let lock = name.to_string();
+        let lock_name = name.to_string();
         let selector = SessionSelector::Of(name);
-        let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock)];
+        let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock_name)];
         operator.restrict(name, grants.clone()).await?;
         ensure(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
         let lease = client.lease(signal_timeout * 2).await?;
-        let guard = lease.lock(&lock).await?;
-        ensure(self.holds().await?, "the operator sees the lock")?;
+        let guard = lease.lock(&lock_name).await?;
+        ensure(self.is_lock_held().await?, "the operator sees the lock")?;
         let expected_denial = match method {
             EvictionMethod::Revoke => {
                 operator.revoke(Revocation::Name(name)).await?;
@@ -116,10 +116,10 @@ impl Round<'_> {
             other => return Err(Failure::NextCommand(other)),
         }
         ensure(timeout(signal_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
-        let lost = guard.lease().clone();
+        let lost_lease = guard.lease().clone();
         drop(guard);
         sleep(Duration::from_millis(500)).await;
-        ensure(self.holds().await?, "the lock is kept for the rest of its lease")?;
+        ensure(self.is_lock_held().await?, "the lock is kept for the rest of its lease")?;
         match method {
             EvictionMethod::Revoke => operator.reinstate(Revocation::Name(name)).await?,
             EvictionMethod::Withdraw => operator.grant(name, grants).await?,
@@ -127,16 +127,17 @@ impl Round<'_> {
                 operator.end_sessions(selector, Release::UnsafeImmediate).await?;
             }
         }
-        let next = client.lease(signal_timeout).await?.with_timeout(signal_timeout / 2).lock(&lock).await;
+        let next_guard =
+            client.lease(signal_timeout).await?.with_timeout(signal_timeout / 2).lock(&lock_name).await;
         ensure(
-            next.as_ref().err() != Some(&ClientError::NotFree),
+            next_guard.as_ref().err() != Some(&ClientError::NotFree),
             "the lock is released when that is possible",
         )?;
-        ensure(lost.remaining().is_none(), "a lost lock stays lost")?;
-        Ok(next?.release().await?)
+        ensure(lost_lease.remaining().is_none(), "a lost lock stays lost")?;
+        Ok(next_guard?.release().await?)
     }
 
-    async fn holds(&self) -> Result<bool, ClientError> {
+    async fn is_lock_held(&self) -> Result<bool, ClientError> {
         let sessions = self.operator.sessions(SessionSelector::Of(self.name)).await?;
         Ok(sessions.iter().flat_map(|session| &session.places).any(|place| !place.is_waiting))
     }

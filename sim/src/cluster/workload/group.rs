@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
 use super::records::{open_manager, report_records};
-use crate::cluster::app::formats::{GROUP, PREFIX};
+use crate::cluster::app::formats::{GROUP, KEY_PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{Delivery, Needs, Processed};
 use crate::cluster::observe::coverage::Mark;
@@ -32,7 +32,7 @@ use crate::kit::runtime::choice::pick;
 const REVOCATION_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Returns what the calls of a group need.
-pub(super) fn topic() -> Needs {
+pub(super) fn group_needs() -> Needs {
     Needs::Topic(FIRST_TOPIC.to_owned())
 }
 
@@ -51,24 +51,24 @@ enum Guarantee {
 
 /// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
 #[derive(Clone, Default)]
-struct Database(Arc<Mutex<SortedMap<u32, Row>>>);
+struct ExternalDatabase(Arc<Mutex<SortedMap<u32, PartitionRow>>>);
 
 #[derive(Default)]
-struct Row {
+struct PartitionRow {
     token: LogIndex,
     position: Option<RecordPosition>,
 }
 
-impl Database {
+impl ExternalDatabase {
     /// Stores a token, and a position if there is one. Returns the stored position, or fails for a former owner.
     fn update(
         &self,
-        number: u32,
+        partition_number: u32,
         token: LogIndex,
         position: Option<RecordPosition>,
     ) -> Result<Option<RecordPosition>, &'static str> {
         let mut rows = lock(&self.0);
-        let row = rows.entry(number).or_default();
+        let row = rows.entry(partition_number).or_default();
         if token < row.token {
             return Err("the partition has a later owner");
         }
@@ -94,7 +94,7 @@ pub(super) struct Plan {
     begins_at_end: bool,
     /// Whether the members start only when there is a backlog.
     starts_late: bool,
-    database: Database,
+    database: ExternalDatabase,
 }
 
 impl Plan {
@@ -110,7 +110,7 @@ impl Plan {
         );
         let begins_at_end = rng.chance(1, 3);
         let starts_late = rng.chance(1, 4);
-        Plan { guarantee, begins_at_end, starts_late, database: Database::default() }
+        Plan { guarantee, begins_at_end, starts_late, database: ExternalDatabase::default() }
     }
 
     /// Returns the program of a member. It starts again after each crash.
@@ -123,7 +123,7 @@ impl Plan {
             while actor.phase() < Phase::Drained {
                 sleep(if actor.is_over() { actor.millis(100, 300) } else { actor.millis(100, 1500) }).await;
                 actor.rest(Traffic::Log).await;
-                let client = actor.start();
+                let client = actor.start_program();
                 if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
                     self.participate(&actor, &client, manager).await;
                 }
@@ -150,36 +150,39 @@ impl Plan {
         }
         let database = self.database.clone();
         let actor = actor.clone();
-        options.with_positions(move |number, token| {
-            let stored = database.update(number, token, None);
-            if matches!(stored, Ok(Some(_))) {
+        options.with_positions(move |partition_number, token| {
+            let stored_position = database.update(partition_number, token, None);
+            if matches!(stored_position, Ok(Some(_))) {
                 actor.hit(Mark::PositionSupplied);
             }
-            core::future::ready(stored)
+            core::future::ready(stored_position)
         })
     }
 
     async fn participate(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
-        let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
-        let joined =
+        let name = format!("member {}.{}", actor.program_id, actor.millis_elapsed());
+        let join_request =
             GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
-        let Ok(mut member) = actor.call_with(topic(), joined).await else { return };
-        let mut last: Option<ProcessedBatch> = None;
+        let Ok(mut member) = actor.call_with(group_needs(), join_request).await else { return };
+        let mut last_batch: Option<ProcessedBatch> = None;
         while actor.is_active(Traffic::Log) || actor.is_over() {
             // The next call marks the last records as processed.
-            if let Some(ProcessedBatch { received_at, position }) = last.take()
+            if let Some(ProcessedBatch { received_at, position }) = last_batch.take()
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
                 let member = name.clone();
-                let at = actor.moment().last;
+                let at = actor.moment().last_index;
                 actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
             }
-            match actor.before(Phase::Drained, actor.call_with(topic(), member.next_before_end())).await {
+            match actor
+                .until_phase(Phase::Drained, actor.call_with(group_needs(), member.next_before_end()))
+                .await
+            {
                 None => break,
                 Some(Ok(Some(records))) => {
                     let received_at = Instant::now();
-                    last = self
+                    last_batch = self
                         .process(actor, &mut member, records)
                         .await
                         .map(|position| ProcessedBatch { received_at, position });
@@ -197,7 +200,7 @@ impl Plan {
                 self.administer(actor, client, &manager).await;
             }
         }
-        if let Some(batch) = &last {
+        if let Some(batch) = &last_batch {
             member.finish_before(batch.position.offset());
         }
         if actor.call(member.close()).await.is_ok() {
@@ -213,42 +216,47 @@ impl Plan {
         mut batch: GroupRecords,
     ) -> Option<RecordPosition> {
         let partition = batch.position.partition();
-        let first = batch.records.first()?.offset;
+        let first_offset = batch.records.first()?.offset;
         let record_count = batch.records.len();
         report_records(actor, partition, &batch.records);
         if actor.fails_one_in(25) {
             sleep(REVOCATION_TIMEOUT * 2).await;
         }
         let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::ExternalStore;
-        let count = actor.pick(1..record_count);
-        if is_partial && let Some(count) = count {
-            batch.records.truncate(count);
+        let partial_count = actor.pick(1..record_count);
+        if is_partial && let Some(partial_count) = partial_count {
+            batch.records.truncate(partial_count);
         }
-        let end = batch.records.last()?.offset.next();
-        let position = batch.position.before(end);
-        let result =
-            Transaction::new().then(Operation::put(format!("{PREFIX}result"), format!("{partition} {end}")));
-        let committed = match self.guarantee {
+        let end_offset = batch.records.last()?.offset.next();
+        let position = batch.position.before(end_offset);
+        let result_transaction = Transaction::new()
+            .then(Operation::put(format!("{KEY_PREFIX}result"), format!("{partition} {end_offset}")));
+        let commit_result = match self.guarantee {
             Guarantee::AtLeastOnce => {
                 if is_partial {
-                    member.finish_before(end);
+                    member.finish_before(end_offset);
                 }
                 Ok(Processed::AtLeastOnce)
             }
-            Guarantee::AtMostOnce if is_partial => {
-                actor.call(member.commit_before(end, Transaction::new())).await.map(|_| Processed::Once)
-            }
+            Guarantee::AtMostOnce if is_partial => actor
+                .call(member.commit_before(end_offset, Transaction::new()))
+                .await
+                .map(|_| Processed::Once),
             Guarantee::AtMostOnce => actor.call(member.commit()).await.map(|()| Processed::Once),
-            Guarantee::ExactlyOnce if is_partial => {
-                actor.call(member.commit_before(end, result)).await.map(|_| Processed::Once)
+            Guarantee::ExactlyOnce if is_partial => actor
+                .call(member.commit_before(end_offset, result_transaction))
+                .await
+                .map(|_| Processed::Once),
+            Guarantee::ExactlyOnce => {
+                actor.call(member.commit_with(result_transaction)).await.map(|_| Processed::Once)
             }
-            Guarantee::ExactlyOnce => actor.call(member.commit_with(result)).await.map(|_| Processed::Once),
             Guarantee::ExternalStore => {
-                let stored = self.database.update(partition.number, batch.token, Some(position.clone()));
-                stored.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
+                let stored_position =
+                    self.database.update(partition.number, batch.token, Some(position.clone()));
+                stored_position.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
             }
         };
-        let processed = match committed {
+        let processed = match commit_result {
             Ok(processed) => processed,
             Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
                 Processed::Perhaps
@@ -262,11 +270,11 @@ impl Plan {
             actor.hit(Mark::PartFinished);
         }
         actor.report(WorkloadEvent::Delivered(Delivery::Values(
-            batch.records.into_iter().map(|read| read.record.value).collect(),
+            batch.records.into_iter().map(|consumed| consumed.record.value).collect(),
         )));
         actor.report(WorkloadEvent::Delivered(Delivery::Processed {
             partition,
-            offsets: first..end,
+            offsets: first_offset..end_offset,
             how: processed,
         }));
         Some(position)

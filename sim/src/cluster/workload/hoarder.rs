@@ -14,62 +14,62 @@ use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 
 /// Number of hoarders in a run.
-pub(super) const COUNT: u64 = 6;
+pub(super) const HOARDER_COUNT: u64 = 6;
 /// Number of writes per hoarder that would overfill an empty disk.
 const WRITES_MAX: u32 = 60;
 /// Number of deletions, about a second apart, after which a healed cluster must have free space.
 const DELETIONS_MAX: u32 = 8;
 /// Duration of a burst of commands.
-const BURST: Duration = Duration::from_millis(2500);
+const BURST_DURATION: Duration = Duration::from_millis(2500);
 
 /// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion frees space.
 pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     let command = if hides_growth { HIDDEN_HOARD } else { HOARD };
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     while actor.phase() == Phase::Faults {
-        if is_full(&actor, &client, command).await {
+        if is_write_refused(&actor, &client, command).await {
             actor.hit(Mark::DatabaseFull);
             actor.pause(300, 1500).await;
-            if actor.one_in(COUNT) {
+            if actor.one_in(HOARDER_COUNT) {
                 delete_data(&actor, &client).await;
             }
         }
         actor.pause(1, 10).await;
     }
     for _ in 0..WRITES_MAX {
-        if actor.is_over() || is_full(&actor, &client, command).await {
+        if actor.is_over() || is_write_refused(&actor, &client, command).await {
             break;
         }
     }
-    let mut is_decided = false;
+    let mut was_deletion_answered = false;
     for _ in 0..DELETIONS_MAX {
         if delete_data(&actor, &client).await {
-            is_decided = true;
+            was_deletion_answered = true;
         }
-        let resumes = Instant::now() + Duration::from_secs(1);
+        let resumes_at = Instant::now() + Duration::from_secs(1);
         actor.pause(1000, 1200).await;
         // The end of the work cuts a pause short.
         if actor.is_over() {
-            sleep_until(resumes).await;
+            sleep_until(resumes_at).await;
         }
-        if !is_full(&actor, &client, command).await {
+        if !is_write_refused(&actor, &client, command).await {
             return;
         }
     }
     // Nothing commits while the quorum awaits a state. The liveness rule checks such an outage.
-    if !is_decided {
+    if !was_deletion_answered {
         return;
     }
     let description = "the disks of the databases stay full although their data is deleted";
-    actor.violate(Rule::Resources, description.to_owned());
+    actor.report_violation(Rule::Resources, description.to_owned());
 }
 
 /// Keeps commands in flight for a while, from a time in milliseconds on.
-pub(super) async fn send_burst(actor: Actor, at: u64) {
-    actor.pause(at, at + 1).await;
-    let client = actor.open(Caller::Client);
-    let ends = Instant::now() + BURST;
-    while Instant::now() < ends {
+pub(super) async fn send_burst(actor: Actor, at_ms: u64) {
+    actor.pause(at_ms, at_ms + 1).await;
+    let client = actor.open_client(Caller::Client);
+    let ends_at = Instant::now() + BURST_DURATION;
+    while Instant::now() < ends_at {
         // The call checks its error, and the command has no answer.
         let _ = actor.call(client.propose(own_command(DISCARD))).await;
         actor.pause(1, 40).await;
@@ -77,7 +77,7 @@ pub(super) async fn send_burst(actor: Actor, at: u64) {
 }
 
 /// Sends a command that adds a row. Returns whether it was refused for lack of space.
-async fn is_full(actor: &Actor, client: &Client, command: &[u8]) -> bool {
+async fn is_write_refused(actor: &Actor, client: &Client, command: &[u8]) -> bool {
     let write = async {
         match client.propose(own_command(command)).await {
             Err(ClientError::Rejected(Rejection::DiskFull)) => Ok(true),

@@ -11,47 +11,47 @@ use crate::kit::runtime::MILLISECOND;
 
 /// Polls the health, as `rivven-cluster health` does, until the cluster has settled.
 pub(super) async fn poll_health(actor: Actor) {
-    let client = actor.open(Caller::Operator);
-    let polls = async {
+    let client = actor.open_client(Caller::Operator);
+    let polling = async {
         loop {
             actor.pause(500, 2500).await;
             if actor.is_over() {
                 sleep(actor.millis(100, 200)).await;
             }
-            let began = actor.moment().now;
+            let began_ns = actor.moment().now_ns;
             if let Ok(health) = actor.call(client.cluster_health()).await {
-                actor.report(WorkloadEvent::Health { began, health: Box::new(health) });
+                actor.report(WorkloadEvent::Health { began: began_ns, health: Box::new(health) });
             }
         }
     };
-    actor.before(Phase::Settled, polls).await;
+    actor.until_phase(Phase::Settled, polling).await;
 }
 
 /// Keeps a lease for as long as it can, and reports each second whether it still has it.
 pub(super) async fn keep_lease(actor: Actor) {
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     let lifetime = random_lifetime(&actor);
     while !actor.is_over() {
-        let opened = actor.moment().now;
+        let opened_at_ns = actor.moment().now_ns;
         let lease = actor.call(client.lease(lifetime)).await;
         actor.pause(100, 200).await;
         let Ok(lease) = lease else { continue };
-        let mut is_kept = true;
-        while is_kept && !actor.is_over() {
-            actor.before(Phase::Over, sleep(Duration::from_secs(1))).await;
-            is_kept = lease.remaining().is_some();
+        let mut is_valid = true;
+        while is_valid && !actor.is_over() {
+            actor.until_phase(Phase::Over, sleep(Duration::from_secs(1))).await;
+            is_valid = lease.remaining().is_some();
             // The renewals that were missed lie within one lifetime of the lease before the previous check.
             let lookback_ns = actor.shape().timeout() * MILLISECOND * 5 / 4;
-            let began = opened.max(actor.moment().now.saturating_sub(lookback_ns));
-            let failure = (!is_kept).then(|| format!("a lease of {lifetime:?} is lost"));
-            actor.report_call(began, Needs::Quorum, failure);
+            let began_ns = opened_at_ns.max(actor.moment().now_ns.saturating_sub(lookback_ns));
+            let failure = (!is_valid).then(|| format!("a lease of {lifetime:?} is lost"));
+            actor.report_call(began_ns, Needs::Quorum, failure);
         }
     }
 }
 
 /// Opens a session that outlasts the run, so that a deadline is pending while the cluster is idle.
 pub(super) async fn open_long_session(actor: Actor) {
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     while !actor.is_over() {
         if actor.call(client.open_session(LONG_SESSION)).await.is_ok() {
             return;

@@ -17,54 +17,54 @@ use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Window};
 
 /// Interval between the requests.
-const INTERVAL: Duration = Duration::from_millis(150);
+const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Requests the change of a fault until it is done or the fault ends.
 ///
 /// The removal of several voters is requested until the cluster has settled: a plan may yet move the last copy of a partition.
-pub(super) async fn request(actor: Actor, window: Window) {
+pub(super) async fn request_operation(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
     if let Fault::JointRemoval { nodes } = &window.fault {
-        actor.report(WorkloadEvent::Removes(nodes.clone()));
+        actor.report(WorkloadEvent::RemovalRequested(nodes.clone()));
         let no_deadline = u64::MAX;
-        actor.before(Phase::Settled, repeat(&actor, &window, no_deadline)).await;
+        actor.until_phase(Phase::Settled, retry_until(&actor, &window, no_deadline)).await;
     } else {
-        repeat(&actor, &window, window.ends).await;
+        retry_until(&actor, &window, window.ends).await;
     }
 }
 
-async fn repeat(actor: &Actor, window: &Window, until: u64) {
-    let client = actor.open(Caller::Operator);
-    while actor.millis_elapsed() < until {
+async fn retry_until(actor: &Actor, window: &Window, deadline_ms: u64) {
+    let client = actor.open_client(Caller::Operator);
+    while actor.millis_elapsed() < deadline_ms {
         if window.fault == Fault::Reassignments {
             reassign(actor, &client, window).await;
         } else if request_change(&client, &window.fault).await == Ok(true) {
-            return actor.count(window);
+            return actor.report_effect(window);
         } else {
-            sleep(INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Tries to add the last joining node as a member, until shortly after its first start.
 pub(super) async fn add_joiner(actor: Actor) {
-    let client = actor.open(Caller::Operator);
+    let client = actor.open_client(Caller::Operator);
     let shape = actor.shape();
     let host = shape.nodes;
-    let arrives = shape.arrives(shape.nodes);
+    let first_start_ms = shape.arrives(shape.nodes);
     let address = Names::default().own(host).name();
-    sleep(actor.millis(arrives / 2, arrives + 200)).await;
-    while actor.millis_elapsed() < arrives + 1000 {
+    sleep(actor.millis(first_start_ms / 2, first_start_ms + 200)).await;
+    while actor.millis_elapsed() < first_start_ms + 1000 {
         if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
             return actor.hit(Mark::AddedByHand);
         }
-        sleep(INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Raises the feature level as soon as the cluster allows it, or just when a node is rolled back.
 pub(super) async fn raise_level(actor: Actor) {
-    let client = actor.open(Caller::Operator);
+    let client = actor.open_client(Caller::Operator);
     actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
     while actor.phase() == Phase::Faults {
         let Ok((_, metadata)) = client.metadata().await else { return };
@@ -83,7 +83,7 @@ async fn reassign(actor: &Actor, client: &Client, window: &Window) {
         && let Ok(ordered) = client.propose_metadata(command).await
         && ordered.answer == Ok(Outcome::Changed)
     {
-        actor.count(window);
+        actor.report_effect(window);
     }
     sleep(actor.millis(20, 400)).await;
 }
@@ -96,7 +96,7 @@ async fn reassign(actor: &Actor, client: &Client, window: &Window) {
 async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
     let members = client.members().await?;
     let role_of =
-        |node: NodeId| members.members.iter().find(|member| member.node == node).map(|found| found.part);
+        |node: NodeId| members.members.iter().find(|member| member.node == node).map(|member| member.part);
     if let Fault::JointRemoval { nodes } = fault {
         let members = nodes.iter().copied().filter_map(NodeId::new).filter(|node| role_of(*node).is_some());
         let steps: Vec<Step> = members.map(Step::Remove).collect();
@@ -110,8 +110,8 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
             }
             return client.transfer_leadership(Some(node)).await.map(|_| true);
         }
-        Fault::Removal { .. } if role_of(node).is_some() => removal(&members, node),
-        Fault::Demotion { .. } if role_of(node) == Some(Part::Voter) => demotion(&members, node),
+        Fault::Removal { .. } if role_of(node).is_some() => removal_steps(&members, node),
+        Fault::Demotion { .. } if role_of(node) == Some(Part::Voter) => demotion_steps(&members, node),
         _ => return Ok(false),
     };
     if steps.is_empty() {
@@ -125,18 +125,18 @@ fn nodes_in_role(members: &Members, part: Part) -> impl Iterator<Item = NodeId> 
 }
 
 /// Returns the steps that remove a node, and promote a learner in its place if there is one.
-fn removal(members: &Members, node: NodeId) -> Vec<Step> {
+fn removal_steps(members: &Members, node: NodeId) -> Vec<Step> {
     let learner = nodes_in_role(members, Part::Learner).find(|learner| *learner != node);
     [Step::Remove(node)].into_iter().chain(learner.map(Step::Promote)).collect()
 }
 
 /// Returns the steps that demote a voter, and a second one if there are five. There are none below three voters.
-fn demotion(members: &Members, node: NodeId) -> Vec<Step> {
-    let voters = nodes_in_role(members, Part::Voter).count();
-    if voters < 3 {
+fn demotion_steps(members: &Members, node: NodeId) -> Vec<Step> {
+    let voter_count = nodes_in_role(members, Part::Voter).count();
+    if voter_count < 3 {
         return Vec::new();
     }
-    let another =
-        if voters >= 5 { nodes_in_role(members, Part::Voter).find(|voter| *voter > node) } else { None };
-    [Step::Demote(node)].into_iter().chain(another.map(Step::Demote)).collect()
+    let second_voter =
+        if voter_count >= 5 { nodes_in_role(members, Part::Voter).find(|voter| *voter > node) } else { None };
+    [Step::Demote(node)].into_iter().chain(second_voter.map(Step::Demote)).collect()
 }

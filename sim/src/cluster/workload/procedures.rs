@@ -25,11 +25,11 @@ use crate::cluster::world::names::{Address, Names};
 use crate::kit::faults::{Fault, Window};
 
 /// Interval at which the operator repeats a command.
-const INTERVAL: Duration = Duration::from_millis(40);
+const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 /// Lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// Name of a topic with a single replica.
-const SCRATCH: &str = "scratch";
+const SCRATCH_TOPIC: &str = "scratch";
 /// Lifetime of a token that expires during the run.
 const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
@@ -37,37 +37,37 @@ struct Operator {
     actor: Actor,
     client: Client,
     /// Number of hosts that should have a member.
-    hosts: usize,
+    host_count: usize,
 }
 
 /// Carries out the procedures, one after the other.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no procedures")]
-pub(super) async fn follow(actor: Actor, procedures: Vec<Window>) {
-    let hosts = to_usize(actor.shape().nodes);
-    let mut operator = Operator { client: actor.open(Caller::Operator), actor, hosts };
+pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
+    let host_count = to_usize(actor.shape().nodes);
+    let mut operator = Operator { client: actor.open_client(Caller::Operator), actor, host_count };
     for window in procedures {
         operator.actor.wait_until(window.begins).await;
         match &window.fault {
-            Fault::RollingRestart => operator.restart().await,
-            Fault::RollingUpgrade => operator.upgrade().await,
+            Fault::RollingRestart => operator.rolling_restart().await,
+            Fault::RollingUpgrade => operator.rolling_upgrade().await,
             Fault::VolumeReplacement { nodes } => operator.replace_volumes(nodes).await,
             Fault::ScaleUp => operator.scale_up().await,
             Fault::ScaleDown { node } => operator.scale_down(*node).await,
             _ => {}
         }
-        operator.actor.count(&window);
+        operator.actor.report_effect(&window);
     }
     operator.actor.set_operator_goal(None);
 }
 
 /// Begins and cancels joins before and after a loss of data, so that the lost log has assigned IDs.
-pub(super) async fn enroll_around(actor: Actor, loss: Window) {
-    let hosts = to_usize(actor.shape().nodes);
-    let operator = Operator { client: actor.open(Caller::Operator), actor, hosts };
+pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
+    let host_count = to_usize(actor.shape().nodes);
+    let operator = Operator { client: actor.open_client(Caller::Operator), actor, host_count };
     let Operator { actor, client, .. } = &operator;
-    actor.wait_until(loss.begins.saturating_sub(2000)).await;
+    actor.wait_until(data_loss.begins.saturating_sub(2000)).await;
     // A token must not take the ID of a host that has not joined yet.
-    if !client.members().await.is_ok_and(|members| members.members.len() == hosts) {
+    if !client.members().await.is_ok_and(|members| members.members.len() == host_count) {
         return;
     }
     while !actor.is_over() {
@@ -86,83 +86,83 @@ fn address_of(host: u64) -> PeerName {
 
 /// Returns the hosts of the members, each with its node.
 fn hosts_of(members: &Members) -> Vec<(u64, NodeId)> {
-    let located = members
+    let hosts = members
         .members
         .iter()
         .filter_map(|member| Some((Address::of(member.address.as_ref()?).node, member.node)));
-    located.collect()
+    hosts.collect()
 }
 
-fn text(error: impl Display) -> String {
+fn error_text(error: impl Display) -> String {
     error.to_string()
 }
 
 impl Operator {
     /// Repeats a step until it succeeds. `goal` and the last error tell the world what the operator is waiting for.
-    async fn repeat<T, F: Future<Output = Result<T, String>>>(&self, goal: &str, step: impl Fn() -> F) -> T {
+    async fn retry<T, F: Future<Output = Result<T, String>>>(&self, goal: &str, step: impl Fn() -> F) -> T {
         self.actor.set_operator_goal(Some(goal.to_owned()));
         loop {
             match step().await {
-                Ok(done) => return done,
+                Ok(output) => return output,
                 Err(obstacle) => self.actor.set_operator_goal(Some(format!("{goal}: {obstacle}"))),
             }
-            sleep(INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     fn command_host(&self, host: u64, command: HostCommand) {
-        self.actor.report(WorkloadEvent::Order(host, command));
+        self.actor.report(WorkloadEvent::HostCommanded(host, command));
     }
 
     fn report_violation(&self, description: String) {
-        self.actor.violate(Rule::Procedures, description);
+        self.actor.report_violation(Rule::Procedures, description);
     }
 
-    async fn is_ready(&self, host: u64) -> Result<(), String> {
-        let health = self.client.health(&address_of(host)).await.map_err(text)?;
+    async fn check_ready(&self, host: u64) -> Result<(), String> {
+        let health = self.client.health(&address_of(host)).await.map_err(error_text)?;
         health.ok_or("it has no health check")?.ready.map_err(|reason| format!("host {host}: {reason}"))
     }
 
     async fn wait_ready(&self, host: u64) {
-        self.repeat("one node is ready", || self.is_ready(host)).await;
+        self.retry("one node is ready", || self.check_ready(host)).await;
     }
 
     /// Operating, Readiness. Returns the hosts with their nodes.
     async fn wait_all_ready(&self) -> Vec<(u64, NodeId)> {
         let step = || async {
-            let hosts = hosts_of(&self.client.members().await.map_err(text)?);
-            if hosts.len() != self.hosts {
+            let hosts = hosts_of(&self.client.members().await.map_err(error_text)?);
+            if hosts.len() != self.host_count {
                 return Err(format!("the members are {hosts:?}"));
             }
             for (host, _) in &hosts {
-                self.is_ready(*host).await?;
+                self.check_ready(*host).await?;
             }
             Ok(hosts)
         };
-        self.repeat("all nodes are ready", step).await
+        self.retry("all nodes are ready", step).await
     }
 
     /// Stops the node of a host, and leaves it down for a while.
-    async fn restart_host(&self, host: u64) {
+    async fn stop_host_for_a_while(&self, host: u64) {
         self.actor.stop(host).await;
         let downtime_ms_max = if self.actor.one_in(3) { 3000 } else { 300 };
         sleep(self.actor.millis(10, downtime_ms_max)).await;
     }
 
     /// Operating, Restart a node.
-    async fn restart(&self) {
+    async fn rolling_restart(&self) {
         for (host, node) in self.wait_all_ready().await {
-            let client = self.actor.open_at(address_of(host));
+            let client = self.actor.open_client_at(address_of(host));
             // The client learns the other members only after it has sent a query.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
             let was_ready = self.wait_until_stoppable(node).await;
-            self.restart_host(host).await;
+            self.stop_host_for_a_while(host).await;
             if is_connected && !was_ready {
                 // The client asks for the members after its first answer, and the node may have lost power in between.
                 self.actor.report(WorkloadEvent::Exempt(Exemption::LostBeforeDiscovery));
-            } else if is_connected && self.hosts > 2 {
-                let step = || async { client.metadata().await.map_err(text) };
-                self.repeat("a client that was given only the stopped node has found another", step).await;
+            } else if is_connected && self.host_count > 2 {
+                let step = || async { client.metadata().await.map_err(error_text) };
+                self.retry("a client that was given only the stopped node has found another", step).await;
             }
             client.close();
             self.command_host(host, HostCommand::Start);
@@ -174,11 +174,11 @@ impl Operator {
     /// was ready.
     async fn wait_until_stoppable(&self, node: NodeId) -> bool {
         let step = || async {
-            let health = self.client.cluster_health().await.map_err(text)?;
+            let health = self.client.cluster_health().await.map_err(error_text)?;
             let target = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
-            let are_ready = health.members.iter().all(|member| member.not_ready.is_none());
+            let are_all_ready = health.members.iter().all(|member| member.not_ready.is_none());
             match &target.stop_obstacle {
-                Some(StopObstacle::Partitions { .. }) if are_ready => {
+                Some(StopObstacle::Partitions { .. }) if are_all_ready => {
                     self.actor.report(WorkloadEvent::Exempt(Exemption::NoSpareReplica));
                     Ok(true)
                 }
@@ -186,13 +186,13 @@ impl Operator {
                 None => Ok(target.not_ready.is_none()),
             }
         };
-        self.repeat("a node can be stopped", step).await
+        self.retry("a node can be stopped", step).await
     }
 
     /// Upgrading, Rolling upgrade.
-    async fn upgrade(&self) {
+    async fn rolling_upgrade(&self) {
         for (host, _) in self.wait_all_ready().await {
-            self.restart_host(host).await;
+            self.stop_host_for_a_while(host).await;
             self.command_host(host, HostCommand::Upgrade);
             self.command_host(host, HostCommand::Start);
             self.wait_ready(host).await;
@@ -201,36 +201,36 @@ impl Operator {
     }
 
     async fn raise_feature_level(&self) {
-        let raise = || async { self.client.raise_feature_level_to(FEATURE_LEVEL).await.map_err(text) };
-        self.repeat("the feature level is raised", raise).await;
+        let raise = || async { self.client.raise_feature_level_to(FEATURE_LEVEL).await.map_err(error_text) };
+        self.retry("the feature level is raised", raise).await;
     }
 
     async fn create_token(&self) -> JoinToken {
         self.raise_feature_level().await;
-        self.repeat("a token is created", || async {
-            self.client.create_token(1, TOKEN_LIFETIME).await.map_err(text)
+        self.retry("a token is created", || async {
+            self.client.create_token(1, TOKEN_LIFETIME).await.map_err(error_text)
         })
         .await
     }
 
     /// Runs `join` on a host while `token sign` runs next to the CA key.
     async fn enroll(&self, token: &JoinToken, host: u64, timeout: Duration) -> Result<Welcome, JoinError> {
-        let members = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
+        let peer_addresses = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
         // The token has quotes and a line break, as if it were pasted from a terminal.
-        let pasted = format!("'{token}'\n").parse().expect("a token survives its text");
-        let mut config = JoinConfig::new(pasted, members.collect(), address_of(host));
+        let pasted_token = format!("'{token}'\n").parse().expect("a token survives its text");
+        let mut config = JoinConfig::new(pasted_token, peer_addresses.collect(), address_of(host));
         config.timeout = timeout;
         let window = self.actor.linearization_window();
-        let signs = async {
+        let signing_loop = async {
             loop {
-                sleep(INTERVAL * 3).await;
+                sleep(RETRY_INTERVAL * 3).await;
                 self.actor.call_ignoring_result(self.client.sign_pending_joins(authority(0))).await;
             }
         };
         let welcome = tokio::select! {
             biased;
-            joined = self.actor.join(config) => joined?,
-            () = signs => unreachable!("it never ends"),
+            result = self.actor.join(config) => result?,
+            () = signing_loop => unreachable!("it never ends"),
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
         self.actor.claim(window, (token.id(), welcome.node), |(id, node), state| {
@@ -243,10 +243,10 @@ impl Operator {
     async fn join(&self, host: u64) {
         let step = || async {
             let token = self.create_token().await;
-            let welcome = self.enroll(&token, host, Duration::from_secs(60)).await.map_err(text)?;
+            let welcome = self.enroll(&token, host, Duration::from_secs(60)).await.map_err(error_text)?;
             Ok((token, welcome))
         };
-        let (token, welcome) = self.repeat("a node has joined", step).await;
+        let (token, welcome) = self.retry("a node has joined", step).await;
         self.command_host(host, HostCommand::Join(welcome.node, welcome.members));
         self.command_host(host, HostCommand::Start);
         self.try_invalid_token(token).await;
@@ -259,12 +259,14 @@ impl Operator {
             token = self.create_token().await;
             reason = "revoked";
             let id = token.id();
-            self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
-                .await;
+            self.retry("a token is revoked", || async {
+                self.client.revoke_token(&id).await.map_err(error_text)
+            })
+            .await;
         } else if self.actor.one_in(2)
-            && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
+            && let Ok(brief_token) = self.client.create_token(1, BRIEF_LIFETIME).await
         {
-            token = brief;
+            token = brief_token;
             reason = "expired";
             // Cluster time stalls without a leader, but a session ends only after its lifetime in cluster time.
             let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
@@ -285,19 +287,20 @@ impl Operator {
     /// Joining, Replace a lost disk. No disk is given up while faults may make the signals stale.
     async fn replace_volumes(&self, hosts: &[u64]) {
         // Waits until the faults have ended.
-        self.actor.before(Phase::Quorum, core::future::pending::<()>()).await;
+        self.actor.until_phase(Phase::Quorum, core::future::pending::<()>()).await;
         for host in hosts.iter().copied() {
             let members = self.wait_all_ready().await;
-            let Some((_, former)) = members.into_iter().find(|(host_of_member, _)| *host_of_member == host)
+            let Some((_, former_node)) =
+                members.into_iter().find(|(host_of_member, _)| *host_of_member == host)
             else {
                 continue;
             };
             self.raise_feature_level().await;
-            let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former).await;
+            let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former_node).await;
             self.wait_all_ready().await;
             self.command_host(host, HostCommand::Wipe(true));
             if self.actor.one_in(2) {
-                self.move_replica_to(former).await;
+                self.move_replica_to(former_node).await;
             }
             self.join(host).await;
             if self.actor.one_in(4) {
@@ -307,18 +310,18 @@ impl Operator {
                 self.join(host).await;
             }
             if has_last_copy {
-                self.delete_scratch_topic(former).await;
+                self.delete_scratch_topic(former_node).await;
             }
             self.wait_ready(host).await;
-            let is_removed = || async {
-                let members = self.client.members().await.map_err(text)?;
-                if members.removed.contains(&former) {
+            let check_removed = || async {
+                let members = self.client.members().await.map_err(error_text)?;
+                if members.removed.contains(&former_node) {
                     Ok(())
                 } else {
                     Err(format!("the members are {members:?}"))
                 }
             };
-            self.repeat("the former member is removed", is_removed).await;
+            self.retry("the former member is removed", check_removed).await;
         }
     }
 
@@ -327,41 +330,45 @@ impl Operator {
         if !self.actor.shape().has_partitions() {
             return false;
         }
-        let command = create_unreplicated(SCRATCH, vec![vec![node]]);
+        let command = create_unreplicated(SCRATCH_TOPIC, vec![vec![node]]);
         self.actor.call_ignoring_result(self.client.propose_metadata(command)).await;
         true
     }
 
     /// Waits until a replaced node has lost its vote and its other replicas. It must stay a member until its only copy is
     /// deleted.
-    async fn delete_scratch_topic(&self, former: NodeId) {
+    async fn delete_scratch_topic(&self, former_node: NodeId) {
         let step = || async {
-            let members = self.client.members().await.map_err(text)?;
-            if members.members.iter().any(|member| member.node == former && member.part != Part::Learner) {
+            let members = self.client.members().await.map_err(error_text)?;
+            if members.members.iter().any(|member| member.node == former_node && member.part != Part::Learner)
+            {
                 return Err(format!("the members are {members:?}"));
             }
-            let (_, metadata) = self.client.metadata().await.map_err(text)?;
-            let Some((topic, record)) = metadata.topic_named(SCRATCH) else { return Ok(()) };
+            let (_, metadata) = self.client.metadata().await.map_err(error_text)?;
+            let Some((topic, record)) = metadata.topic_named(SCRATCH_TOPIC) else { return Ok(()) };
             // The controller may have moved the copy before the disk was lost.
             let has_only_copy =
-                matches!(&record.partitions[..], [partition] if partition.replicas == [former]);
-            if members.removed.contains(&former) && has_only_copy {
-                self.report_violation(format!("node {former} was removed with the only copy of a partition"));
+                matches!(&record.partitions[..], [partition] if partition.replicas == [former_node]);
+            if members.removed.contains(&former_node) && has_only_copy {
+                self.report_violation(format!(
+                    "node {former_node} was removed with the only copy of a partition"
+                ));
             }
-            if let Some(other) = metadata.partitions_of(former).find(|id| id.topic != topic) {
-                return Err(format!("node {former} still has a replica of {other}"));
+            if let Some(other_partition) = metadata.partitions_of(former_node).find(|id| id.topic != topic) {
+                return Err(format!("node {former_node} still has a replica of {other_partition}"));
             }
-            self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(text)?;
+            self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(error_text)?;
             Err("it was still there".to_owned())
         };
-        self.repeat("the topic of the former member is deleted", step).await;
+        self.retry("the topic of the former member is deleted", step).await;
     }
 
     /// Starts to move a replica to a node, as a colleague may who does not know that it is gone.
     async fn move_replica_to(&self, node: NodeId) {
         let Ok((_, metadata)) = self.client.metadata().await else { return };
-        let others = metadata.all_partitions().filter(|(_, record)| !record.replicas.contains(&node));
-        let Some((partition, record)) = self.actor.pick(others) else { return };
+        let other_partitions =
+            metadata.all_partitions().filter(|(_, record)| !record.replicas.contains(&node));
+        let Some((partition, record)) = self.actor.pick(other_partitions) else { return };
         let target = record.replicas.iter().copied().skip(1).chain([node]).collect();
         self.actor
             .call_ignoring_result(self.client.propose_metadata(Command::StartReassignment {
@@ -378,29 +385,29 @@ impl Operator {
         let Ok(Welcome { node, .. }) = self.enroll(&token, host, Duration::from_secs(60)).await else {
             return;
         };
-        let is_listed = || async {
-            let pending = self.client.pending_joins().await.map_err(text)?;
-            if pending.iter().any(|join| join.node == node) {
+        let check_listed = || async {
+            let pending_joins = self.client.pending_joins().await.map_err(error_text)?;
+            if pending_joins.iter().any(|join| join.node == node) {
                 Ok(())
             } else {
-                Err(format!("{pending:?} are pending"))
+                Err(format!("{pending_joins:?} are pending"))
             }
         };
-        self.repeat("the join is listed", is_listed).await;
-        let cancel = || async { self.client.cancel_join(node).await.map_err(text) };
-        let members = self.repeat("the join is cancelled", cancel).await;
+        self.retry("the join is listed", check_listed).await;
+        let cancel = || async { self.client.cancel_join(node).await.map_err(error_text) };
+        let members = self.retry("the join is cancelled", cancel).await;
         if !members.removed.contains(&node) {
             self.report_violation(format!(
                 "node {node} can still become a member after its join was cancelled"
             ));
         }
-        let is_unlisted = || async {
-            match is_listed().await {
+        let check_unlisted = || async {
+            match check_listed().await {
                 Ok(()) => Err("it is".to_owned()),
                 Err(_) => Ok(()),
             }
         };
-        self.repeat("the join is not listed", is_unlisted).await;
+        self.retry("the join is not listed", check_unlisted).await;
     }
 
     /// Operating, Add a node.
@@ -411,20 +418,20 @@ impl Operator {
             self.join_and_cancel(host).await;
         }
         self.join(host).await;
-        self.hosts += 1;
+        self.host_count += 1;
         self.wait_ready(host).await;
         if !self.actor.shape().has_partitions() {
             return;
         }
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
-        self.repeat("a plan has started", || async { manager.start_plan().await.map_err(text) }).await;
-        let has_ended = || async {
+        self.retry("a plan has started", || async { manager.start_plan().await.map_err(error_text) }).await;
+        let check_ended = || async {
             match manager.progress() {
                 Some(progress) => Err(format!("{progress:?}")),
                 None => Ok(()),
             }
         };
-        self.repeat("the plan has ended", has_ended).await;
+        self.retry("the plan has ended", check_ended).await;
     }
 
     /// Operating, Remove a node.
@@ -437,11 +444,11 @@ impl Operator {
             self.drain(node).await;
         }
         // The node can leave by itself, with its own certificate.
-        let own_client = self.actor.open(Caller::Node(node));
+        let own_client = self.actor.open_client(Caller::Node(node));
         let remover = if self.actor.one_in(2) { &own_client } else { &self.client };
-        let remove = || async { remover.change_members(vec![Step::Remove(node)]).await.map_err(text) };
-        let members = self.repeat("the node is removed", remove).await;
-        self.hosts -= 1;
+        let remove = || async { remover.change_members(vec![Step::Remove(node)]).await.map_err(error_text) };
+        let members = self.retry("the node is removed", remove).await;
+        self.host_count -= 1;
         self.wait_all_ready().await;
         let Some((leader_host, _)) =
             hosts_of(&members).into_iter().find(|(_, member)| Some(*member) == members.leader)
@@ -459,7 +466,7 @@ impl Operator {
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
         let step = || async {
             // As many nodes as replicas must remain, so no other node may drain.
-            let mismarked = manager.with_metadata(|metadata| {
+            let mismarked_node = manager.with_metadata(|metadata| {
                 metadata
                     .nodes()
                     .find(|(other, record)| {
@@ -468,8 +475,8 @@ impl Operator {
                     })
                     .map(|(other, _)| other)
             });
-            if let Some(other) = mismarked {
-                manager.set_draining(other, other == node).await.map_err(text)?;
+            if let Some(other) = mismarked_node {
+                manager.set_draining(other, other == node).await.map_err(error_text)?;
                 return Err(format!("node {other} was not marked"));
             }
             match manager.with_metadata(|metadata| metadata.partitions_of(node).next()) {
@@ -477,6 +484,6 @@ impl Operator {
                 None => Ok(()),
             }
         };
-        self.repeat("the node is drained", step).await;
+        self.retry("the node is drained", step).await;
     }
 }

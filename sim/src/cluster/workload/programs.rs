@@ -31,67 +31,69 @@ impl Programs {
     ) -> Programs {
         let shape = &scenario.shape;
         let seed = scenario.root().child("programs", 0);
-        let actor = || world.actor(environment, seed);
-        let restricts = shape.restricts && tenants::are_served(app);
+        let new_actor = || world.actor(environment, seed);
+        let is_restricted = shape.restricts && tenants::is_supported_by(app);
         let mut programs: Vec<BoxFuture<()>> =
-            if restricts { access_programs(scenario, actor) } else { Vec::new() };
-        let restricted = || actor().with_client(restricts.then(tenants::programs));
+            if is_restricted { access_programs(scenario, new_actor) } else { Vec::new() };
+        let new_restricted_actor =
+            || new_actor().with_identity(is_restricted.then(tenants::program_identity));
         if shape.has_partitions() {
-            programs.extend(topic_programs(shape, restricted));
+            programs.extend(topic_programs(shape, new_restricted_actor));
         }
         if app.coordinates() {
             let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
             programs.extend(
-                (0..shape.coordinators).map(|number| plan.program(restricted(), number, app.is_built_in())),
+                (0..shape.coordinators)
+                    .map(|number| plan.program(new_restricted_actor(), number, app.is_built_in())),
             );
             let plan = group::Plan::draw(&mut seed.stream("group", 0));
-            programs.extend((0..shape.group_members).map(|_| plan.clone().program(restricted())));
+            programs.extend((0..shape.group_members).map(|_| plan.clone().program(new_restricted_actor())));
         }
         let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
-        let planned: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();
-        if !planned.is_empty() {
-            programs.push(Box::pin(procedures::follow(actor(), planned)));
+        let procedure_windows: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();
+        if !procedure_windows.is_empty() {
+            programs.push(Box::pin(procedures::run_procedures(new_actor(), procedure_windows)));
         }
         // Successors have IDs that an operator has chosen, which does not go together with tokens.
         let uses_tokens = shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
         for window in scenario.faults.iter().cloned() {
             if window.fault.kind().is_request() {
-                programs.push(Box::pin(operator::request(actor(), window)));
+                programs.push(Box::pin(operator::request_operation(new_actor(), window)));
             } else if window.fault == Fault::UnreadableState && app.coordinates() {
-                programs.push(Box::pin(coordination::garble_state(actor(), window)));
+                programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
             } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
-                programs.push(Box::pin(coordination::probe_results(actor(), window)));
+                programs.push(Box::pin(coordination::probe_results(new_actor(), window)));
             } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
-                programs.push(Box::pin(procedures::enroll_around(actor(), window)));
+                programs.push(Box::pin(procedures::enroll_around_data_loss(new_actor(), window)));
             } else if window.fault == Fault::Poison && app.coordinates() {
-                programs.push(Box::pin(coordination::send_poison(actor(), window)));
+                programs.push(Box::pin(coordination::send_poison(new_actor(), window)));
             }
         }
         if shape.is_monitored {
-            programs.push(Box::pin(monitor::poll_health(actor())));
+            programs.push(Box::pin(monitor::poll_health(new_actor())));
         }
         if shape.trial.is_some() && app.coordinates() {
-            programs.push(Box::pin(monitor::keep_lease(restricted())));
+            programs.push(Box::pin(monitor::keep_lease(new_restricted_actor())));
         }
         if shape.has_long_session {
-            programs.push(Box::pin(monitor::open_long_session(actor())));
+            programs.push(Box::pin(monitor::open_long_session(new_actor())));
         }
-        programs.extend(database_programs(app, shape, actor));
+        programs.extend(database_programs(app, shape, new_actor));
         let is_built_in = app.is_built_in();
-        let explorers = if shape.blunders { shape.explorers + 1 } else { shape.explorers };
-        for _ in 0..explorers {
-            programs.push(generator::program(actor(), Role::Explorer { is_built_in }));
+        let explorer_count = if shape.blunders { shape.explorers + 1 } else { shape.explorers };
+        for _ in 0..explorer_count {
+            programs.push(generator::program(new_actor(), Role::Explorer { is_built_in }));
         }
         if shape.adds_by_hand {
-            programs.push(Box::pin(operator::add_joiner(actor())));
+            programs.push(Box::pin(operator::add_joiner(new_actor())));
         }
         if backups::is_planned(scenario) {
-            programs.push(Box::pin(backups::take(actor())));
+            programs.push(Box::pin(backups::take_backups(new_actor())));
         } else if shape.backs_up && scenario.world == WorldKind::Pure {
-            actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
+            new_actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
         if shape.has_embedder && scenario.world == WorldKind::Pure && app.coordinates() {
-            programs.push(Box::pin(embedder::redeploy(actor())));
+            programs.push(Box::pin(embedder::redeploy(new_actor())));
         }
         Programs(programs)
     }
@@ -107,30 +109,33 @@ impl Programs {
 }
 
 /// Returns the programs that change the access policy, and those that probe it.
-fn access_programs(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let mut programs = tenants::all(&actor);
-    programs.push(Box::pin(suspensions::change_policies(actor())));
+fn access_programs(scenario: &Scenario, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let mut programs = tenants::all_programs(&new_actor);
+    programs.push(Box::pin(suspensions::change_policies(new_actor())));
     if scenario.world == WorldKind::Turmoil {
-        programs.push(Box::pin(suspensions::report_lapse(actor())));
+        programs.push(Box::pin(suspensions::report_lapse(new_actor())));
     }
     if scenario.shape.suspends_access && scenario.shape.trial.is_some() {
-        programs.push(Box::pin(evictions::evict(actor())));
+        programs.push(Box::pin(evictions::evict(new_actor())));
     }
     programs
 }
 
 /// Returns the administrators, and one process with the producers and two consumers.
 fn topic_programs(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let mut programs: Vec<_> =
-        (0..generator::ADMINISTRATORS).map(|_| generator::program(actor(), Role::Administrator)).collect();
-    let main = actor();
+    let mut programs: Vec<_> = (0..generator::ADMINISTRATOR_COUNT)
+        .map(|_| generator::program(actor(), Role::Administrator))
+        .collect();
+    let process_actor = actor();
     let producers = records::Workload::new(&actor);
     let consumers = [actor(), actor()];
-    if shape.has_scheduled_upgrade() && main.one_in(2) {
+    if shape.has_scheduled_upgrade() && process_actor.one_in(2) {
         programs.push(Box::pin(operator::raise_level(actor())));
     }
     programs.push(Box::pin(async move {
-        let Some(manager) = records::open_manager(&main, &main.open(Caller::Client), Phase::Over).await
+        let Some(manager) =
+            records::open_manager(&process_actor, &process_actor.open_client(Caller::Client), Phase::Over)
+                .await
         else {
             return;
         };
@@ -144,17 +149,21 @@ fn topic_programs(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>
 }
 
 /// Returns the clients that fill the disks of the databases, or send bursts to them.
-fn database_programs(app: &impl Application, shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+fn database_programs(
+    app: &impl Application,
+    shape: &Shape,
+    new_actor: impl Fn() -> Actor,
+) -> Vec<BoxFuture<()>> {
     let mut programs: Vec<BoxFuture<()>> = Vec::new();
     if app.has_hoarders() {
         let hides_growth = shape.on_disk.is_some_and(|limits| limits.hides_growth);
-        for _ in 0..hoarder::COUNT {
-            programs.push(Box::pin(hoarder::fill_disks(actor(), hides_growth)));
+        for _ in 0..hoarder::HOARDER_COUNT {
+            programs.push(Box::pin(hoarder::fill_disks(new_actor(), hides_growth)));
         }
     }
-    if let Some(at) = app.burst_at() {
-        for _ in 0..hoarder::COUNT {
-            programs.push(Box::pin(hoarder::send_burst(actor(), at)));
+    if let Some(burst_at_ms) = app.burst_at() {
+        for _ in 0..hoarder::HOARDER_COUNT {
+            programs.push(Box::pin(hoarder::send_burst(new_actor(), burst_at_ms)));
         }
     }
     programs

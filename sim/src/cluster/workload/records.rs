@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::actor::{Actor, Phase};
-use crate::cluster::app::formats::{FORMAT, ordered_value};
+use crate::cluster::app::formats::{OPAQUE_FORMAT, ordered_value};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
@@ -68,8 +68,8 @@ impl Workload {
 }
 
 /// Prepares a manager for the batches of these producers.
-pub(super) fn share(manager: PartitionManager) -> Arc<PartitionManager> {
-    manager.register_format(FORMAT, |batch| records::decode(&batch.bytes, batch.count));
+pub(super) fn into_shared_manager(manager: PartitionManager) -> Arc<PartitionManager> {
+    manager.register_format(OPAQUE_FORMAT, |batch| records::decode(&batch.bytes, batch.count));
     Arc::new(manager)
 }
 
@@ -79,25 +79,26 @@ pub(super) async fn open_manager(
     client: &Client,
     until: Phase,
 ) -> Option<Arc<PartitionManager>> {
-    let opened = async {
+    let open_loop = async {
         loop {
             match actor.call(PartitionManager::open(client.clone(), PartitionSettings::default())).await {
-                Ok(manager) => return share(manager),
+                Ok(manager) => return into_shared_manager(manager),
                 Err(_) => tokio::time::sleep(actor.millis(50, 200)).await,
             }
         }
     };
-    actor.before(until, opened).await
+    actor.until_phase(until, open_loop).await
 }
 
 /// Draws a partition, and returns the name of its topic and its number.
-pub(super) fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
+pub(super) fn random_partition(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
     manager.with_metadata(|metadata| {
         let (_, topic) = actor.pick(metadata.topics())?;
-        let count = u64::try_from(topic.partitions.len()).ok()?.max(1);
+        let partition_count = u64::try_from(topic.partitions.len()).ok()?.max(1);
         // The last partition may be new, and get records before its readers know it.
-        let number = if actor.one_in(4) { count - 1 } else { actor.below(count) };
-        Some((topic.spec.name.clone(), u32::try_from(number).ok()?))
+        let partition_number =
+            if actor.one_in(4) { partition_count - 1 } else { actor.below(partition_count) };
+        Some((topic.spec.name.clone(), u32::try_from(partition_number).ok()?))
     })
 }
 
@@ -107,49 +108,49 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
     let settings = ProducerSettings { acks, timeout, patience: linger, batch_bytes, batch_records: 3 };
     let mut producers = SortedMap::new();
-    let mut sent = 0;
-    let mut pending = JoinSet::new();
-    let order = LastCommitted::default();
+    let mut sequence = 0;
+    let mut pending_sends = JoinSet::new();
+    let last_committed = LastCommitted::default();
     while !actor.is_over() {
-        if let Some((topic, partition)) = choose(&actor, &manager) {
-            let open = || Arc::new(Producer::new(Arc::clone(&manager), &topic, settings));
-            let producer = producers.entry(topic.clone()).or_insert_with(open);
-            let is_spread = actor.one_in(4);
+        if let Some((topic, partition)) = random_partition(&actor, &manager) {
+            let new_producer = || Arc::new(Producer::new(Arc::clone(&manager), &topic, settings));
+            let producer = producers.entry(topic.clone()).or_insert_with(new_producer);
+            let lets_producer_route = actor.one_in(4);
             for _ in 0..=actor.below(4) {
-                sent += 1;
-                let mut value = ordered_value(actor.number, sent);
-                let padding = actor.below(actor.shape().record_bytes_max + 1);
-                value.resize(value.len() + to_usize(padding), b'-');
+                sequence += 1;
+                let mut value = ordered_value(actor.program_id, sequence);
+                let padding_bytes = actor.below(actor.shape().record_bytes_max + 1);
+                value.resize(value.len() + to_usize(padding_bytes), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let record = Record { key, value: value.into() };
-                let partition = if is_spread { None } else { Some(partition) };
+                let partition = if lets_producer_route { None } else { Some(partition) };
                 let sending =
                     send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition, record);
-                pending.spawn(order.clone().check(actor.clone(), sent, sending));
+                pending_sends.spawn(last_committed.clone().check(actor.clone(), sequence, sending));
             }
         }
         // A partition without a leader does not stop the records of the others at once.
-        while pending.len() > PENDING_RECORDS_MAX {
-            if let Some(result) = pending.join_next().await {
+        while pending_sends.len() > PENDING_RECORDS_MAX {
+            if let Some(result) = pending_sends.join_next().await {
                 result.expect("sending does not panic");
             }
         }
         actor.pause(1, 240).await;
         actor.rest(Traffic::Records).await;
     }
-    pending.join_all().await;
+    pending_sends.join_all().await;
 }
 
 /// Writes to one partition so often that its commits never pause for the round trip to a distant node.
 async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
     let producer = Arc::new(Producer::new(Arc::clone(&manager), FIRST_TOPIC, ProducerSettings::default()));
-    let mut sent = 0;
-    let mut pending = JoinSet::new();
+    let mut sequence = 0;
+    let mut pending_sends = JoinSet::new();
     while !actor.is_over() {
         if manager.with_metadata(|metadata| metadata.topic_named(FIRST_TOPIC).is_some()) {
-            sent += 1;
-            let record = Record { key: None, value: ordered_value(actor.number, sent).into() };
-            pending.spawn(send(
+            sequence += 1;
+            let record = Record { key: None, value: ordered_value(actor.program_id, sequence).into() };
+            pending_sends.spawn(send(
                 actor.clone(),
                 Arc::clone(&producer),
                 FIRST_TOPIC.to_owned(),
@@ -160,7 +161,7 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
         }
         tokio::time::sleep(actor.millis(20, 40)).await;
     }
-    pending.join_all().await;
+    pending_sends.join_all().await;
 }
 
 /// A producer's last committed record in each partition.
@@ -207,7 +208,7 @@ pub(super) async fn send(
         match partition {
             Some(partition) if actor.one_in(8) => {
                 let written = producer
-                    .send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record])))
+                    .send_batch(partition, OpaqueBatch::new(OPAQUE_FORMAT, 1, records::encode(&[record])))
                     .await;
                 if written.is_ok() {
                     actor.hit(Mark::OpaqueWritten);
@@ -218,25 +219,25 @@ pub(super) async fn send(
             None => producer.send(record).await,
         }
     };
-    let began = actor.moment().now;
-    let started = Instant::now();
+    let began_ns = actor.moment().now_ns;
+    let started_at = Instant::now();
     // The outer error goes to the checkers as usual. The inner one is reported below, with another requirement.
     let call = async {
         match sending.await {
             // The single attempt has failed, which only a change of the leader excuses.
             Err(error @ ProduceFailure::Unknown(_))
-                if acks != Acks::All && started.elapsed() < actor.timeout() =>
+                if acks != Acks::All && started_at.elapsed() < actor.timeout() =>
             {
                 Ok(Err(error))
             }
-            sent => sent.map(Ok),
+            result => result.map(Ok),
         }
     };
     match actor.call_with(Needs::Commit(topic.clone()), call).await {
         Ok(Err(error)) => {
             let needs = Needs::SteadyLeaders(topic);
             let failure = Some(format!("a record has failed: {error}"));
-            actor.report_call(began, needs, failure);
+            actor.report_call(began_ns, needs, failure);
         }
         Ok(Ok(written)) => match written.offset {
             Some(offset) if acks == Acks::All => {
@@ -253,12 +254,12 @@ pub(super) async fn send(
 
 /// Checks that records are consecutive. Reports the first, a random one and the last.
 pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[Consumed]) {
-    if let Some([before, after]) =
-        records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
+    if let Some([previous, next]) =
+        records.array_windows().find(|[previous, next]| previous.offset.next() != next.offset)
     {
         let description =
-            format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
-        actor.violate(Rule::Records, description);
+            format!("a consumer of {partition} got offset {} after {}", next.offset, previous.offset);
+        actor.report_violation(Rule::Records, description);
     }
     let samples = [records.first(), actor.pick(records), records.last()];
     for Consumed { offset, record, .. } in samples.into_iter().flatten() {

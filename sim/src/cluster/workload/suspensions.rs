@@ -10,47 +10,47 @@ use rivven_cluster::session::{Release, SessionSelector};
 use tokio::time::sleep;
 
 use super::actor::{Actor, Phase, WorkloadEvent};
-use super::tenants::programs;
+use super::tenants::program_identity;
 use crate::cluster::app::names::grants_of_programs;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 
 /// Restricts the programs as soon as the cluster can. If the run has suspensions, it stays until the cluster has settled.
 pub(super) async fn change_policies(actor: Actor) {
-    let operator = actor.open(Caller::Operator);
-    actor.before(Phase::Over, restore(&actor, &operator)).await;
+    let operator = actor.open_client(Caller::Operator);
+    actor.until_phase(Phase::Over, restore_access(&actor, &operator)).await;
     let last_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
-    let mut suspends = false;
+    let mut is_suspended = false;
     let suspensions = async {
         while actor.shape().suspends_access {
             sleep(actor.millis(300, 1000)).await;
             actor.rest(Traffic::Log).await;
-            suspends = actor.phase() <= last_phase && actor.one_in(6);
-            if suspends {
+            is_suspended = actor.phase() <= last_phase && actor.one_in(6);
+            if is_suspended {
                 actor.report(WorkloadEvent::SuspensionBegins);
-                if actor.call(suspend(&actor, &operator)).await.is_ok() {
+                if actor.call(suspend_access(&actor, &operator)).await.is_ok() {
                     actor.hit(Mark::AccessSuspended);
                 }
                 sleep(actor.millis(1, 2500)).await;
             }
             // A restore, or a late copy of a request, can bring an earlier suspension back.
-            restore(&actor, &operator).await;
-            if suspends {
-                suspends = false;
+            restore_access(&actor, &operator).await;
+            if is_suspended {
+                is_suspended = false;
                 actor.report(WorkloadEvent::SuspensionEnds);
             }
         }
     };
-    actor.before(Phase::Settled, suspensions).await;
+    actor.until_phase(Phase::Settled, suspensions).await;
     // The cluster can settle in the middle of a suspension.
-    if suspends {
-        restore(&actor, &operator).await;
+    if is_suspended {
+        restore_access(&actor, &operator).await;
     }
 }
 
 /// Takes access away from the programs: revokes their name, ends their sessions, or narrows their grants.
-async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
-    let name = programs().principal;
+async fn suspend_access(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
+    let name = program_identity().principal;
     let mut grants = grants_of_programs();
     let resource = actor.pick([Resource::Key, Resource::Lock, Resource::Topic, Resource::Group]);
     match actor.below(6) {
@@ -68,19 +68,19 @@ async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
 }
 
 /// Gives the programs the grants that they need, and sometimes one that they do not.
-async fn restore(actor: &Actor, operator: &Client) {
-    let name = programs().principal;
-    let needed = grants_of_programs();
+async fn restore_access(actor: &Actor, operator: &Client) {
+    let name = program_identity().principal;
+    let needed_grants = grants_of_programs();
     let attempt = || async {
         let policy = operator.policy().await?;
         if policy.revocations().any(|revocation| *revocation == Revocation::Name(name)) {
             operator.reinstate(Revocation::Name(name)).await?;
         }
-        if policy.grants_of(&name) != Some(&needed) {
-            operator.restrict(name, needed.clone()).await?;
+        if policy.grants_of(&name) != Some(&needed_grants) {
+            operator.restrict(name, needed_grants.clone()).await?;
         } else if actor.phase() <= Phase::Healed && actor.one_in(2) {
-            let spare = Grant::new(Access::Read, Resource::Custom, "spare");
-            operator.restrict(name, [&needed[..], &[spare]].concat()).await?;
+            let spare_grant = Grant::new(Access::Read, Resource::Custom, "spare");
+            operator.restrict(name, [&needed_grants[..], &[spare_grant]].concat()).await?;
         }
         Ok::<(), AccessError>(())
     };
@@ -97,8 +97,8 @@ async fn restore(actor: &Actor, operator: &Client) {
 /// Tells the checkers of the time in which the certificates of the programs are not renewed.
 pub(super) async fn report_lapse(actor: Actor) {
     let Some(lapse) = actor.shape().certificate_lapse() else { return };
-    actor.before(Phase::Settled, actor.wait_until(lapse.start * 1000)).await;
+    actor.until_phase(Phase::Settled, actor.wait_until(lapse.start * 1000)).await;
     actor.report(WorkloadEvent::SuspensionBegins);
-    actor.before(Phase::Settled, actor.wait_until(lapse.end * 1000)).await;
+    actor.until_phase(Phase::Settled, actor.wait_until(lapse.end * 1000)).await;
     actor.report(WorkloadEvent::SuspensionEnds);
 }

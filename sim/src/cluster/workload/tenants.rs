@@ -27,37 +27,41 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
 
 /// Returns the holder of a certificate for a name. `certificate` tells apart several with the same name.
-pub(super) fn holder(name: &str, certificate: u64) -> Holder {
+pub(super) fn certificate_holder(name: &str, certificate: u64) -> Holder {
     Holder { principal: name.parse().expect("a valid name"), certificate }
 }
 
 /// Returns the holder of the other programs' client certificate.
-pub(super) fn programs() -> Holder {
-    holder(&format!("{PROGRAMS}.client"), 0)
+pub(super) fn program_identity() -> Holder {
+    certificate_holder(&format!("{PROGRAMS}.client"), 0)
 }
 
 /// Returns the tenants. Two of them share a name.
 fn tenants() -> [Holder; 3] {
-    [holder("shop.client", 0), holder("shop.client", 1), holder("guest.client", 0)]
+    [
+        certificate_holder("shop.client", 0),
+        certificate_holder("shop.client", 1),
+        certificate_holder("guest.client", 0),
+    ]
 }
 
 /// Returns whether the application passes the checks of restricted clients on to the key-value store.
-pub(super) fn are_served(app: &impl Application) -> bool {
-    let caller = programs().principal;
+pub(super) fn is_supported_by(app: &impl Application) -> bool {
+    let caller = program_identity().principal;
     let grants = Grant::all(Access::Read, "");
     app.coordinates() && app.machine().authorizer().query(&Permissions::new(&caller, &grants), b"key").is_ok()
 }
 
 /// Returns the programs of the operator, of the tenants, and of the removed nodes.
-pub(super) fn all(actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+pub(super) fn all_programs(actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
     let tenant = |index| -> BoxFuture<()> { Box::pin(Tenant::new(actor(), index).run()) };
-    let others: [BoxFuture<()>; 2] =
+    let other_programs: [BoxFuture<()>; 2] =
         [Box::pin(change_policies(actor())), Box::pin(act_as_removed_nodes(actor()))];
-    (0..tenants().len()).map(tenant).chain(others).collect()
+    (0..tenants().len()).map(tenant).chain(other_programs).collect()
 }
 
 async fn change_policies(actor: Actor) {
-    let operator = actor.open(Caller::Operator);
+    let operator = actor.open_client(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
         let revocation = match credentials(tenant, 0).sender().certificate {
@@ -74,7 +78,7 @@ async fn change_policies(actor: Actor) {
                 _ => operator.restrict(tenant.principal, random_grants(&actor)).await,
             }
         };
-        if let Some(Ok(())) = actor.before(Phase::Over, change).await {
+        if let Some(Ok(())) = actor.until_phase(Phase::Over, change).await {
             actor.hit(Mark::PolicyChanged);
         }
         actor.pause(10, 400).await;
@@ -89,9 +93,9 @@ fn random_grants(actor: &Actor) -> Vec<Grant> {
             if resource == Resource::Topic { &["", "", "none"][..] } else { &["", "t/a/", "t/a/0", "t/b/"] };
         for _ in 0..actor.below(3) {
             let access = if actor.one_in(2) { Access::Read } else { Access::Write };
-            let is_exact = actor.has_level(ACCESS_CHANGES) && actor.one_in(4);
-            let grant = if is_exact { Grant::exact } else { Grant::new };
-            grants.extend(actor.pick(prefixes).map(|&prefix| grant(access, resource, prefix)));
+            let is_exact = actor.has_feature_level(ACCESS_CHANGES) && actor.one_in(4);
+            let new_grant = if is_exact { Grant::exact } else { Grant::new };
+            grants.extend(actor.pick(prefixes).map(|&prefix| new_grant(access, resource, prefix)));
         }
     }
     grants
@@ -99,23 +103,23 @@ fn random_grants(actor: &Actor) -> Vec<Grant> {
 
 /// Sends requests with the certificates of removed nodes.
 async fn act_as_removed_nodes(actor: Actor) {
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     while actor.phase() < Phase::Healed {
         actor.pause(500, 2000).await;
-        let Some(Ok(members)) = actor.before(Phase::Over, client.members_of_any_node()).await else {
+        let Some(Ok(members)) = actor.until_phase(Phase::Over, client.members_of_any_node()).await else {
             continue;
         };
         let address = actor.pick(members.members.iter().filter_map(|member| member.address.clone()));
-        let Some(removed) = actor.pick(members.removed.iter().copied()) else { continue };
+        let Some(removed_node) = actor.pick(members.removed.iter().copied()) else { continue };
         let Some(address) = address else { continue };
         let requests = [
             Request::Query { query: KEYS[0].key.into() },
             Request::Entries { from: LogIndex::new(2), limit: 1 },
         ];
-        let removed_client = actor.open(Caller::Node(removed));
+        let removed_client = actor.open_client(Caller::Node(removed_node));
         let request = actor.pick(requests).expect("there are two");
         if let Some(Ok(Reply::Rejected(Rejection::Denied(_)))) =
-            actor.before(Phase::Over, removed_client.request(&address, request)).await
+            actor.until_phase(Phase::Over, removed_client.request(&address, request)).await
         {
             actor.hit(Mark::RemovedNodeDenied);
         }
@@ -127,37 +131,38 @@ struct Tenant {
     actor: Actor,
     client: Client,
     /// The client of a tenant with another name.
-    rival: Client,
+    rival_client: Client,
     /// A client without restrictions, which finds the nodes and the partitions.
     admin_client: Client,
     /// ID of the last session that it has opened.
     session: Option<LogIndex>,
     /// Sequence number of its last command in a session.
-    number: u64,
+    sequence: u64,
 }
 
 impl Tenant {
     fn new(actor: Actor, index: usize) -> Tenant {
         let holder = tenants()[index];
-        let admin_client = actor.open(Caller::Client);
-        let rival = tenants()
+        let admin_client = actor.open_client(Caller::Client);
+        let rival_client = tenants()
             .into_iter()
             .find(|other| other.principal != holder.principal)
             .expect("there are two names");
         Tenant {
-            client: actor.open_as(holder),
-            rival: actor.open_as(rival),
+            client: actor.open_client_as(holder),
+            rival_client: actor.open_client_as(rival_client),
             admin_client,
             actor,
             session: None,
-            number: 0,
+            sequence: 0,
         }
     }
 
     async fn run(mut self) {
         let actor = self.actor.clone();
         while actor.phase() < Phase::Healed {
-            let Some(Ok(members)) = actor.before(Phase::Over, self.admin_client.members_of_any_node()).await
+            let Some(Ok(members)) =
+                actor.until_phase(Phase::Over, self.admin_client.members_of_any_node()).await
             else {
                 actor.pause(50, 200).await;
                 continue;
@@ -167,7 +172,7 @@ impl Tenant {
             for _ in 0..8 {
                 let Some(address) = actor.pick(&addresses) else { break };
                 if let Some(Some(Reply::Rejected(Rejection::Denied(_)))) =
-                    actor.before(Phase::Over, self.attempt(address)).await
+                    actor.until_phase(Phase::Over, self.send_random_request(address)).await
                 {
                     actor.hit(Mark::PermissionDenied);
                 }
@@ -178,20 +183,22 @@ impl Tenant {
     }
 
     /// Sends one request to one node.
-    async fn attempt(&mut self, address: &PeerName) -> Option<Reply> {
+    async fn send_random_request(&mut self, address: &PeerName) -> Option<Reply> {
         let request = match (self.actor.below(12), self.session) {
             // The requests that need a session open one first.
             (0, _) | (1..5, None) => return self.open_session(address).await,
             (1..4, Some(session)) => {
-                self.number += 1;
-                let ticket = Ticket { session, number: self.number, oldest: self.number };
-                Request::Propose(Proposal::Once { ticket, command: self.command() })
+                self.sequence += 1;
+                let ticket = Ticket { session, number: self.sequence, oldest: self.sequence };
+                Request::Propose(Proposal::Once { ticket, command: self.random_command() })
             }
             // A client with another name must not use the session.
-            (4, Some(session)) => return self.rival.request(address, renewal(session)).await.ok(),
-            (5, _) => Request::Propose(Proposal::Command(self.command())),
-            (6 | 7, _) => Request::Query { query: self.query() },
-            (8, _) => Request::QueryStale { query: self.query() },
+            (4, Some(session)) => {
+                return self.rival_client.request(address, renewal_request(session)).await.ok();
+            }
+            (5, _) => Request::Propose(Proposal::Command(self.random_command())),
+            (6 | 7, _) => Request::Query { query: self.random_query() },
+            (8, _) => Request::QueryStale { query: self.random_query() },
             (9, _) => Request::Status,
             _ => return self.use_topic().await,
         };
@@ -200,22 +207,23 @@ impl Tenant {
 
     /// Opens a session, whose ID the rival guesses before it is applied.
     async fn open_session(&mut self, address: &PeerName) -> Option<Reply> {
-        let open = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
-        let guess = self.actor.has_access_control().then(|| renewal(self.actor.moment().last.next()));
-        let (opened, _) = tokio::join!(biased; self.client.request(address, open), async {
-            self.rival.request(address, guess?).await.ok()
+        let open_request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
+        let guessed_renewal =
+            self.actor.has_access_control().then(|| renewal_request(self.actor.moment().last_index.next()));
+        let (reply, _) = tokio::join!(biased; self.client.request(address, open_request), async {
+            self.rival_client.request(address, guessed_renewal?).await.ok()
         });
-        if let Ok(Reply::Opened { session }) = opened {
+        if let Ok(Reply::Opened { session }) = reply {
             self.session = Some(session);
         }
-        opened.ok()
+        reply.ok()
     }
 
-    fn key(&self) -> Bytes {
+    fn random_key(&self) -> Bytes {
         self.actor.pick(KEYS).expect("there are keys").key.into()
     }
 
-    fn range(&self) -> Range {
+    fn random_range(&self) -> Range {
         match self.actor.below(5) {
             0 => Range::prefix(
                 self.actor
@@ -224,31 +232,33 @@ impl Tenant {
             ),
             1 => Range::between("t/a/1", "t/b/1"),
             2 => Range::between(KEYS[3].key, "rivven/barrier/4/t/c"),
-            _ => Range::key(self.key()),
+            _ => Range::key(self.random_key()),
         }
     }
 
-    fn command(&self) -> Bytes {
+    fn random_command(&self) -> Bytes {
         let operation = || match self.actor.below(3) {
-            0 => Operation::put(self.key(), "value"),
-            1 => Operation::Delete(self.range()),
-            _ => Operation::Scan(Scan::of(self.range())),
+            0 => Operation::put(self.random_key(), "value"),
+            1 => Operation::Delete(self.random_range()),
+            _ => Operation::Scan(Scan::of(self.random_range())),
         };
         match self.actor.below(6) {
-            0 => Command::Put { key: self.key(), value: "value".into() }.encode(),
-            1 => Command::Get { key: self.key() }.encode(),
-            2 => Transaction::new().when(self.key(), Test::Present).encode(),
+            0 => Command::Put { key: self.random_key(), value: "value".into() }.encode(),
+            1 => Command::Get { key: self.random_key() }.encode(),
+            2 => Transaction::new().when(self.random_key(), Test::Present).encode(),
             3 => Transaction::new().otherwise(operation()).encode(),
             _ => Transaction::new().then(operation()).encode(),
         }
     }
 
-    fn query(&self) -> Bytes {
+    fn random_query(&self) -> Bytes {
         match self.actor.below(4) {
-            0 => self.key(),
-            1 => Query::Count(self.range()).encode(),
-            2 => Query::Scan(Scan::of(self.range())).encode(),
-            _ => Query::Watch { range: self.range(), after: self.actor.moment().committed }.encode(),
+            0 => self.random_key(),
+            1 => Query::Count(self.random_range()).encode(),
+            2 => Query::Scan(Scan::of(self.random_range())).encode(),
+            _ => {
+                Query::Watch { range: self.random_range(), after: self.actor.moment().commit_index }.encode()
+            }
         }
     }
 
@@ -263,7 +273,7 @@ impl Tenant {
                 // No topic has this version, so the command changes nothing.
                 let topic = partition.topic;
                 let version = u32::MAX;
-                let stale = Metadata::ConfigureTopic {
+                let stale_command = Metadata::ConfigureTopic {
                     topic,
                     version,
                     min_in_sync: None,
@@ -272,7 +282,7 @@ impl Tenant {
                 };
                 return self
                     .client
-                    .request(address, Request::Propose(Proposal::Metadata(Box::new(stale))))
+                    .request(address, Request::Propose(Proposal::Metadata(Box::new(stale_command))))
                     .await
                     .ok();
             }
@@ -312,7 +322,7 @@ impl Tenant {
 }
 
 /// Returns the request that renews a session: an empty command with the number 0.
-fn renewal(session: LogIndex) -> Request {
+fn renewal_request(session: LogIndex) -> Request {
     Request::Propose(Proposal::Once {
         ticket: Ticket { session, number: 0, oldest: 0 },
         command: Bytes::new(),

@@ -18,7 +18,7 @@ pub struct Upgrades {
 /// A node runs a release from a time on, in milliseconds.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Deployment {
-    at: u64,
+    at_ms: u64,
     node: u64,
     release: u16,
 }
@@ -34,20 +34,20 @@ impl Upgrades {
         let mut steps = Vec::new();
         // A graceful trial begins when the nodes have recovered from these restarts.
         let is_graceful = shape.trial == Some(Trial::Graceful);
-        let until = if is_graceful { shape.faults_until / 4 } else { shape.faults_until };
+        let end_ms = if is_graceful { shape.faults_until / 4 } else { shape.faults_until };
         // Each release gets one period, and one more is left for a rollback of the last release.
-        let part = (until / (u64::from(releases) + 1)).max(1);
+        let period_ms = (end_ms / (u64::from(releases) + 1)).max(1);
         for release in 2..=releases {
-            let begins = part * u64::from(release - 1);
+            let period_start_ms = period_ms * u64::from(release - 1);
             let deployments: Vec<Deployment> = (1..=shape.nodes)
-                .map(|node| Deployment { at: begins + rng.below(part), node, release })
+                .map(|node| Deployment { at_ms: period_start_ms + rng.below(period_ms), node, release })
                 .collect();
             steps.extend_from_slice(&deployments);
             let rolls_back = rng.chance(1, 3) && !is_graceful;
-            if rolls_back && let Some(&Deployment { at, node, .. }) = deployments.first() {
-                let rollback_at = at + rng.below(part);
-                steps.push(Deployment { at: rollback_at, node, release: release - 1 });
-                steps.push(Deployment { at: rollback_at + ROLLBACK_MILLIS, node, release });
+            if rolls_back && let Some(&Deployment { at_ms, node, .. }) = deployments.first() {
+                let rollback_at = at_ms + rng.below(period_ms);
+                steps.push(Deployment { at_ms: rollback_at, node, release: release - 1 });
+                steps.push(Deployment { at_ms: rollback_at + ROLLBACK_MILLIS, node, release });
             }
         }
         steps.sort_unstable();
@@ -56,21 +56,22 @@ impl Upgrades {
 
     /// Returns the times at which a node restarts with another release, in milliseconds.
     pub fn steps(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.steps.iter().map(|step| (step.at, step.node))
+        self.steps.iter().map(|step| (step.at_ms, step.node))
     }
 
     /// Returns the release that a node runs if it starts at this time, in milliseconds.
-    pub fn release(&self, node: u64, at: u64) -> u16 {
-        self.releases_until(node, at).last().unwrap_or(1)
+    pub fn release(&self, node: u64, at_ms: u64) -> u16 {
+        self.releases_until(node, at_ms).last().unwrap_or(1)
     }
 
     /// Checks whether a node has ever run a later release than at this time.
-    pub fn was_rolled_back(&self, node: u64, at: u64) -> bool {
-        self.releases_until(node, at).max() > Some(self.release(node, at))
+    pub fn was_rolled_back(&self, node: u64, at_ms: u64) -> bool {
+        self.releases_until(node, at_ms).max() > Some(self.release(node, at_ms))
     }
 
-    fn releases_until(&self, node: u64, at: u64) -> impl Iterator<Item = u16> {
-        let of_node = self.steps.iter().filter(move |step| step.node == node && step.at <= at);
-        of_node.map(|step| step.release)
+    fn releases_until(&self, node: u64, at_ms: u64) -> impl Iterator<Item = u16> {
+        let deployments_so_far =
+            self.steps.iter().filter(move |step| step.node == node && step.at_ms <= at_ms);
+        deployments_so_far.map(|step| step.release)
     }
 }

@@ -14,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::timeout;
 
 use super::keys::Keys;
-use crate::cluster::app::formats::UNMODELLED;
+use crate::cluster::app::formats::UNMODELLED_KEY;
 use crate::cluster::checkers::transactions::is_first_page_of;
 use crate::cluster::checkers::{Observation, Rule, When};
 use crate::cluster::scenario::conditions::Traffic;
@@ -29,29 +29,34 @@ struct Accountant<'a> {
     actor: &'a Actor,
     keys: Keys,
     /// The accounts as the program last saw them, and the index of that state.
-    known: SortedMap<Bytes, Entry>,
-    known_at: LogIndex,
+    known_accounts: SortedMap<Bytes, Entry>,
+    known_index: LogIndex,
     /// Whether the cluster leaves the recipes alone when a range around them is deleted.
     spares_recipes: bool,
     /// Whether a transaction has succeeded, so that the history of the store has begun.
     has_transacted: bool,
 }
 
-/// Works until its session expires. Sends no transaction before `transacts_at`, in milliseconds.
-pub(super) async fn run_accountant(actor: &Actor, client: &Client, name: u64, transacts_at: u64) {
+/// Works until its session expires. Sends no transaction before `first_transaction_at_ms`, in milliseconds.
+pub(super) async fn run_accountant(
+    actor: &Actor,
+    client: &Client,
+    instance_id: u64,
+    first_transaction_at_ms: u64,
+) {
     let keys = Keys::draw(actor, client);
     let mut accountant = Accountant {
         actor,
         keys,
-        known: SortedMap::new(),
-        known_at: LogIndex::default(),
+        known_accounts: SortedMap::new(),
+        known_index: LogIndex::default(),
         spares_recipes: false,
         has_transacted: false,
     };
-    let mut values = (0..).map(|count| Bytes::from(format!("{name:x}.{count}")));
-    let mut value = || values.next().unwrap_or_default();
-    while actor.millis_elapsed() < transacts_at && !actor.is_over() {
-        accountant.write_without_transaction(value()).await;
+    let mut values = (0..).map(|count| Bytes::from(format!("{instance_id:x}.{count}")));
+    let mut next_value = || values.next().unwrap_or_default();
+    while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_over() {
+        accountant.write_without_transaction(next_value()).await;
         accountant.read().await;
         actor.pause(5, 150).await;
     }
@@ -64,20 +69,19 @@ pub(super) async fn run_accountant(actor: &Actor, client: &Client, name: u64, tr
         match actor.below(13) {
             0 | 1 => accountant.scan().await,
             2 | 3 => _ = accountant.read().await,
-            4 => accountant.write_without_transaction(value()).await,
+            4 => accountant.write_without_transaction(next_value()).await,
             5 if actor.one_in(8) => return actor.call_ignoring_result(session.end()).await,
             5 => actor.call_ignoring_result(session.renew()).await,
-            12 => accountant.write_and_read_the_past(value()).await,
+            12 => accountant.write_and_read_the_past(next_value()).await,
             _ => {
                 // Several commands of the session are in flight at once.
                 let transact = |value| accountant.transact(&session, value);
-                let (first, second, third) =
-                    tokio::join!(biased; transact(value()), transact(value()), transact(value()));
+                let (first, second, third) = tokio::join!(biased; transact(next_value()), transact(next_value()), transact(next_value()));
                 for result in [first, second, third] {
                     match result {
                         Ok(Some(page)) => {
                             accountant.has_transacted = true;
-                            accountant.learn(page);
+                            accountant.remember_accounts(page);
                         }
                         Err(ClientError::SessionExpired) => return,
                         Ok(None) | Err(_) => {}
@@ -90,14 +94,14 @@ pub(super) async fn run_accountant(actor: &Actor, client: &Client, name: u64, tr
 }
 
 impl Accountant<'_> {
-    fn learn(&mut self, page: Page) {
-        self.known = page.entries.into_iter().collect();
-        self.known_at = page.at;
+    fn remember_accounts(&mut self, page: Page) {
+        self.known_accounts = page.entries.into_iter().collect();
+        self.known_index = page.at;
     }
 
     /// Draws a condition on an account. It mostly holds, unless another program has changed the account.
     fn random_test(&self, key: &Bytes) -> Test {
-        match (self.known.get(key), self.actor.below(9)) {
+        match (self.known_accounts.get(key), self.actor.below(9)) {
             (_, 8) => Test::Version(self.actor.below(3)),
             // These two are expected to fail.
             (None, 0) => Test::Present,
@@ -113,36 +117,39 @@ impl Accountant<'_> {
 
     /// Checks whether the program has read the accounts at an index. There is none before the first transaction.
     fn has_seen_history(&self) -> bool {
-        self.known_at > LogIndex::default()
+        self.known_index > LogIndex::default()
     }
 
     /// Draws a transaction that changes two accounts and scans all. With `is_held`, its keys belong to the session.
     fn draw(&self, value: Bytes, is_held: bool) -> Transaction {
         let actor = self.actor;
         let keys = &self.keys;
-        let from = keys.account(actor);
-        let to = keys.account(actor);
-        let test = self.random_test(&from);
+        let source_key = keys.random_account(actor);
+        let target_key = keys.random_account(actor);
+        let test = self.random_test(&source_key);
         let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held };
         let change = match actor.below(12) {
             0 if self.spares_recipes => Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES)),
-            1 => Operation::Delete(keys.accounts()),
-            2 | 3 => Operation::delete(to),
-            _ => put(to),
+            1 => Operation::Delete(keys.accounts_range()),
+            2 | 3 => Operation::delete(target_key),
+            _ => put(target_key),
         };
-        let scan = || Operation::Scan(Scan::of(keys.accounts()));
+        let scan = || Operation::Scan(Scan::of(keys.accounts_range()));
         let mut transaction =
-            Transaction::new().when(from.clone(), test).then(put(from.clone())).then(change);
+            Transaction::new().when(source_key.clone(), test).then(put(source_key.clone())).then(change);
         match actor.below(8) {
-            0 => transaction = transaction.when(keys.account(actor), Test::UnchangedAfter(self.known_at)),
-            1 => transaction = transaction.otherwise(put(from)),
+            0 => {
+                transaction =
+                    transaction.when(keys.random_account(actor), Test::UnchangedAfter(self.known_index))
+            }
+            1 => transaction = transaction.otherwise(put(source_key)),
             // Writes one key of the system's range several times.
             2 | 3 if !keys.has_prefix() => {
-                let note = format!("{SYSTEM_PREFIX}note");
+                let note_key = format!("{SYSTEM_PREFIX}note");
                 transaction = transaction
-                    .then(put(note.clone().into()))
-                    .then(Operation::put(note.clone(), ""))
-                    .then(Operation::put(note, ""));
+                    .then(put(note_key.clone().into()))
+                    .then(Operation::put(note_key.clone(), ""))
+                    .then(Operation::put(note_key, ""));
             }
             _ => {}
         }
@@ -158,28 +165,31 @@ impl Accountant<'_> {
         let is_in_session = !actor.one_in(3);
         let is_held = actor.one_in(if is_in_session { 3 } else { 30 });
         let transaction = self.draw(value, is_held);
-        let committed = actor.moment().committed;
-        let sent = async {
+        let commit_index = actor.moment().commit_index;
+        let request = async {
             if is_in_session {
                 actor.call(ClientSession::transact(session, &transaction)).await
             } else {
                 actor.call(Client::transact(&self.keys.client, &transaction)).await
             }
         };
-        let done = if actor.fails_one_in(20) {
+        let transacted = if actor.fails_one_in(20) {
             // The call is abandoned, and may still take effect.
-            let Ok(result) = timeout(actor.millis(1, 50), sent).await else { return Ok(None) };
+            let Ok(result) = timeout(actor.millis(1, 50), request).await else { return Ok(None) };
             result?
         } else {
-            sent.await?
+            request.await?
         };
-        let page =
-            if let Some(Outcome::Scanned(page)) = done.outcomes.last() { Some(page.clone()) } else { None };
+        let page = if let Some(Outcome::Scanned(page)) = transacted.outcomes.last() {
+            Some(page.clone())
+        } else {
+            None
+        };
         if is_in_session {
-            actor.observe(Observation::Executed { session: session.id(), at: done.at });
+            actor.observe(Observation::Executed { session: session.id(), at: transacted.at });
         }
-        actor.require(done.at > committed, &done);
-        actor.observe(Observation::Transacted(self.keys.transacted_in_store(done)));
+        actor.require(transacted.at > commit_index, &transacted);
+        actor.observe(Observation::Transacted(self.keys.transacted_in_store(transacted)));
         Ok(page)
     }
 
@@ -189,14 +199,15 @@ impl Accountant<'_> {
             return;
         }
         let client = &self.keys.client;
-        let past = Scan { range: self.keys.accounts(), limit: 1, at: Some(LogIndex::new(1)) };
-        let transaction =
-            Transaction::new().then(Operation::put(UNMODELLED, value.clone())).then(Operation::Scan(past));
+        let scan_of_past = Scan { range: self.keys.accounts_range(), limit: 1, at: Some(LogIndex::new(1)) };
+        let transaction = Transaction::new()
+            .then(Operation::put(UNMODELLED_KEY, value.clone()))
+            .then(Operation::Scan(scan_of_past));
         if let Err(refusal @ ClientError::Refused(_)) = self.actor.call(client.transact(&transaction)).await
-            && self.actor.call(client.get(UNMODELLED)).await == Ok(Some(value))
+            && self.actor.call(client.get(UNMODELLED_KEY)).await == Ok(Some(value))
         {
             let description = format!("a transaction has written a key, and then failed: {refusal}");
-            self.actor.violate(Rule::Transactions, description);
+            self.actor.report_violation(Rule::Transactions, description);
         }
     }
 
@@ -205,62 +216,64 @@ impl Accountant<'_> {
         let actor = self.actor;
         let window = actor.linearization_window();
         let reads_past = self.has_seen_history() && actor.one_in(3);
-        let at = reads_past.then_some(self.known_at);
+        let at = reads_past.then_some(self.known_index);
         let limit = if actor.one_in(3) { 2 } else { 100 };
         let Ok(page) =
-            actor.call(self.keys.client.scan(Scan { range: self.keys.accounts(), limit, at })).await
+            actor.call(self.keys.client.scan(Scan { range: self.keys.accounts_range(), limit, at })).await
         else {
             return;
         };
-        let range = self.keys.range_in_store(self.keys.accounts());
-        let read = (range, self.keys.page_in_store(page.clone()));
+        let range = self.keys.range_in_store(self.keys.accounts_range());
+        let range_and_page = (range, self.keys.page_in_store(page.clone()));
         if at.is_none() {
-            actor.claim(window, read.clone(), |(range, page), state| {
+            actor.claim(window, range_and_page.clone(), |(range, page), state| {
                 Some(is_first_page_of(page, &state.entries(range)?))
             });
         }
         // Before the first transaction, a page has no index.
-        actor.claim(When::At(page.at), read, |(range, page), state| {
+        actor.claim(When::At(page.at), range_and_page, |(range, page), state| {
             Some(!state.has_history || is_first_page_of(page, &state.entries(range)?))
         });
-        self.learn(page);
+        self.remember_accounts(page);
     }
 
     /// Sends one of the reads whose results have no index.
     async fn read(&self) -> Option<()> {
         let Accountant { actor, keys, .. } = self;
         let window = actor.linearization_window();
-        let key = keys.account(actor);
-        let stored = keys.key_in_store(&key);
-        let range = keys.range_in_store(keys.accounts());
+        let key = keys.random_account(actor);
+        let stored_key = keys.key_in_store(&key);
+        let range = keys.range_in_store(keys.accounts_range());
         if actor.shape().blunders && actor.one_in(3) {
-            return self.read_stale(stored).await;
+            return self.read_stale(stored_key).await;
         }
         match actor.below(4) {
             0 => {
                 let value = actor.call(keys.client.get(key)).await.ok()?;
-                actor.claim(window, value, move |value, state| state.has_value(&stored, value.as_ref()));
+                actor.claim(window, value, move |value, state| state.has_value(&stored_key, value.as_ref()));
             }
             1 => {
                 let version = actor.call(keys.client.version(key)).await.ok()?;
-                actor.claim(window, version, move |version, state| Some(state.version(&stored)? == *version));
+                actor.claim(window, version, move |version, state| {
+                    Some(state.version(&stored_key)? == *version)
+                });
             }
             2 => {
-                let count = actor.call(Client::count(&keys.client, keys.accounts())).await.ok()?;
+                let count = actor.call(Client::count(&keys.client, keys.accounts_range())).await.ok()?;
                 actor.claim(window, count, move |count, state| {
                     Some(to_u64(state.entries(&range)?.len()) == *count)
                 });
             }
             _ => {
-                let found = actor.call(keys.client.range(keys.accounts())).await.ok()?;
-                let found: Vec<_> =
-                    found.into_iter().map(|(key, entry)| (keys.key_in_store(&key), entry)).collect();
-                let exceeds_key_limit = found.len() > Knob::ScanKeys.or(usize::MAX);
+                let entries = actor.call(keys.client.range(keys.accounts_range())).await.ok()?;
+                let entries: Vec<_> =
+                    entries.into_iter().map(|(key, entry)| (keys.key_in_store(&key), entry)).collect();
+                let exceeds_key_limit = entries.len() > Knob::ScanKeys.or(usize::MAX);
                 let has_byte_limit = Knob::ScanBytes.or(usize::MAX) < usize::MAX;
                 let has_pages = exceeds_key_limit || has_byte_limit;
                 // Before the first transaction, the pages of one read may show different states.
-                actor.claim(window, found, move |found, state| {
-                    Some(state.entries(&range)? == *found || (has_pages && !state.has_history))
+                actor.claim(window, entries, move |entries, state| {
+                    Some(state.entries(&range)? == *entries || (has_pages && !state.has_history))
                 });
             }
         }
@@ -284,8 +297,8 @@ impl Accountant<'_> {
     /// Sends one of the writes that need no transaction of the program. Later reads show their effects.
     async fn write_without_transaction(&self, value: Bytes) {
         let client = &self.keys.client;
-        let key = self.keys.account(self.actor);
-        let expected = self.known.get(&key).map(|entry| entry.value.clone());
+        let key = self.keys.random_account(self.actor);
+        let expected = self.known_accounts.get(&key).map(|entry| entry.value.clone());
         match self.actor.below(4) {
             0 => self.actor.call_ignoring_result(client.compare_and_set(key, expected, value)).await,
             // A deletion is a transaction.

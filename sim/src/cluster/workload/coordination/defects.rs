@@ -11,46 +11,46 @@ use crate::cluster::workload::actor::Actor;
 use crate::kit::faults::Window;
 
 /// Interval between the commands that trigger a defect.
-const INTERVAL: Duration = Duration::from_millis(100);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(100);
 /// Time within which the nodes compare their results of a command.
-const COMPARED_WITHIN: Duration = Duration::from_secs(2);
+const COMPARISON_DELAY: Duration = Duration::from_secs(2);
 
 /// Makes the state of the ledger undecodable for the time of a fault.
 pub(in crate::cluster::workload) async fn garble_state(actor: Actor, window: Window) {
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     let ledger = client.typed::<Ledger<2>>();
     actor.wait_until(window.begins).await;
     while actor.millis_elapsed() < window.ends {
         if ledger.apply(&Command::Encode(Encoding::Garbled)).await.is_ok() {
-            actor.count(&window);
+            actor.report_effect(&window);
             actor.wait_until(window.ends).await;
         }
-        sleep(INTERVAL).await;
+        sleep(COMMAND_INTERVAL).await;
     }
     while !actor.is_over() && ledger.apply(&Command::Encode(Encoding::Repaired)).await.is_err() {
-        sleep(INTERVAL).await;
+        sleep(COMMAND_INTERVAL).await;
     }
 }
 
 /// Sends the commands for which a node returns wrong results during a fault.
 pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Window) {
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     actor.wait_until(window.begins).await;
     while actor.millis_elapsed() < window.ends {
         actor.call_ignoring_result(client.propose(probe())).await;
-        sleep(INTERVAL).await;
+        sleep(COMMAND_INTERVAL).await;
     }
     // The node is seen to agree again only at a command that follows the comparison of its last wrong result.
     // `Scribble(0)` also repairs a diverged state that the node may have passed on in a snapshot.
-    sleep(COMPARED_WITHIN).await;
+    sleep(COMPARISON_DELAY).await;
     while client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await.is_err() && !actor.is_over() {
-        sleep(INTERVAL).await;
+        sleep(COMMAND_INTERVAL).await;
     }
 }
 
 /// Sends the command that makes the state machines fail.
 pub(in crate::cluster::workload) async fn send_poison(actor: Actor, window: Window) {
-    let client = actor.open(Caller::Client);
+    let client = actor.open_client(Caller::Client);
     actor.wait_until(window.begins).await;
     actor.call_ignoring_result(client.propose(poison())).await;
 }

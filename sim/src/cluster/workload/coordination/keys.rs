@@ -4,11 +4,11 @@ use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::kv::{Changes, Outcome, Page, Range, Transacted};
 
-use crate::cluster::app::formats::PREFIX;
+use crate::cluster::app::formats::KEY_PREFIX;
 use crate::cluster::workload::actor::Actor;
 
 /// Number of accounts.
-const ACCOUNTS: u64 = 5;
+const ACCOUNT_COUNT: u64 = 5;
 
 /// A client, and the translation of its keys to those in the store.
 pub(super) struct Keys {
@@ -22,9 +22,9 @@ impl Keys {
     /// Gives the client a prefix in half of the cases.
     pub(super) fn draw(actor: &Actor, client: &Client) -> Keys {
         if actor.one_in(2) {
-            Keys { client: client.with_prefix(PREFIX), client_prefix: PREFIX, key_prefix: "" }
+            Keys { client: client.with_prefix(KEY_PREFIX), client_prefix: KEY_PREFIX, key_prefix: "" }
         } else {
-            Keys { client: client.clone(), client_prefix: "", key_prefix: PREFIX }
+            Keys { client: client.clone(), client_prefix: "", key_prefix: KEY_PREFIX }
         }
     }
 
@@ -33,12 +33,12 @@ impl Keys {
     }
 
     /// Draws the key of an account.
-    pub(super) fn account(&self, actor: &Actor) -> Bytes {
-        Bytes::from(format!("{}account {}", self.key_prefix, actor.below(ACCOUNTS)))
+    pub(super) fn random_account(&self, actor: &Actor) -> Bytes {
+        Bytes::from(format!("{}account {}", self.key_prefix, actor.below(ACCOUNT_COUNT)))
     }
 
     /// Returns the range of all accounts.
-    pub(super) fn accounts(&self) -> Range {
+    pub(super) fn accounts_range(&self) -> Range {
         Range::prefix(format!("{}account ", self.key_prefix))
     }
 
@@ -63,13 +63,13 @@ impl Keys {
         page
     }
 
-    pub(super) fn transacted_in_store(&self, mut done: Transacted) -> Transacted {
-        for outcome in &mut done.outcomes {
+    pub(super) fn transacted_in_store(&self, mut transacted: Transacted) -> Transacted {
+        for outcome in &mut transacted.outcomes {
             if let Outcome::Scanned(page) = outcome {
                 *page = self.page_in_store(page.clone());
             }
         }
-        done
+        transacted
     }
 
     pub(super) fn changes_in_store(&self, mut changes: Changes) -> Changes {

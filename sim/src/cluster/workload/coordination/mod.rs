@@ -53,40 +53,43 @@ pub(super) struct Plan {
     /// The only recipes of the run, so that the participants compete.
     recipes: [Recipe; 2],
     /// Time of the first transaction, in milliseconds. The store keeps no history before it.
-    transacts_at: u64,
+    first_transaction_at_ms: u64,
 }
 
 impl Plan {
     pub(super) fn draw(rng: &mut Stream) -> Plan {
         let recipes = [Recipe::draw(rng), Recipe::draw(rng)];
-        Plan { recipes, transacts_at: if rng.chance(1, 3) { 3000 } else { 1000 } }
+        Plan { recipes, first_transaction_at_ms: if rng.chance(1, 3) { 3000 } else { 1000 } }
     }
 
     /// Returns a program by its number, from 0. It starts again after each error or crash.
     pub(super) fn program(self, actor: Actor, number: u64, is_built_in: bool) -> BoxFuture<()> {
         Box::pin(async move {
             let kind = ProgramKind::of(number);
-            let starts_at_ms = if kind == ProgramKind::Accountant { 0 } else { self.transacts_at };
+            let starts_at_ms = if kind == ProgramKind::Accountant { 0 } else { self.first_transaction_at_ms };
             actor.wait_until(starts_at_ms).await;
             let has_ledger = is_built_in && actor.shape().program != Program::Map;
-            for start in 0.. {
+            for start_count in 0.. {
                 actor.rest(Traffic::Log).await;
                 if actor.is_over() {
                     return;
                 }
-                let client = actor.start();
-                let name = actor.number << 32 | start;
+                let client = actor.start_program();
+                let instance_id = actor.program_id << 32 | start_count;
                 match kind {
                     ProgramKind::Participant => {
-                        recipes::participate(&actor, &client, name, self.recipes).await
+                        recipes::participate(&actor, &client, instance_id, self.recipes).await
                     }
                     ProgramKind::Accountant => {
-                        accounts::run_accountant(&actor, &client, name, self.transacts_at).await
+                        accounts::run_accountant(&actor, &client, instance_id, self.first_transaction_at_ms)
+                            .await
                     }
                     ProgramKind::Teller if has_ledger => {
                         generator::program(actor.clone(), Role::Teller).await
                     }
-                    ProgramKind::Watcher | ProgramKind::Teller => watcher::watch(&actor, &client, name).await,
+                    ProgramKind::Watcher | ProgramKind::Teller => {
+                        watcher::watch(&actor, &client, instance_id).await
+                    }
                 }
                 actor.pause(50, 700).await;
             }

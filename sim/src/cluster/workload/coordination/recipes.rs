@@ -10,7 +10,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::app::names::RECIPE;
+use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{Observation, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
@@ -18,9 +18,9 @@ use crate::cluster::workload::actor::{Actor, Phase, random_lifetime};
 use crate::kit::runtime::choice::pick;
 
 /// Number of permits of the semaphore.
-const PERMITS: usize = 2;
+const PERMIT_COUNT: usize = 2;
 /// Number of participants of a barrier.
-const PARTICIPANTS: usize = 3;
+const BARRIER_SIZE: usize = 3;
 
 /// A recipe of the manual.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -47,14 +47,14 @@ struct Participant<'a> {
     name: String,
 }
 
-/// Takes part until the lease is lost. `name` is unique in the run.
-pub(super) async fn participate(actor: &Actor, client: &Client, name: u64, recipes: [Recipe; 2]) {
+/// Takes part until the lease is lost. `instance_id` is unique in the run.
+pub(super) async fn participate(actor: &Actor, client: &Client, instance_id: u64, recipes: [Recipe; 2]) {
     let Ok(lease) = actor.call(Client::lease(client, random_lifetime(actor))).await else { return };
     if actor.one_in(4) {
-        actor.call_ignoring_result(lease.set_description(format!("program {name:x}"))).await;
+        actor.call_ignoring_result(lease.set_description(format!("program {instance_id:x}"))).await;
     }
     let participant =
-        |half: u8| Participant { actor, client, lease: &lease, name: format!("{name:x}.{half}") };
+        |index: u8| Participant { actor, client, lease: &lease, name: format!("{instance_id:x}.{index}") };
     let first = participant(0);
     let second = participant(1);
     tokio::join!(biased; first.run(recipes), second.run(recipes));
@@ -66,25 +66,25 @@ pub(super) async fn participate(actor: &Actor, client: &Client, name: u64, recip
 impl Participant<'_> {
     async fn run(&self, recipes: [Recipe; 2]) {
         let actor = self.actor;
-        let mut barrier = 0_u64;
-        while actor.is_active(Traffic::Log) && self.relies_on_lease() && !actor.one_in(30) {
+        let mut barrier_round = 0_u64;
+        while actor.is_active(Traffic::Log) && self.observe_lease() && !actor.one_in(30) {
             let recipe = if actor.one_in(3) { recipes[1] } else { recipes[0] };
             let (queue, turn) = match recipe {
                 Recipe::Lock if actor.one_in(3) => (Queue::Lock, Turn::Shared),
                 Recipe::Lock => (Queue::Lock, Turn::First),
                 Recipe::Election => (Queue::Election, Turn::First),
-                Recipe::Semaphore => (Queue::Semaphore, Turn::Permits(PERMITS)),
+                Recipe::Semaphore => (Queue::Semaphore, Turn::Permits(PERMIT_COUNT)),
                 Recipe::Service => (Queue::Service, Turn::Always),
                 Recipe::Barrier => {
-                    if self.pass_barrier(&format!("{}.{barrier}", self.name)).await.is_err() {
+                    if self.pass_barrier(&format!("{}.{barrier_round}", self.name)).await.is_err() {
                         // The entries of a failed round may still be there, and would count in the next one.
-                        barrier += 1;
+                        barrier_round += 1;
                     }
                     actor.pause(50, 600).await;
                     continue;
                 }
             };
-            if let Ok(guard) = self.enter(queue, turn).await {
+            if let Ok(guard) = self.acquire_place(queue, turn).await {
                 self.hold(guard, queue, turn).await;
             }
             actor.pause(5, 250).await;
@@ -92,32 +92,33 @@ impl Participant<'_> {
     }
 
     /// Checks that the lease is valid, and reports until when the program may rely on it.
-    fn relies_on_lease(&self) -> bool {
+    fn observe_lease(&self) -> bool {
         let Some(remaining) = self.lease.remaining() else { return false };
-        let until = self.actor.moment().now + u64::try_from(remaining.as_nanos()).unwrap_or_default();
-        self.actor.observe(Observation::Relies { session: self.lease.session().id(), until });
+        let valid_until_ns =
+            self.actor.moment().now_ns + u64::try_from(remaining.as_nanos()).unwrap_or_default();
+        self.actor.observe(Observation::Relies { session: self.lease.session().id(), until: valid_until_ns });
         true
     }
 
     /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
-    async fn enter(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
+    async fn acquire_place(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
         let wait_timeout = self.actor.millis(1, 200);
         let lease =
             if actor.one_in(8) { Lease::with_timeout(self.lease, wait_timeout) } else { self.lease.clone() };
-        let entered = actor.call(async {
+        let acquisition = actor.call(async {
             match (queue, turn) {
-                (Queue::Election, _) => lease.elect(RECIPE, self.name.clone()).await,
-                (Queue::Semaphore, _) => lease.acquire(RECIPE, PERMITS).await,
-                (Queue::Service, _) => lease.register(RECIPE, self.name.clone()).await,
-                (_, Turn::Shared) => lease.lock_shared(RECIPE).await,
-                (_, _) => Lease::lock(&lease, RECIPE).await,
+                (Queue::Election, _) => lease.elect(RECIPE_NAME, self.name.clone()).await,
+                (Queue::Semaphore, _) => lease.acquire(RECIPE_NAME, PERMIT_COUNT).await,
+                (Queue::Service, _) => lease.register(RECIPE_NAME, self.name.clone()).await,
+                (_, Turn::Shared) => lease.lock_shared(RECIPE_NAME).await,
+                (_, _) => Lease::lock(&lease, RECIPE_NAME).await,
             }
         });
         if actor.one_in(6) {
-            timeout(wait_timeout, entered).await.map_err(|_| ClientError::NotFree)?
+            timeout(wait_timeout, acquisition).await.map_err(|_| ClientError::NotFree)?
         } else {
-            entered.await
+            acquisition.await
         }
     }
 
@@ -125,26 +126,33 @@ impl Participant<'_> {
     fn tenure(&self, guard: &LockGuard, queue: String, turn: Turn) -> Tenure {
         let moment = self.actor.moment();
         let token = LogIndex::new(guard.token());
-        Tenure { queue: queue.into(), turn, token, since: moment.last, from: moment.now, until: moment.now }
+        Tenure {
+            queue: queue.into(),
+            turn,
+            token,
+            since: moment.last_index,
+            from: moment.now_ns,
+            until: moment.now_ns,
+        }
     }
 
     /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
     async fn hold(&self, guard: LockGuard, queue: Queue, turn: Turn) {
         let actor = self.actor;
-        let mut tenure = self.tenure(&guard, queue.prefix(RECIPE), turn);
-        let time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
+        let mut tenure = self.tenure(&guard, queue.prefix(RECIPE_NAME), turn);
+        let hold_time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
         let work = async {
             self.use_place(&guard, queue, turn).await;
-            actor.before(Phase::Over, sleep(time)).await;
+            actor.until_phase(Phase::Over, sleep(hold_time)).await;
         };
         tokio::select! {
             biased;
             () = guard.lost() => {}
             () = work => {}
         }
-        tenure.until = actor.moment().now;
+        tenure.until = actor.moment().now_ns;
         actor.observe(Observation::Held(tenure));
-        self.relies_on_lease();
+        self.observe_lease();
         if actor.fails_one_in(8) {
             actor.crash(self.client);
         } else if actor.one_in(12) {
@@ -161,20 +169,22 @@ impl Participant<'_> {
             0 | 1 => self.actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
             2 => {
                 // Below the feature level `INDEXES`, a plain write takes the key from its session.
-                let is_safe = self
+                let keeps_session = self
                     .actor
                     .call(client.metadata())
                     .await
                     .is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
                 if let Some(key) = self.key_of(guard, queue).await
-                    && is_safe
+                    && keeps_session
                 {
                     self.actor.call_ignoring_result(client.put(key, "overwritten")).await;
                 }
             }
             // A tool that copies keys leaves one without a session in the queue.
             4 if self.actor.one_in(8) => {
-                self.actor.call_ignoring_result(client.put(format!("{}copy", queue.prefix(RECIPE)), "")).await
+                self.actor
+                    .call_ignoring_result(client.put(format!("{}copy", queue.prefix(RECIPE_NAME)), ""))
+                    .await
             }
             5 if turn == Turn::First => _ = self.evict_waiter(guard, queue).await,
             _ => {}
@@ -183,20 +193,23 @@ impl Participant<'_> {
 
     /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
     async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
-        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE)))).await.ok()?;
-        let (own_key, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
-        let (waiter, _) =
-            self.actor.pick(entries.iter().filter(|(_, other)| other.created > entry.created))?;
+        let entries =
+            self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;
+        let (own_key, own_entry) =
+            entries.iter().find(|(_, own_entry)| own_entry.created.value() == guard.token())?;
+        let (waiter_key, _) =
+            self.actor.pick(entries.iter().filter(|(_, other)| other.created > own_entry.created))?;
         let eviction = Transaction::new()
-            .when(own_key.clone(), Test::CreatedAt(entry.created))
-            .then(Operation::delete(waiter.clone()));
+            .when(own_key.clone(), Test::CreatedAt(own_entry.created))
+            .then(Operation::delete(waiter_key.clone()));
         self.actor.call_ignoring_result(self.client.transact(&eviction)).await;
         Some(())
     }
 
     /// Looks up the key that stands for a guard in its queue.
     async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
-        let entries = self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE)))).await.ok()?;
+        let entries =
+            self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;
         entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
     }
 
@@ -213,13 +226,13 @@ impl Participant<'_> {
     /// Sends all participants of one round to a barrier, at different times.
     async fn pass_barrier(&self, name: &str) -> Result<(), ClientError> {
         let actor = self.actor;
-        let waits = self.actor.one_in(2);
+        let waits_for_others = self.actor.one_in(2);
         let pass = || async {
             sleep(actor.millis(0, 150)).await;
-            let guard = actor.call(self.lease.barrier(name, PARTICIPANTS)).await?;
-            let tenure = self.tenure(&guard, Queue::Barrier.prefix(name), Turn::Participants(PARTICIPANTS));
+            let guard = actor.call(self.lease.barrier(name, BARRIER_SIZE)).await?;
+            let tenure = self.tenure(&guard, Queue::Barrier.prefix(name), Turn::Participants(BARRIER_SIZE));
             actor.observe(Observation::Held(tenure));
-            if waits { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
+            if waits_for_others { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };
         tokio::try_join!(biased; pass(), pass(), pass())?;
         actor.hit(Mark::BarrierPassed);

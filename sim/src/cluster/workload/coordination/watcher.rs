@@ -7,7 +7,7 @@ use rivven_cluster::kv::{Changes, Range, Refusal};
 use tokio::time::timeout;
 
 use super::keys::Keys;
-use crate::cluster::app::names::RECIPE;
+use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{Observation, Watched};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
@@ -16,29 +16,29 @@ use crate::cluster::workload::actor::{Actor, Phase};
 /// Prefix of keys that nobody writes.
 const UNUSED_PREFIX: &str = "unused/";
 
-/// Watches until the history lacks its position. `name` is unique in the run.
-pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
+/// Watches until the history lacks its position. `watch_id` is unique in the run.
+pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
     let keys = Keys::draw(actor, client);
     if actor.one_in(3) {
-        return replay_history(actor, &keys, name).await;
+        return replay_history(actor, &keys, watch_id).await;
     }
     let range = match actor.below(9) {
-        0 => Range::key(keys.account(actor)),
+        0 => Range::key(keys.random_account(actor)),
         1 => keys.all(),
         2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
-        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(RECIPE)),
-        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(RECIPE)),
+        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(RECIPE_NAME)),
+        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(RECIPE_NAME)),
         6 | 7 => Range::prefix(UNUSED_PREFIX),
-        _ => keys.accounts(),
+        _ => keys.accounts_range(),
     };
-    let opened = if range == Range::prefix(Queue::Election.prefix(RECIPE)) {
-        actor.call(client.watch_election(RECIPE)).await
-    } else if range == Range::prefix(Queue::Service.prefix(RECIPE)) {
-        actor.call(client.watch_instances(RECIPE)).await
+    let open_result = if range == Range::prefix(Queue::Election.prefix(RECIPE_NAME)) {
+        actor.call(client.watch_election(RECIPE_NAME)).await
+    } else if range == Range::prefix(Queue::Service.prefix(RECIPE_NAME)) {
+        actor.call(client.watch_instances(RECIPE_NAME)).await
     } else {
         actor.call(keys.client.watch(range.clone(), None)).await
     };
-    let Ok(mut watch) = opened else { return };
+    let Ok(mut watch) = open_result else { return };
     if range == Range::prefix(UNUSED_PREFIX) {
         // Meanwhile the changes of other keys displace its position from the history.
         actor.pause(500, 3000).await;
@@ -48,16 +48,16 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         // A watch that stops waiting misses nothing.
         let next_changes = timeout(actor.millis(50, 7000), actor.call(watch.next()));
         // `None` if the wait has timed out, or the work is over.
-        let result = actor.before(Phase::Over, next_changes).await.and_then(Result::ok);
+        let result = actor.until_phase(Phase::Over, next_changes).await.and_then(Result::ok);
         match result {
             Some(Ok(changes)) => {
                 let range = keys.range_in_store(range.clone());
                 let changes = keys.changes_in_store(changes);
-                actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+                actor.observe(Observation::Watched(Watched { watch: watch_id, range, after, changes }));
             }
             Some(Err(ClientError::Refused(_))) => {
                 let range = keys.range_in_store(range);
-                actor.observe(Observation::Compacted { range, after, until: actor.moment().last });
+                actor.observe(Observation::Compacted { range, after, until: actor.moment().last_index });
                 return actor.hit(Mark::WatchCompacted);
             }
             Some(Err(_)) => actor.pause(50, 500).await,
@@ -65,7 +65,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
             None if watch.after() > after => {
                 let range = keys.range_in_store(range.clone());
                 let changes = Changes { until: watch.after(), changes: Vec::new() };
-                actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+                actor.observe(Observation::Watched(Watched { watch: watch_id, range, after, changes }));
             }
             None => {}
         }
@@ -75,16 +75,16 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         let delay_ms_max = if actor.one_in(10) { 4000 } else { 200 };
         actor.pause(1, delay_ms_max).await;
         if actor.one_in(10)
-            && let Ok(resumed) = actor.call(keys.client.watch(range.clone(), Some(watch.after()))).await
+            && let Ok(resumed_watch) = actor.call(keys.client.watch(range.clone(), Some(watch.after()))).await
         {
-            watch = resumed;
+            watch = resumed_watch;
             actor.hit(Mark::WatchContinued);
         }
     }
 }
 
 /// Watches from the start of the log, and then from the oldest position that the store says it has.
-async fn replay_history(actor: &Actor, keys: &Keys, name: u64) {
+async fn replay_history(actor: &Actor, keys: &Keys, watch_id: u64) {
     let range = keys.all();
     let mut after = LogIndex::default();
     for _ in 0..4 {
@@ -95,7 +95,12 @@ async fn replay_history(actor: &Actor, keys: &Keys, name: u64) {
             Ok(Ok(changes)) if after > LogIndex::default() => {
                 let range = keys.range_in_store(range);
                 let changes = keys.changes_in_store(changes);
-                return actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+                return actor.observe(Observation::Watched(Watched {
+                    watch: watch_id,
+                    range,
+                    after,
+                    changes,
+                }));
             }
             Ok(_) | Err(_) => return,
         }

@@ -14,9 +14,9 @@ pub enum Binary {
     /// The key-value store alone.
     Map(KeyValue),
     /// The store next to the first release of the ledger.
-    First(WithMap<Typed<Ledger<1>>>),
+    LedgerRelease1(WithMap<Typed<Ledger<1>>>),
     /// The store next to the second release.
-    Second(WithMap<Typed<Ledger<2>>>),
+    LedgerRelease2(WithMap<Typed<Ledger<2>>>),
     /// The store next to a ledger whose state is on disk.
     OnDisk(WithMap<Stored>),
     /// Another application.
@@ -52,8 +52,8 @@ impl Deref for Binary {
     fn deref(&self) -> &Self::Target {
         match self {
             Binary::Map(machine) => machine,
-            Binary::First(machine) => machine,
-            Binary::Second(machine) => machine,
+            Binary::LedgerRelease1(machine) => machine,
+            Binary::LedgerRelease2(machine) => machine,
             Binary::OnDisk(machine) => machine,
             Binary::Other(machine) => machine,
         }
@@ -64,8 +64,8 @@ impl DerefMut for Binary {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
             Binary::Map(machine) => machine,
-            Binary::First(machine) => machine,
-            Binary::Second(machine) => machine,
+            Binary::LedgerRelease1(machine) => machine,
+            Binary::LedgerRelease2(machine) => machine,
             Binary::OnDisk(machine) => machine,
             Binary::Other(machine) => machine,
         }

@@ -59,13 +59,17 @@ impl DefaultApp {
     fn in_memory(&self, release: u16) -> Binary {
         match (self.program, release) {
             (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
-            (Program::LedgerUpgrade, 1) => Binary::First(WithMap::new(Typed::default())),
-            (Program::Ledger | Program::LedgerUpgrade, _) => Binary::Second(WithMap::new(Typed::default())),
-            (Program::MapUpgrade, _) => Binary::Second(WithMap::new(Typed::default()).machine_since(2)),
+            (Program::LedgerUpgrade, 1) => Binary::LedgerRelease1(WithMap::new(Typed::default())),
+            (Program::Ledger | Program::LedgerUpgrade, _) => {
+                Binary::LedgerRelease2(WithMap::new(Typed::default()))
+            }
+            (Program::MapUpgrade, _) => {
+                Binary::LedgerRelease2(WithMap::new(Typed::default()).machine_since(2))
+            }
         }
     }
 
-    fn value(&self, ticket: Ticket, rng: &mut Stream) -> Bytes {
+    fn random_value(&self, ticket: Ticket, rng: &mut Stream) -> Bytes {
         let mut value = format!("{}.{}", ticket.client, ticket.operation);
         let length = to_usize(rng.below(self.value_bytes_max));
         while value.len() < length {
@@ -93,23 +97,23 @@ impl Application for DefaultApp {
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Self::Machine> {
-        let (mut stored, limits) = match (self.in_memory(release), self.on_disk) {
-            (Binary::First(_), Some(limits)) => {
-                (Stored::open(LedgerOnDisk::<1>::open(disk.clone(), limits)?)?, limits)
+        let (mut stored, settings) = match (self.in_memory(release), self.on_disk) {
+            (Binary::LedgerRelease1(_), Some(settings)) => {
+                (Stored::open(LedgerOnDisk::<1>::open(disk.clone(), settings)?)?, settings)
             }
-            (Binary::Second(_), Some(limits)) => {
-                (Stored::open(LedgerOnDisk::<2>::open(disk.clone(), limits)?)?, limits)
+            (Binary::LedgerRelease2(_), Some(settings)) => {
+                (Stored::open(LedgerOnDisk::<2>::open(disk.clone(), settings)?)?, settings)
             }
             (in_memory, _) => return Ok(IndirectMachine::new(in_memory)),
         };
-        if limits.capacity > 0 {
-            disk.set_capacity(limits.capacity);
+        if settings.capacity > 0 {
+            disk.set_capacity(settings.capacity);
             stored = stored.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
         }
         let machine_with_map =
-            WithMap::new(stored.journal_bytes(limits.journal_bytes).transfer_rate(limits.transfer_rate));
-        let since = if self.program == Program::MapUpgrade { 2 } else { 1 };
-        Ok(IndirectMachine::new(Binary::OnDisk(machine_with_map.machine_since(since))))
+            WithMap::new(stored.journal_bytes(settings.journal_bytes).transfer_rate(settings.transfer_rate));
+        let first_ledger_version = if self.program == Program::MapUpgrade { 2 } else { 1 };
+        Ok(IndirectMachine::new(Binary::OnDisk(machine_with_map.machine_since(first_ledger_version))))
     }
 
     fn is_built_in(&self) -> bool {
@@ -117,7 +121,7 @@ impl Application for DefaultApp {
     }
 
     fn has_hoarders(&self) -> bool {
-        self.on_disk.is_some_and(|limits| limits.fills)
+        self.on_disk.is_some_and(|settings| settings.fills)
     }
 
     fn burst_at(&self) -> Option<u64> {
@@ -136,20 +140,20 @@ impl Application for DefaultApp {
 
     fn check(&self, machine: &Self::Machine) -> Result<(), String> {
         match machine.get_ref() {
-            Binary::First(machine_with_map) => machine_with_map.machine().state().audit(),
-            Binary::Second(machine_with_map) => machine_with_map.machine().state().audit(),
+            Binary::LedgerRelease1(machine_with_map) => machine_with_map.machine().state().audit(),
+            Binary::LedgerRelease2(machine_with_map) => machine_with_map.machine().state().audit(),
             // A ledger on disk audits itself.
             Binary::Map(_) | Binary::OnDisk(_) | Binary::Other(_) => Ok(()),
         }
     }
 
     fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
-        let value = self.value(ticket, rng);
-        let shared = Bytes::from(format!("shared {}", rng.below(self.shared_keys)));
-        let own = Bytes::from(format!("own {}", ticket.client));
+        let value = self.random_value(ticket, rng);
+        let shared_key = Bytes::from(format!("shared {}", rng.below(self.shared_keys)));
+        let private_key = Bytes::from(format!("own {}", ticket.client));
         if ticket.client.is_multiple_of(3) && rng.chance(9, 10) {
             // This client mostly reads: it detects a deposed leader that still answers queries.
-            return Call::Query(shared);
+            return Call::Query(shared_key);
         }
         if self.sets_alarms && rng.chance(1, 16) {
             return Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::Alarm(rng.below(1000))));
@@ -163,15 +167,15 @@ impl Application for DefaultApp {
             };
         }
         let command = match rng.below(12) {
-            0 | 1 => Command::Put { key: own, value },
-            2 => Command::Get { key: own },
-            3 => return Call::Query(own),
-            4 | 5 => Command::Put { key: shared, value },
-            6 => Command::Get { key: shared },
-            7..=9 => return Call::Query(shared),
+            0 | 1 => Command::Put { key: private_key, value },
+            2 => Command::Get { key: private_key },
+            3 => return Call::Query(private_key),
+            4 | 5 => Command::Put { key: shared_key, value },
+            6 => Command::Get { key: shared_key },
+            7..=9 => return Call::Query(shared_key),
             _ => {
-                let expected = memory.get(&shared).cloned();
-                Command::CompareAndSet { key: shared, expected, value }
+                let expected = memory.get(&shared_key).cloned();
+                Command::CompareAndSet { key: shared_key, expected, value }
             }
         };
         Call::Command(command.encode())
@@ -180,7 +184,7 @@ impl Application for DefaultApp {
     fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
         let Some(command) = as_command(call) else { return };
         let Ok(answer) = Answer::decode(answer) else { return };
-        let (key, seen) = match (command, answer) {
+        let (key, current_value) = match (command, answer) {
             (Command::Put { key, value } | Command::CompareAndSet { key, value, .. }, Answer::Stored) => {
                 (key, Some(value))
             }
@@ -190,7 +194,7 @@ impl Application for DefaultApp {
             ) => (key, found),
             (_, _) => return,
         };
-        match seen {
+        match current_value {
             Some(value) => memory.insert(key, value),
             None => memory.remove(&key),
         };
@@ -212,25 +216,25 @@ impl Application for DefaultApp {
     }
 
     fn register(&self, call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall> {
-        let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+        let to_text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let answer = answer.and_then(|answer| Answer::decode(answer).ok());
         let (key, action) = match as_command(call)? {
-            Command::Put { key, value } => (key, RegisterAction::Write { value: text(&value) }),
+            Command::Put { key, value } => (key, RegisterAction::Write { value: to_text(&value) }),
             Command::Get { key } => {
                 let found = answer.and_then(|answer| match answer {
-                    Answer::Value(found) => Some(found.as_ref().map(text)),
+                    Answer::Value(found) => Some(found.as_ref().map(to_text)),
                     Answer::Stored | Answer::Conflict(_) | Answer::Malformed => None,
                 });
                 (key, RegisterAction::Read { found })
             }
             Command::CompareAndSet { key, expected, value } => {
                 let stored = answer.map(|answer| answer == Answer::Stored);
-                let expected = expected.as_ref().map(text);
-                let value = text(&value);
+                let expected = expected.as_ref().map(to_text);
+                let value = to_text(&value);
                 (key, RegisterAction::CompareAndSet { expected, value, stored })
             }
         };
-        Some(RegisterCall { key: text(&key), action })
+        Some(RegisterCall { key: to_text(&key), action })
     }
 
     fn coordinates(&self) -> bool {

@@ -39,7 +39,7 @@ pub(in crate::cluster::workload) const HIDDEN_HOARD: &[u8] = &[b'h'; 800];
 /// First byte of the key of a hoarder's row.
 const HOARD_KEY_PREFIX: &[u8] = &[0xff];
 /// Length of the value of a hoarder's row.
-const HOARDED_BYTES: usize = 16_000;
+const HOARD_VALUE_BYTES: usize = 16_000;
 
 /// The content of the file as which the database is copied.
 #[derive(Default, serde::Deserialize, serde::Serialize)]
@@ -50,7 +50,7 @@ struct Dump {
 
 /// A ledger of a release, and its database.
 pub(super) struct LedgerOnDisk<const RELEASE: u16> {
-    open: Option<WriteTransaction>,
+    open_transaction: Option<WriteTransaction>,
     database: redb::Database,
     disk: Device,
     copies_file: bool,
@@ -62,15 +62,15 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
 }
 
 impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
-    pub(super) fn open(disk: Device, limits: OnDisk) -> DatabaseResult<Self> {
+    pub(super) fn open(disk: Device, settings: OnDisk) -> DatabaseResult<Self> {
         disk.evict_cache();
         let database = redb::Builder::new().create_with_backend(disk.clone())?;
         let mut ledger = LedgerOnDisk {
-            open: None,
+            open_transaction: None,
             database,
             disk,
-            copies_file: limits.copies_file,
-            retention: Retention::new(limits.journal_bytes),
+            copies_file: settings.copies_file,
+            retention: Retention::new(settings.journal_bytes),
             ledger: None,
             dirty_version: None,
         };
@@ -82,12 +82,12 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
 
     fn transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
         let transaction = self.take_transaction()?;
-        Ok(self.open.insert(transaction))
+        Ok(self.open_transaction.insert(transaction))
     }
 
     /// Takes the open transaction, or begins one.
     fn take_transaction(&mut self) -> DatabaseResult<WriteTransaction> {
-        match self.open.take() {
+        match self.open_transaction.take() {
             Some(transaction) => Ok(transaction),
             None => Ok(self.database.begin_write()?),
         }
@@ -96,9 +96,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
         let ledger = match self.ledger.take() {
             Some(ledger) => ledger,
-            None => {
-                Rows::<RELEASE> { transaction: self.database.begin_read()?, age: Arc::default() }.ledger()?
-            }
+            None => LedgerView::<RELEASE> { transaction: self.database.begin_read()?, age: Arc::default() }
+                .ledger()?,
         };
         Ok(self.ledger.insert(ledger))
     }
@@ -123,8 +122,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
         rows.retain_in(..HOARD_KEY_PREFIX, |_, _| false)?;
-        for (number, slice) in (0_u16..).zip(state.chunks(ROW_BYTES)) {
-            rows.insert(&number.to_be_bytes()[..], slice)?;
+        for (row_index, chunk) in (0_u16..).zip(state.chunks(ROW_BYTES)) {
+            rows.insert(&row_index.to_be_bytes()[..], chunk)?;
         }
         Ok(())
     }
@@ -143,7 +142,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         if command == HOARD || command == HIDDEN_HOARD {
             self.insert(
                 &[HOARD_KEY_PREFIX, &context.index.value().to_be_bytes()].concat(),
-                &[1; HOARDED_BYTES],
+                &[1; HOARD_VALUE_BYTES],
             )?;
         } else if command == DISCARD {
             self.transaction()?.open_table(ROWS)?.retain_in(HOARD_KEY_PREFIX.., |_, _| false)?;
@@ -216,14 +215,14 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
             self.save(version)?;
         }
         let mut transaction = self.take_transaction()?;
-        let mut records = transaction.open_table(JOURNAL)?;
+        let mut journal_table = transaction.open_table(JOURNAL)?;
         for (number, record) in journal {
             match record {
-                Some(record) => records.insert(number, &record[..])?,
-                None => records.remove(number)?,
+                Some(record) => journal_table.insert(number, &record[..])?,
+                None => journal_table.remove(number)?,
             };
         }
-        drop(records);
+        drop(journal_table);
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
         transaction.commit()?;
         if self.disk.has_remapped_pages() {
@@ -234,7 +233,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
-        Ok(Box::new(Rows::<RELEASE> {
+        Ok(Box::new(LedgerView::<RELEASE> {
             transaction: self.database.begin_read()?,
             age: self.retention.open_view(),
         }))
@@ -242,12 +241,12 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 }
 
 /// A read transaction.
-struct Rows<const RELEASE: u16> {
+struct LedgerView<const RELEASE: u16> {
     transaction: ReadTransaction,
     age: Arc<ViewAge>,
 }
 
-impl<const RELEASE: u16> Rows<RELEASE> {
+impl<const RELEASE: u16> LedgerView<RELEASE> {
     fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
         let mut ledger = Typed::default();
         let mut state = Vec::new();
@@ -275,7 +274,7 @@ impl<const RELEASE: u16> Rows<RELEASE> {
     }
 }
 
-impl<const RELEASE: u16> View for Rows<RELEASE> {
+impl<const RELEASE: u16> View for LedgerView<RELEASE> {
     fn query(&self, context: &QueryContext, query: &[u8]) -> DatabaseResult<Bytes> {
         Ok(self.ledger()?.query_in(context, query))
     }
@@ -303,7 +302,7 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
     }
 
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
-        let first = self.transaction.open_table(JOURNAL)?.range(from..)?.next().transpose()?;
-        Ok(first.map(|(number, record)| (number.value(), record.value().to_vec())))
+        let first_record = self.transaction.open_table(JOURNAL)?.range(from..)?.next().transpose()?;
+        Ok(first_record.map(|(number, record)| (number.value(), record.value().to_vec())))
     }
 }

@@ -14,33 +14,33 @@ const CALL_RECORDS: Range<u64> = 1..i64::MAX.unsigned_abs();
 /// The open views of a database.
 pub(super) struct Retention {
     /// Bytes of calls that a view may retain, in addition to the bytes that were read from it.
-    budget: u64,
+    budget_bytes: u64,
     /// Bytes of all records with calls.
-    written: u64,
+    written_bytes: u64,
     views: Mutex<Vec<Weak<ViewAge>>>,
 }
 
 /// What had been written when a view was opened, and what was read from it.
 #[derive(Default)]
 pub(super) struct ViewAge {
-    opened_at: u64,
-    read: AtomicU64,
+    written_bytes_at_open: u64,
+    read_bytes: AtomicU64,
 }
 
 impl ViewAge {
     pub(super) fn record_read(&self, bytes: usize) {
-        self.read.fetch_add(to_u64(bytes), Ordering::Relaxed);
+        self.read_bytes.fetch_add(to_u64(bytes), Ordering::Relaxed);
     }
 }
 
 impl Retention {
     pub(super) fn new(journal_bytes: u64) -> Retention {
-        let budget = journal_bytes.max(to_u64(Knob::ReaderBytes.or(16 << 20)));
-        Retention { budget, written: 0, views: Mutex::default() }
+        let budget_bytes = journal_bytes.max(to_u64(Knob::ReaderBytes.or(16 << 20)));
+        Retention { budget_bytes, written_bytes: 0, views: Mutex::default() }
     }
 
     pub(super) fn open_view(&self) -> Arc<ViewAge> {
-        let age = Arc::new(ViewAge { opened_at: self.written, read: 0.into() });
+        let age = Arc::new(ViewAge { written_bytes_at_open: self.written_bytes, read_bytes: 0.into() });
         lock(&self.views).push(Arc::downgrade(&age));
         age
     }
@@ -49,19 +49,19 @@ impl Retention {
     pub(super) fn commit(&mut self, journal: &[JournalChange]) -> DatabaseResult<()> {
         let mut views = lock(&self.views);
         views.retain(|view| view.strong_count() > 0);
-        let calls = journal.iter().filter(|(number, _)| CALL_RECORDS.contains(number));
-        for record in calls.filter_map(|(_, record)| record.as_ref()) {
+        let call_records = journal.iter().filter(|(number, _)| CALL_RECORDS.contains(number));
+        for record in call_records.filter_map(|(_, record)| record.as_ref()) {
             for view in views.iter().filter_map(Weak::upgrade) {
-                let retained = self.written - view.opened_at;
-                let limit = self.budget + view.read.load(Ordering::Relaxed);
-                if retained > limit {
+                let retained_bytes = self.written_bytes - view.written_bytes_at_open;
+                let limit_bytes = self.budget_bytes + view.read_bytes.load(Ordering::Relaxed);
+                if retained_bytes > limit_bytes {
                     return Err(format!(
-                        "a view retains {retained} bytes of calls, but may retain only {limit}"
+                        "a view retains {retained_bytes} bytes of calls, but may retain only {limit_bytes}"
                     )
                     .into());
                 }
             }
-            self.written += to_u64(record.len());
+            self.written_bytes += to_u64(record.len());
         }
         Ok(())
     }

@@ -15,12 +15,12 @@ use crate::cluster::checkers::When;
 use crate::cluster::workload::actor::Actor;
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
-    let absent: Principal = "absent.client".parse().expect("a valid name");
+    let absent_client: Principal = "absent.client".parse().expect("a valid name");
     let Caller { actor, client, .. } = &*caller;
     let window = actor.linearization_window();
     match actor.below(8) {
         0 => {
-            let policy = caller.privileged(actor.call(client.policy()).await)?;
+            let policy = caller.check_privileged(actor.call(client.policy()).await)?;
             actor.claim(window, policy, |policy, state| Some(*policy == *state.policy));
         }
         1 => {
@@ -29,50 +29,51 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             actor.require(grants.is_none(), grants);
         }
         2 => {
-            let is_seen = actor.call(client.has_seen(Revocation::Name(absent))).await.ok()?;
+            let is_seen = actor.call(client.has_seen(Revocation::Name(absent_client))).await.ok()?;
             actor.require(!is_seen, is_seen);
         }
         3 | 4 if actor.shape().uses_transactions() => {
-            let began = actor.moment().committed;
-            let sessions = caller.privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
+            let start_index = actor.moment().commit_index;
+            let sessions =
+                caller.check_privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
             if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
                 let window = actor.linearization_window();
-                let found = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
-                actor.claim(window, found, move |found, state| {
+                let selected_sessions = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
+                actor.claim(window, selected_sessions, move |selected_sessions, state| {
                     let expected = state.sessions.as_ref()?.contains_key(&id).then_some(id);
-                    Some(found.iter().map(|session| session.id).eq(expected))
+                    Some(selected_sessions.iter().map(|session| session.id).eq(expected))
                 });
             }
-            claim_sessions(actor, began, &sessions);
+            claim_sessions(actor, start_index, &sessions);
         }
-        _ => change(caller, absent).await?,
+        _ => change_policy(caller, absent_client).await?,
     }
     Some(())
 }
 
 /// Claims each page of a list by itself, because the list "takes several reads, and is no snapshot".
-fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
-    let length = match actor.shape().knobs.get(&Knob::ScanKeys) {
+fn claim_sessions(actor: &Actor, start_index: LogIndex, sessions: &[SessionStatus]) {
+    let page_size = match actor.shape().knobs.get(&Knob::ScanKeys) {
         Some(keys_per_page) => keys_per_page.get().into(),
         None => usize::MAX,
     };
-    let mut after = LogIndex::default();
-    for page in sessions.chunks(length) {
-        let last = page[page.len() - 1].id;
-        let end = if page.len() < length { Bound::Unbounded } else { Bound::Included(last) };
-        actor.claim(When::Since(began), page.to_vec(), move |page, state| {
-            let open = state.sessions.as_ref()?.range((Bound::Excluded(after), end));
-            Some(page.iter().map(|session| (&session.id, &session.lifetime)).eq(open))
+    let mut previous_id = LogIndex::default();
+    for page in sessions.chunks(page_size) {
+        let last_id = page[page.len() - 1].id;
+        let end = if page.len() < page_size { Bound::Unbounded } else { Bound::Included(last_id) };
+        actor.claim(When::Since(start_index), page.to_vec(), move |page, state| {
+            let open_sessions = state.sessions.as_ref()?.range((Bound::Excluded(previous_id), end));
+            Some(page.iter().map(|session| (&session.id, &session.lifetime)).eq(open_sessions))
         });
-        after = last;
+        previous_id = last_id;
     }
     // The list lacks no session at its end, except those that were opened during the call.
-    actor.claim(When::Since(began), ("no session after", after), move |_, state| {
-        Some(state.sessions.as_ref()?.keys().all(|id| *id <= after || *id > began))
+    actor.claim(When::Since(start_index), ("no session after", previous_id), move |_, state| {
+        Some(state.sessions.as_ref()?.keys().all(|id| *id <= previous_id || *id > start_index))
     });
 }
 
-async fn change(caller: &Caller, name: Principal) -> CallResult {
+async fn change_policy(caller: &Caller, name: Principal) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let grant = Grant::new(Access::Read, Resource::Key, actor.pick(["a/", "b/"])?);
     let grants = vec![grant.clone()];
@@ -96,7 +97,7 @@ async fn change(caller: &Caller, name: Principal) -> CallResult {
             PolicyChange::Reinstate => client.reinstate(revocation).await,
         }
     };
-    caller.privileged(actor.call(change).await)?;
+    caller.check_privileged(actor.call(change).await)?;
     actor.claim(window, kind, move |kind, state| {
         let grants = state.policy.grants_of(&name);
         let is_revoked = state.policy.revocations().any(|revoked| *revoked == revocation);

@@ -9,7 +9,7 @@ use rivven_cluster::quic::JoinToken;
 use rivven_cluster::{Client, PartitionManager, node};
 
 use crate::cluster::workload::actor::{Actor, random_lifetime};
-use crate::cluster::workload::records::share;
+use crate::cluster::workload::records::into_shared_manager;
 
 /// `None` if a call has ended early, because it lacks an argument or has failed. The checkers have seen any failure.
 pub(super) type CallResult = Option<()>;
@@ -24,51 +24,52 @@ pub(super) struct Caller {
     pub(super) is_operator: bool,
     manager: Option<Arc<PartitionManager>>,
     /// An index that the manager's copy of the metadata has reached.
-    pub(super) seen: LogIndex,
+    pub(super) manager_index_min: LogIndex,
     session: Option<Arc<ClientSession>>,
     pub(super) tokens: Vec<JoinToken>,
-    /// The last number that [`Caller::unique`] has returned.
-    serial: u32,
+    /// The last number that [`Caller::next_unique_number`] has returned.
+    last_unique_number: u32,
 }
 
 impl Caller {
     pub(super) fn new(actor: Actor, is_operator: bool, manager: Option<Arc<PartitionManager>>) -> Caller {
-        let client = open(&actor, is_operator);
-        let serial = u32::try_from(actor.number + 1).expect("a run has few programs") * NUMBERS_PER_PROGRAM;
+        let client = open_client(&actor, is_operator);
+        let last_unique_number =
+            u32::try_from(actor.program_id + 1).expect("a run has few programs") * NUMBERS_PER_PROGRAM;
         Caller {
             actor,
             client,
             is_operator,
             manager,
-            seen: LogIndex::default(),
+            manager_index_min: LogIndex::default(),
             session: None,
             tokens: Vec::new(),
-            serial,
+            last_unique_number,
         }
     }
 
     /// Continues with a client that knows nothing about the cluster yet.
     pub(super) fn reconnect(&mut self) {
-        self.client = open(&self.actor, self.is_operator);
+        self.client = open_client(&self.actor, self.is_operator);
         self.manager = None;
         self.session = None;
     }
 
     /// Returns a large number that no other call of the run uses. The model recognizes the effect of a call by it.
-    pub(super) fn unique(&mut self) -> u32 {
-        self.serial += 1;
-        self.serial
+    pub(super) fn next_unique_number(&mut self) -> u32 {
+        self.last_unique_number += 1;
+        self.last_unique_number
     }
 
     pub(super) async fn manager(&mut self) -> Option<Arc<PartitionManager>> {
         if self.manager.is_none() {
-            self.seen = self.actor.moment().committed;
+            self.manager_index_min = self.actor.moment().commit_index;
             let settings = PartitionSettings {
                 virtual_nodes: self.actor.pick([1, 16, 128])?,
                 ..PartitionSettings::default()
             };
-            let opened = PartitionManager::open(self.client.clone(), settings);
-            self.manager = self.actor.call(opened).await.ok().map(share);
+            let request = PartitionManager::open(self.client.clone(), settings);
+            self.manager = self.actor.call(request).await.ok().map(into_shared_manager);
         }
         self.manager.clone()
     }
@@ -82,8 +83,8 @@ impl Caller {
     /// Returns its session, which may have expired.
     pub(super) async fn session(&mut self) -> Option<Arc<ClientSession>> {
         if self.session.is_none() {
-            let opened = self.client.open_session(random_lifetime(&self.actor));
-            self.session = self.actor.call(opened).await.ok().map(Arc::new);
+            let request = self.client.open_session(random_lifetime(&self.actor));
+            self.session = self.actor.call(request).await.ok().map(Arc::new);
         }
         self.session.clone()
     }
@@ -99,7 +100,7 @@ impl Caller {
 
     /// Returns the result of a call that must fail without an operator certificate, and is permitted with one.
     #[track_caller]
-    pub(super) fn privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
+    pub(super) fn check_privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
         if self.is_operator
             && let Err(error) = &result
         {
@@ -113,6 +114,6 @@ impl Caller {
     }
 }
 
-pub(super) fn open(actor: &Actor, is_operator: bool) -> Client {
-    actor.open(if is_operator { node::Caller::Operator } else { node::Caller::Client })
+pub(super) fn open_client(actor: &Actor, is_operator: bool) -> Client {
+    actor.open_client(if is_operator { node::Caller::Operator } else { node::Caller::Client })
 }

@@ -18,7 +18,7 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::actor::Actor;
-use crate::cluster::workload::records::{choose, report_records};
+use crate::cluster::workload::records::{random_partition, report_records};
 
 /// The consumers of one caller, by their topic and partition.
 #[derive(Default)]
@@ -30,13 +30,13 @@ struct CheckedConsumer {
     needs: Needs,
     expected_offset: Option<Offset>,
     /// Partition of the offset to which it has last moved. The topic may have been replaced since.
-    sought_in: Option<PartitionId>,
+    seek_partition: Option<PartitionId>,
     /// An offset up to which it may delete records, once their producers have stopped retrying.
     committed_sample: Option<CommittedOffset>,
     /// The first record of a recent read.
-    sample: Option<SampledRecord>,
+    sampled_record: Option<SampledRecord>,
     /// Offsets at which the batches that it has read begin or end.
-    boundaries: BTreeSet<(PartitionId, Offset)>,
+    batch_boundaries: BTreeSet<(PartitionId, Offset)>,
 }
 
 /// An offset, and a time at which it was known to be committed.
@@ -59,30 +59,31 @@ impl Consumers {
     pub(super) async fn call(&mut self, caller: &mut Caller) -> CallResult {
         let manager = caller.manager().await?;
         let actor = &caller.actor;
-        let (topic, number) = choose(actor, &manager)?;
+        let (topic, partition_number) = random_partition(actor, &manager)?;
         let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest])?;
-        let checked = self.0.entry((topic.clone(), number)).or_insert_with(|| CheckedConsumer {
-            consumer: Consumer::new(Arc::clone(&manager), &topic, number, start),
-            needs: Needs::Topic(topic.clone()),
-            expected_offset: None,
-            sought_in: None,
-            committed_sample: None,
-            sample: None,
-            boundaries: BTreeSet::new(),
-        });
-        match (actor.below(20), Consumer::position(&checked.consumer).cloned()) {
-            (0, Some(position)) => checked.consumer = Consumer::resume(manager, &topic, position),
+        let checked_consumer =
+            self.0.entry((topic.clone(), partition_number)).or_insert_with(|| CheckedConsumer {
+                consumer: Consumer::new(Arc::clone(&manager), &topic, partition_number, start),
+                needs: Needs::Topic(topic.clone()),
+                expected_offset: None,
+                seek_partition: None,
+                committed_sample: None,
+                sampled_record: None,
+                batch_boundaries: BTreeSet::new(),
+            });
+        match (actor.below(20), Consumer::position(&checked_consumer.consumer).cloned()) {
+            (0, Some(position)) => checked_consumer.consumer = Consumer::resume(manager, &topic, position),
             (1, Some(position)) => {
                 let offset = Offset::new(actor.below(position.offset().value() + 1));
-                checked.consumer.seek(StartAt::Offset(offset));
-                checked.expected_offset = Some(offset);
-                checked.sought_in = Some(position.partition());
+                checked_consumer.consumer.seek(StartAt::Offset(offset));
+                checked_consumer.expected_offset = Some(offset);
+                checked_consumer.seek_partition = Some(position.partition());
             }
-            (2, _) => checked.offsets(actor).await?,
-            (3, Some(position)) => checked.search(actor, &manager, position.offset()).await,
-            (4, Some(position)) => checked.delete(actor, &manager, &topic, &position).await,
-            (5 | 6, Some(position)) => checked.read_batches(actor, &position).await?,
-            (_, _) => checked.read(actor).await,
+            (2, _) => checked_consumer.offsets(actor).await?,
+            (3, Some(position)) => checked_consumer.search(actor, &manager, position.offset()).await,
+            (4, Some(position)) => checked_consumer.delete(actor, &manager, &topic, &position).await,
+            (5 | 6, Some(position)) => checked_consumer.read_batches(actor, &position).await?,
+            (_, _) => checked_consumer.read(actor).await,
         }
         Some(())
     }
@@ -104,14 +105,15 @@ impl CheckedConsumer {
     }
 
     async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> CallResult {
-        let read = self.consumer.next_batches(actor.millis(0, 200));
-        let batches = actor.call_with(self.needs.clone(), read).await.ok()?;
+        let request = self.consumer.next_batches(actor.millis(0, 200));
+        let batches = actor.call_with(self.needs.clone(), request).await.ok()?;
         let end = batches.last()?.end();
         let from = self.expected_offset.unwrap_or(batches[0].first);
         self.expected_offset = Some(end);
         actor.require(self.consumer.is_checked(), &batches);
         for batch in &batches {
-            self.boundaries.extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
+            self.batch_boundaries
+                .extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
         }
         actor.report_response(ClientResponse::Read { partition: position.partition(), from, batches });
         Some(())
@@ -128,7 +130,7 @@ impl CheckedConsumer {
         let sample = *self
             .committed_sample
             .get_or_insert(CommittedOffset { seen_at: Instant::now(), offset: position.offset() });
-        let read = if has_fencing(actor, manager) {
+        let deletable_end = if has_fencing(actor, manager) {
             position.offset()
         } else if sample.seen_at.elapsed() > actor.shape().retries_within() {
             sample.offset.min(position.offset())
@@ -136,9 +138,10 @@ impl CheckedConsumer {
             return;
         };
         self.committed_sample = None;
-        let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
+        let before =
+            if actor.one_in(2) { deletable_end } else { Offset::new(actor.below(deletable_end.value() + 1)) };
         actor.report_response(ClientResponse::MayDelete { partition: position.partition(), before });
-        let deleted = if actor.one_in(2) {
+        let delete_result = if actor.one_in(2) {
             let result = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
             if result.is_ok() {
                 self.check_topic(actor);
@@ -147,7 +150,7 @@ impl CheckedConsumer {
         } else {
             actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
         };
-        if let Ok(start) = deleted {
+        if let Ok(start) = delete_result {
             actor.report_response(ClientResponse::Trimmed { partition: position.partition(), start });
             self.claim_deleted(actor, position.partition(), before, start);
             actor.hit(Mark::RecordsDeleted);
@@ -156,8 +159,9 @@ impl CheckedConsumer {
 
     /// Claims that a deletion has left no whole batch before its offset. After an unclean election, the batches may be others.
     fn claim_deleted(&self, actor: &Actor, partition: PartitionId, before: Offset, start: Offset) {
-        let mut known = self.boundaries.range((partition, Offset::default())..=(partition, before));
-        let Some(&(_, boundary)) = known.next_back() else { return };
+        let mut earlier_boundaries =
+            self.batch_boundaries.range((partition, Offset::default())..=(partition, before));
+        let Some(&(_, boundary)) = earlier_boundaries.next_back() else { return };
         actor.claim(When::EARLIER, (partition, start, boundary), move |_, state| {
             let loss = Delta::MayHaveLost(partition);
             let is_unclean_election =
@@ -168,45 +172,51 @@ impl CheckedConsumer {
 
     /// Searches for the timestamp of a record that was read, or for an offset before `end`.
     async fn search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
-        if let Some(SampledRecord { partition, offset, time }) = self.sample
+        if let Some(SampledRecord { partition, offset, time }) = self.sampled_record
             && has_fencing(actor, manager)
             && actor.one_in(2)
         {
             let needs = self.needs.clone();
-            let found = if actor.one_in(2) {
+            let found_offset = if actor.one_in(2) {
                 let system_time = UNIX_EPOCH + Duration::from_secs(time.unix());
                 actor.call_with(needs, self.consumer.offset_at_time(system_time)).await
             } else {
                 actor.call_with(needs, self.consumer.offset_at(time)).await
             };
-            if let Ok(found) = found
-                && offset < found
+            if let Ok(found_offset) = found_offset
+                && offset < found_offset
                 && self.consumer.partition() == Some(partition)
             {
-                actor.report_response(ClientResponse::Skipped { partition, offset, time, found });
+                actor.report_response(ClientResponse::Skipped {
+                    partition,
+                    offset,
+                    time,
+                    found: found_offset,
+                });
             }
             return;
         }
         let target = Offset::new(actor.below(end.value() + 1));
-        let mut wanted = None;
+        let mut target_batch_start = None;
         let search = self.consumer.find_offset(|batch| {
             if (batch.first..batch.end()).contains(&target) {
-                wanted.get_or_insert(batch.first);
+                target_batch_start.get_or_insert(batch.first);
             }
             target < batch.end()
         });
-        let Ok(found) = actor.call_with(self.needs.clone(), search).await else { return };
+        let Ok(found_offset) = actor.call_with(self.needs.clone(), search).await else { return };
         if let Some(partition) = self.consumer.partition()
-            && target < found
+            && target < found_offset
         {
             // Only the start of the log takes a search beyond its record.
-            actor.report_response(ClientResponse::Trimmed { partition, start: found });
+            actor.report_response(ClientResponse::Trimmed { partition, start: found_offset });
         }
-        if let Some(wanted) = wanted
-            && found < wanted
+        if let Some(target_batch_start) = target_batch_start
+            && found_offset < target_batch_start
         {
-            let description = format!("a search for the batch at {wanted} has found offset {found}");
-            actor.violate(Rule::Records, description);
+            let description =
+                format!("a search for the batch at {target_batch_start} has found offset {found_offset}");
+            actor.report_violation(Rule::Records, description);
         }
     }
 
@@ -214,39 +224,43 @@ impl CheckedConsumer {
     fn check_topic(&self, actor: &Actor) {
         let position_partition = self.consumer.position().map(RecordPosition::partition);
         if let Some(position_partition) = position_partition
-            && let Some(used) = self.consumer.partition()
-            && position_partition != used
+            && let Some(used_partition) = self.consumer.partition()
+            && position_partition != used_partition
         {
-            let description =
-                format!("a consumer with a position in {position_partition} has used the log of {used}");
-            actor.violate(Rule::Records, description);
+            let description = format!(
+                "a consumer with a position in {position_partition} has used the log of {used_partition}"
+            );
+            actor.report_violation(Rule::Records, description);
         }
     }
 
     async fn read(&mut self, actor: &Actor) {
-        let read = if actor.one_in(10) {
+        let result = if actor.one_in(10) {
             actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await
         } else {
             actor.call_with(self.needs.clone(), self.consumer.next_within(actor.millis(0, 200))).await
         };
         let Some(partition) = self.consumer.partition() else { return };
-        match read {
+        match result {
             Ok(records) => {
                 if let Some(first) = records.first()
-                    && let Some(expected) = self.expected_offset
-                    && first.offset != expected
+                    && let Some(expected_offset) = self.expected_offset
+                    && first.offset != expected_offset
                 {
-                    let description =
-                        format!("a consumer of {partition} got offset {} for {expected}", first.offset);
-                    actor.violate(Rule::Records, description);
+                    let description = format!(
+                        "a consumer of {partition} got offset {} for {expected_offset}",
+                        first.offset
+                    );
+                    actor.report_violation(Rule::Records, description);
                 }
                 if let Some(last) = records.last() {
                     self.expected_offset = Some(last.offset.next());
                 }
                 if let Some(first) = records.first()
-                    && (self.sample.is_none() || actor.one_in(4))
+                    && (self.sampled_record.is_none() || actor.one_in(4))
                 {
-                    self.sample = Some(SampledRecord { partition, offset: first.offset, time: first.time });
+                    self.sampled_record =
+                        Some(SampledRecord { partition, offset: first.offset, time: first.time });
                 }
                 report_records(actor, partition, &records);
             }
@@ -254,18 +268,18 @@ impl CheckedConsumer {
             Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
             Err(_) => {
                 self.expected_offset = None;
-                let skipped = self.consumer.skip_to_valid();
-                if !matches!(skipped, Some(Discontinuity::Deleted { .. })) {
+                let discontinuity = self.consumer.skip_to_valid();
+                if !matches!(discontinuity, Some(Discontinuity::Deleted { .. })) {
                     // The offset may belong to a newer record now.
                     self.committed_sample = None;
                 }
-                match skipped {
+                match discontinuity {
                     Some(Discontinuity::Deleted { start, .. }) => {
                         actor.report_response(ClientResponse::Trimmed { partition, start })
                     }
                     Some(Discontinuity::Differs { .. }) => {
                         // An offset that was sought in a topic which has been replaced since says nothing about this one.
-                        let sought_in = self.sought_in.take();
+                        let sought_in = self.seek_partition.take();
                         if sought_in.is_none_or(|sought_partition| sought_partition == partition) {
                             actor.report_response(ClientResponse::Diverged(partition));
                         }

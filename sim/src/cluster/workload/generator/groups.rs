@@ -15,25 +15,25 @@ use crate::cluster::app::formats::GROUP;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, State, When};
 use crate::cluster::workload::actor::{Actor, random_lifetime};
-use crate::cluster::workload::group::topic;
+use crate::cluster::workload::group::group_needs;
 use crate::cluster::workload::records::report_records;
 
 /// Name of the group that the generator changes. Its slash must be escaped in the keys.
-const OWN_GROUP: &str = "spare/group";
+const GENERATOR_GROUP: &str = "spare/group";
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let manager = caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
-    let name = actor.pick([GROUP, OWN_GROUP])?;
+    let name = actor.pick([GROUP, GENERATOR_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), name, FIRST_TOPIC);
     let window = actor.linearization_window();
     // The group of the other programs is only read.
-    let choice_count = if name == OWN_GROUP { 8 } else { 3 };
+    let choice_count = if name == GENERATOR_GROUP { 8 } else { 3 };
     match actor.below(choice_count) {
         0 => {
             let committed = actor.call(group.committed()).await.ok()?;
             actor.claim(window, committed, move |committed, state| {
-                Some(positions(state, name)? == *committed)
+                Some(stored_positions(state, name)? == *committed)
             });
         }
         1 => {
@@ -50,7 +50,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             actor.claim(window, groups, move |groups, state| {
                 let listed_count =
                     groups.iter().filter(|(group, topic)| group == name && topic == FIRST_TOPIC).count();
-                let expected_count = if positions(state, name)?.is_empty() { 0 } else { 1 };
+                let expected_count = if stored_positions(state, name)?.is_empty() { 0 } else { 1 };
                 Some(listed_count == expected_count)
             });
         }
@@ -63,20 +63,26 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 
 async fn delete(actor: &Actor, group: &GroupPositions) -> CallResult {
     let window = actor.linearization_window();
-    let had_any = actor.call(GroupPositions::delete(group)).await.ok()?;
-    actor.claim(window, had_any, |had_any, state| Some(positions(state, OWN_GROUP)?.is_empty() != *had_any));
+    let had_positions = actor.call(GroupPositions::delete(group)).await.ok()?;
+    actor.claim(window, had_positions, |had_positions, state| {
+        Some(stored_positions(state, GENERATOR_GROUP)?.is_empty() != *had_positions)
+    });
     // A member may add other partitions between the call's read and its deletions.
-    actor.claim(window, had_any, |_, state| Some(!positions(state, OWN_GROUP)?.contains_key(&0)));
+    actor.claim(window, had_positions, |_, state| {
+        Some(!stored_positions(state, GENERATOR_GROUP)?.contains_key(&0))
+    });
     Some(())
 }
 
 async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
-    let number = actor.pick(0..2)?;
+    let partition_number = actor.pick(0..2)?;
     let offset = Offset::new(actor.below(20));
     let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
-    let position = actor.call_with(topic(), GroupPositions::find(group, number, start)).await.ok()?;
-    let is_there = start != StartAt::Offset(offset) || position.offset() == offset;
-    actor.require(position.partition().number == number && is_there, (start, &position));
+    let position =
+        actor.call_with(group_needs(), GroupPositions::find(group, partition_number, start)).await.ok()?;
+    let has_requested_offset = start != StartAt::Offset(offset) || position.offset() == offset;
+    actor
+        .require(position.partition().number == partition_number && has_requested_offset, (start, &position));
     if start == StartAt::Earliest {
         let partition = position.partition();
         actor.report_response(ClientResponse::Trimmed { partition, start: position.offset() });
@@ -100,25 +106,31 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     options.stops_at_deletion = true;
     let mut member = if actor.one_in(3) {
         actor
-            .call_with(topic(), GroupConsumer::join_with(manager, OWN_GROUP, FIRST_TOPIC, options))
+            .call_with(
+                group_needs(),
+                GroupConsumer::join_with(manager, GENERATOR_GROUP, FIRST_TOPIC, options),
+            )
             .await
             .ok()?
     } else {
-        actor.call_with(topic(), GroupConsumer::join(manager, OWN_GROUP, FIRST_TOPIC, settings)).await.ok()?
+        actor
+            .call_with(group_needs(), GroupConsumer::join(manager, GENERATOR_GROUP, FIRST_TOPIC, settings))
+            .await
+            .ok()?
     };
     let mut subscription = GroupConsumer::subscribe(&member);
     let next_batch =
-        timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)));
+        timeout(actor.millis(50, 1000), actor.call_with(group_needs(), GroupConsumer::next(&mut member)));
     let Ok(Ok(batch)) = next_batch.await else { return None };
     let partition = batch.position.partition();
     report_records(actor, partition, &batch.records);
 
     let events = Vec::from_iter(core::iter::from_fn(|| subscription.try_recv().ok()));
     actor.require(events.contains(&GroupEvent::Gained(partition.number)), &events);
-    let owned = GroupConsumer::partitions(&member);
-    actor.require(!member.owns(&batch) || owned.contains(&partition.number), &owned);
+    let owned_partitions = GroupConsumer::partitions(&member);
+    actor.require(!member.owns(&batch) || owned_partitions.contains(&partition.number), &owned_partitions);
     actor.require(
-        member.lag().keys().all(|number| events.contains(&GroupEvent::Gained(*number))),
+        member.lag().keys().all(|partition_number| events.contains(&GroupEvent::Gained(*partition_number))),
         member.lag(),
     );
     if actor.one_in(2) {
@@ -132,22 +144,23 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
 #[track_caller]
 fn claim_stored(actor: &Actor, when: When, position: RecordPosition) {
     actor.claim(when, position, |position, state| {
-        let stored = positions(state, OWN_GROUP)?.remove(&position.partition().number).flatten();
-        Some(stored.is_some_and(|found| {
-            (found.partition(), found.offset()) == (position.partition(), position.offset())
+        let stored = stored_positions(state, GENERATOR_GROUP)?.remove(&position.partition().number).flatten();
+        Some(stored.is_some_and(|stored_position| {
+            (stored_position.partition(), stored_position.offset())
+                == (position.partition(), position.offset())
         }))
     });
 }
 
 /// Returns the stored positions of a group in a state of the model, by partition number.
-fn positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
+fn stored_positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
     let keys = GroupKeys::new(group, FIRST_TOPIC);
     let entries = state.entries(&keys.positions())?;
     entries
         .iter()
         .map(|(key, entry)| {
-            let (_, _, number) = GroupKeys::parse(key)?;
-            Some((number, keys.decode_position(&entry.value).ok()?))
+            let (_, _, partition_number) = GroupKeys::parse(key)?;
+            Some((partition_number, keys.decode_position(&entry.value).ok()?))
         })
         .collect()
 }

@@ -16,14 +16,14 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::actor::{Actor, Phase};
 
 /// Longest delay of an alarm.
-const ALARM_MILLIS: u64 = 1000;
+const ALARM_DELAY_MS_MAX: u64 = 1000;
 /// The reply to `Query::NextAlarm` while no alarm is set.
 const NO_ALARM: u64 = 0;
 
 /// The messages of the ledger, as the client of a state on disk declares them.
-struct Api;
+struct LedgerApi;
 
-impl DatabaseApi for Api {
+impl DatabaseApi for LedgerApi {
     type Command = Command;
     type Answer = u64;
     type Query = Query;
@@ -43,17 +43,17 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let ledger = &Client::typed::<Ledger<2>>(client);
     match actor.below(12) {
         0..6 => apply(caller).await?,
-        6 | 7 => _ = query(actor, ledger, actor.draw(Query::draw)).await?,
+        6 | 7 => _ = checked_query(actor, ledger, actor.draw(Query::draw)).await?,
         8 | 9 => {
-            let seen = query(actor, ledger, Query::Deposited(0)).await?;
+            let seen_total = checked_query(actor, ledger, Query::Deposited(0)).await?;
             let window = actor.linearization_window();
-            let query = Query::Deposited(seen);
+            let query = Query::Deposited(seen_total);
             let watch = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
-            let Some(Ok(Ok(deposited))) = actor.before(Phase::Over, watch).await else { return None };
-            actor.require(deposited != seen, deposited);
-            actor.claim(window, deposited, move |reply, state| is_reply(*reply, &query, state));
+            let Some(Ok(Ok(new_total))) = actor.until_phase(Phase::Over, watch).await else { return None };
+            actor.require(new_total != seen_total, new_total);
+            actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
         }
-        10 if actor.has_level(TIMERS) => await_alarm(actor, ledger).await?,
+        10 if actor.has_feature_level(TIMERS) => await_alarm(actor, ledger).await?,
         _ => {
             let result = actor.call(ledger.query(&Query::Poison)).await;
             actor.require(result.is_err(), &result);
@@ -69,8 +69,8 @@ async fn apply(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
     let command = match actor.draw(Command::draw) {
-        _ if actor.shape().sets_alarms && actor.one_in(4) => Command::Alarm(actor.below(ALARM_MILLIS)),
-        Command::Deposit(account, _) => Command::Deposit(account, caller.unique().into()),
+        _ if actor.shape().sets_alarms && actor.one_in(4) => Command::Alarm(actor.below(ALARM_DELAY_MS_MAX)),
+        Command::Deposit(account, _) => Command::Deposit(account, caller.next_unique_number().into()),
         other @ (Command::Transfer(..)
         | Command::Close(_)
         | Command::Encode(_)
@@ -82,11 +82,11 @@ async fn apply(caller: &mut Caller) -> CallResult {
         let is_typed = actor.one_in(2);
         match &session {
             None if is_typed => client.typed::<Ledger<2>>().apply_indexed(&command).await,
-            None => Client::database::<Api>(client).apply_indexed(&command).await,
+            None => Client::database::<LedgerApi>(client).apply_indexed(&command).await,
             Some(session) if is_typed => {
                 ClientSession::typed::<Ledger<2>>(session).apply_indexed(&command).await
             }
-            Some(session) => ClientSession::database::<Api>(session).apply_indexed(&command).await,
+            Some(session) => ClientSession::database::<LedgerApi>(session).apply_indexed(&command).await,
         }
     };
     let applied = actor.call(request).await;
@@ -113,40 +113,49 @@ async fn apply(caller: &mut Caller) -> CallResult {
     Some(())
 }
 
-async fn query(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>, query: Query) -> Option<u64> {
+async fn checked_query(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>, query: Query) -> Option<u64> {
     let window = actor.linearization_window();
     let reply = actor.call(TypedClient::query(ledger, &query)).await.ok()?;
-    actor.claim(window, (query, reply), |(query, reply), state| is_reply(*reply, query, state));
+    actor.claim(window, (query, reply), |(query, reply), state| is_expected_reply(*reply, query, state));
     Some(reply)
 }
 
 /// Checks that a state of the model explains the reply to a query.
-fn is_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
+fn is_expected_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
     let accounts = state.accounts.as_ref()?;
     if !matches!(query, Query::NextAlarm(_)) {
         return Some(accounts.ledger.query(query.clone()) == reply);
     }
     // An alarm may ring late, but never early, and none is lost.
-    let next = accounts.deadlines.iter().find(|deadline| **deadline > state.time);
-    Some(next.is_none_or(|next| reply != NO_ALARM && Duration::from_millis(reply) <= *next))
+    let next_deadline = accounts.deadlines.iter().find(|deadline| **deadline > state.time);
+    Some(
+        next_deadline
+            .is_none_or(|next_deadline| reply != NO_ALARM && Duration::from_millis(reply) <= *next_deadline),
+    )
 }
 
 /// Waits until the next alarm has rung, which needs no other command.
 async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> CallResult {
-    let next = query(actor, ledger, Query::NextAlarm(NO_ALARM)).await?;
-    if next == NO_ALARM {
+    let next_deadline = checked_query(actor, ledger, Query::NextAlarm(NO_ALARM)).await?;
+    if next_deadline == NO_ALARM {
         return None;
     }
-    let query = Query::NextAlarm(next);
-    let began = actor.moment().now;
+    let query = Query::NextAlarm(next_deadline);
+    let began_ns = actor.moment().now_ns;
     let window = actor.linearization_window();
-    let watch =
-        timeout(Duration::from_millis(ALARM_MILLIS) + actor.timeout(), actor.call(ledger.watch(&query)));
-    match actor.before(Phase::Over, watch).await? {
-        Ok(reply) => actor.claim(window, reply.ok()?, move |reply, state| is_reply(*reply, &query, state)),
-        Err(_) => {
-            actor.report_call(began, Needs::Quorum, Some(format!("the alarm for {next} ms has not rung")))
+    let watch = timeout(
+        Duration::from_millis(ALARM_DELAY_MS_MAX) + actor.timeout(),
+        actor.call(ledger.watch(&query)),
+    );
+    match actor.until_phase(Phase::Over, watch).await? {
+        Ok(reply) => {
+            actor.claim(window, reply.ok()?, move |reply, state| is_expected_reply(*reply, &query, state))
         }
+        Err(_) => actor.report_call(
+            began_ns,
+            Needs::Quorum,
+            Some(format!("the alarm for {next_deadline} ms has not rung")),
+        ),
     }
     Some(())
 }

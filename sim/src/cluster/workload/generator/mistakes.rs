@@ -13,12 +13,12 @@ use rivven_cluster::quic::AccessError;
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
-use super::caller::{CallResult, Caller, open};
+use super::caller::{CallResult, Caller, open_client};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::workload::admin::create_unreplicated;
-use crate::cluster::workload::records::choose;
+use crate::cluster::workload::records::random_partition;
 use crate::cluster::world::identities::node_id;
 
 /// An ID that no node of a run has.
@@ -40,19 +40,19 @@ impl Attempt {
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let is_operator = actor.one_in(2);
-    let client = &open(actor, is_operator);
+    let client = &open_client(actor, is_operator);
     let Attempt { description, has_succeeded } = match actor.below(12) {
         0..3 if is_operator => change_members(actor, client).await?,
         0..3 => send_operator_request(actor, client).await?,
-        3..6 if is_operator => change_metadata(actor, client, invalid).await?,
-        3..6 => change_metadata(actor, client, unpermitted).await?,
+        3..6 if is_operator => change_metadata(actor, client, invalid_command).await?,
+        3..6 => change_metadata(actor, client, operator_only_command).await?,
         6 => send_oversized(actor, client).await?,
         7 => use_ended_session(actor, &caller.client).await?,
         8 => change_policy(actor, client).await?,
         _ => use_topic(actor, caller.manager().await?).await?,
     };
     if has_succeeded {
-        actor.violate(Rule::Clients, format!("{description} succeeded"));
+        actor.report_violation(Rule::Clients, format!("{description} succeeded"));
     }
     actor.hit(Mark::BlunderRejected);
     Some(())
@@ -108,17 +108,17 @@ async fn change_members(actor: &Actor, operator: &Client) -> Option<Attempt> {
 async fn change_metadata(
     actor: &Actor,
     client: &Client,
-    draw: fn(&Actor, &Metadata) -> Option<Command>,
+    random_command: fn(&Actor, &Metadata) -> Option<Command>,
 ) -> Option<Attempt> {
     let (_, metadata) = client.metadata().await.ok()?;
-    let command = draw(actor, &metadata)?;
+    let command = random_command(actor, &metadata)?;
     let description = format!("{command:?}");
     let has_succeeded = client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok());
     Some(Attempt { description, has_succeeded })
 }
 
 /// Draws a valid command that only an operator may send.
-fn unpermitted(actor: &Actor, metadata: &Metadata) -> Option<Command> {
+fn operator_only_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
     let epoch = record.epoch;
     let seen = record.changed;
@@ -129,7 +129,7 @@ fn unpermitted(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 }
 
 /// Draws a command that not even an operator may send, or that the metadata rejects.
-fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
+fn invalid_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
     Some(match actor.below(7) {
         // Invalid names.
@@ -155,8 +155,8 @@ async fn send_oversized(actor: &Actor, client: &Client) -> Option<Attempt> {
     // A megabyte would block a slow link for seconds.
     let has_unlimited_links = actor.shape().link_kbits == 0;
     let is_sent = actor.one_in(2) && has_unlimited_links;
-    let factor = if is_sent { 1 } else { 8 };
-    let length = Limits::default().command_bytes_max * factor + 1;
+    let size_factor = if is_sent { 1 } else { 8 };
+    let length = Limits::default().command_bytes_max * size_factor + 1;
     let result = client.propose(Bytes::from(vec![0; length])).await;
     Some(Attempt::new(format!("a command of {length} bytes"), result.is_ok()))
 }
@@ -169,8 +169,8 @@ async fn use_ended_session(actor: &Actor, client: &Client) -> Option<Attempt> {
 
 async fn change_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
     let operator = Principal::from(node::Caller::Operator);
-    let long = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
-    let (description, reason, result) = match actor.below(4) {
+    let oversized_grant = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
+    let (description, expected_error, result) = match actor.below(4) {
         0 => {
             ("restricting the operator", PolicyError::NotAClient, client.restrict(operator, Vec::new()).await)
         }
@@ -192,35 +192,43 @@ async fn change_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
         _ => (
             "a grant for a long prefix",
             PolicyError::TooLarge,
-            client.restrict("absent.client".parse().ok()?, vec![long]).await,
+            client.restrict("absent.client".parse().ok()?, vec![oversized_grant]).await,
         ),
     };
     if let Err(AccessError::Refused(error)) = &result {
-        actor.require([reason, PolicyError::FeatureLevel].contains(error), (description, error));
+        actor.require([expected_error, PolicyError::FeatureLevel].contains(error), (description, error));
     }
     Some(Attempt::new(description, result.is_ok()))
 }
 
 async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Attempt> {
-    let (topic, number) = choose(actor, &manager)?;
+    let (topic, partition_number) = random_partition(actor, &manager)?;
     let settings = ProducerSettings { timeout: actor.timeout(), ..ProducerSettings::default() };
     let producer = Producer::new(Arc::clone(&manager), &topic, settings);
-    let record = |length| Record { key: None, value: vec![0; length].into() };
-    let beyond = Offset::new(actor.pick([1 << 40, u64::MAX])?);
-    let mut consumer = Consumer::new(Arc::clone(&manager), &topic, number, StartAt::Offset(beyond));
-    let count = actor.pick([0, u32::MAX])?;
+    let record_of_length = |length| Record { key: None, value: vec![0; length].into() };
+    let offset_beyond_end = Offset::new(actor.pick([1 << 40, u64::MAX])?);
+    let mut consumer =
+        Consumer::new(Arc::clone(&manager), &topic, partition_number, StartAt::Offset(offset_beyond_end));
+    let invalid_count = actor.pick([0, u32::MAX])?;
     let (description, has_succeeded) = match actor.below(7) {
-        0 => ("a record for an unknown partition", producer.send_to(u32::MAX, record(1)).await.is_ok()),
-        1 => ("a record of 16 MiB", Producer::send(&producer, record(16 << 20)).await.is_ok()),
-        2 => {
-            ("a batch without records", producer.send_batch(number, OpaqueBatch::new(1, 0, "")).await.is_ok())
-        }
+        0 => (
+            "a record for an unknown partition",
+            producer.send_to(u32::MAX, record_of_length(1)).await.is_ok(),
+        ),
+        1 => ("a record of 16 MiB", Producer::send(&producer, record_of_length(16 << 20)).await.is_ok()),
+        2 => (
+            "a batch without records",
+            producer.send_batch(partition_number, OpaqueBatch::new(1, 0, "")).await.is_ok(),
+        ),
         3 => ("a read beyond the end", consumer.next().await.is_ok()),
-        4 => ("a deletion beyond the end", consumer.delete_before(beyond).await.is_ok()),
-        5 => ("adding an invalid number of partitions", manager.add_partitions(&topic, count).await.is_ok()),
+        4 => ("a deletion beyond the end", consumer.delete_before(offset_beyond_end).await.is_ok()),
+        5 => (
+            "adding an invalid number of partitions",
+            manager.add_partitions(&topic, invalid_count).await.is_ok(),
+        ),
         _ => (
             "a topic with an invalid number of partitions",
-            manager.create_topic(NewTopic::new("blunder", count)).await.is_ok(),
+            manager.create_topic(NewTopic::new("blunder", invalid_count)).await.is_ok(),
         ),
     };
     Some(Attempt::new(description, has_succeeded))

@@ -31,10 +31,10 @@ use super::actor::{Actor, Phase};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
 /// Number of administrators. A call that hangs stops only one of them, and they overtake each other.
-pub(super) const ADMINISTRATORS: u64 = 3;
+pub(super) const ADMINISTRATOR_COUNT: u64 = 3;
 
 /// Time in milliseconds before which some runs must have no transaction, so that the store has no history yet.
-const TRANSACTS_AT: u64 = 3000;
+const FIRST_TRANSACTION_AT_MS: u64 = 3000;
 
 /// The mix of calls that a program makes.
 pub(super) enum Role {
@@ -80,7 +80,7 @@ impl Role {
         let shape = actor.shape();
         let has_topics = shape.has_partitions();
         let has_keys = is_built_in && shape.uses_transactions();
-        let possible = [
+        let candidates = [
             (Subject::Topics, has_topics),
             (Subject::Records, has_topics),
             (Subject::Groups, has_topics && has_keys),
@@ -91,7 +91,7 @@ impl Role {
             (Subject::Access, true),
         ];
         let mut subjects = vec![Subject::Nodes];
-        for (subject, is_possible) in possible {
+        for (subject, is_possible) in candidates {
             if is_possible {
                 let weight = to_usize(actor.below(4));
                 subjects.extend(core::iter::repeat_n(subject, weight));
@@ -105,9 +105,9 @@ impl Role {
     }
 
     /// Returns the longest delay between two calls, in milliseconds.
-    fn delay_max(&self, caller: &Caller) -> u64 {
+    fn delay_ms_max(&self, caller: &Caller) -> u64 {
         match self {
-            Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATORS,
+            Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATOR_COUNT,
             Role::Administrator | Role::Explorer { .. } => 400,
             Role::Consumer(_) => 120,
             Role::Teller => 200,
@@ -140,7 +140,7 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
             if matches!(role, Role::Explorer { .. }) && actor.fails_one_in(30) {
                 caller.reconnect();
             }
-            actor.pause(1, role.delay_max(&caller)).await;
+            actor.pause(1, role.delay_ms_max(&caller)).await;
         }
     })
 }
@@ -153,7 +153,7 @@ async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) 
         return;
     }
     match subject {
-        Subject::Groups | Subject::Keys if actor.millis_elapsed() < TRANSACTS_AT => None,
+        Subject::Groups | Subject::Keys if actor.millis_elapsed() < FIRST_TRANSACTION_AT_MS => None,
         Subject::Mistakes if actor.phase() > Phase::Faults => None,
         Subject::TopicChanges => topics::change(caller).await,
         Subject::Topics => topics::read(caller).await,

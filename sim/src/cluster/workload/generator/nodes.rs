@@ -29,25 +29,25 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
         Some(match_index) => When::InBranchOf(match_index),
         None => When::EARLIER,
     };
-    actor.claim(when, members, |members, state| Some(are_members(members, state)));
+    actor.claim(when, members, |members, state| Some(agrees_with_model(members, state)));
     if actor.fails_one_in(12) {
-        let to = actor.one_in(2).then_some(node);
-        let leader = actor.call(client.transfer_leadership(to)).await.ok()?;
-        let may_be_any_node = to.is_none() && caller.is_operator;
-        actor.require(leader.is_some() && (leader == to || may_be_any_node), leader);
+        let target = actor.one_in(2).then_some(node);
+        let leader = actor.call(client.transfer_leadership(target)).await.ok()?;
+        let may_be_any_node = target.is_none() && caller.is_operator;
+        actor.require(leader.is_some() && (leader == target || may_be_any_node), leader);
         return Some(());
     }
     call_node(caller, node, &address?).await
 }
 
-fn are_members(found: &Members, state: &State) -> bool {
-    let has_part =
+fn agrees_with_model(members: &Members, state: &State) -> bool {
+    let has_expected_role =
         |member: &MemberStatus| (member.part == Part::Learner) != state.members.is_voter(member.node);
-    let nodes: BTreeSet<NodeId> = found.members.iter().map(|member| member.node).collect();
+    let nodes: BTreeSet<NodeId> = members.members.iter().map(|member| member.node).collect();
     nodes == state.members.members().collect()
-        && found.is_joint == state.members.is_joint()
-        && found.members.iter().all(has_part)
-        && found.removed.iter().eq(state.members.removed())
+        && members.is_joint == state.members.is_joint()
+        && members.members.iter().all(has_expected_role)
+        && members.removed.iter().eq(state.members.removed())
 }
 
 async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallResult {
@@ -65,14 +65,15 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
                 .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
         }
         2 | 3 => {
-            let end = actor.moment().last.next().value();
+            let log_end = actor.moment().last_index.next().value();
             // Reads near the end of the log, or anywhere in it.
-            let distance_max = actor.pick([50, end + 1])?;
-            let from = LogIndex::new(end.saturating_sub(actor.below(distance_max)));
+            let distance_max = actor.pick([50, log_end + 1])?;
+            let from = LogIndex::new(log_end.saturating_sub(actor.below(distance_max)));
             let limit = actor.pick([0, 1, 5])?;
-            let entries =
-                caller.privileged(actor.call_with(needs, client.entries(address, from, limit)).await)?;
-            let are_consecutive = entries.is_sorted_by(|one, next| one.at.index.next() == next.at.index);
+            let entries = caller
+                .check_privileged(actor.call_with(needs, client.entries(address, from, limit)).await)?;
+            let are_consecutive =
+                entries.is_sorted_by(|previous, next| previous.at.index.next() == next.at.index);
             actor.require(entries.len() <= to_usize(limit) && are_consecutive, &entries);
             for entry in entries {
                 actor.claim(When::At(entry.at.index), entry, move |entry, state| {
@@ -87,18 +88,18 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
                 actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot));
                 return None;
             };
-            let index = caller.privileged(result)?;
+            let index = caller.check_privileged(result)?;
             actor.claim(When::Since(index), index, |index, state| Some(*index <= state.entry.at.index));
         }
         5 => {
             // No simulated node writes files of flight recordings.
-            let written = actor.call_with(needs, client.write_flight(address)).await;
-            actor.require(written.is_err(), written);
+            let flight_result = actor.call_with(needs, client.write_flight(address)).await;
+            actor.require(flight_result.is_err(), flight_result);
         }
         _ => {
             // This client has no node in its process.
-            let answered = Client::query_local(client, LogIndex::default(), Bytes::new()).await;
-            actor.require(matches!(answered, Err(ClientError::Unavailable(_))), answered);
+            let local_result = Client::query_local(client, LogIndex::default(), Bytes::new()).await;
+            actor.require(matches!(local_result, Err(ClientError::Unavailable(_))), local_result);
         }
     }
     Some(())

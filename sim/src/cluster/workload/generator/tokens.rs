@@ -11,7 +11,7 @@ use crate::cluster::checkers::{State, When};
 const TOKENS_MAX: usize = 10;
 
 /// Time by which the clock of a leader can be ahead of the time in its log. No run is longer.
-const AHEAD_SECONDS_MAX: u64 = 600;
+const CLOCK_LEAD_SECONDS_MAX: u64 = 600;
 
 /// An ID that no token has, in all likelihood.
 const UNKNOWN_TOKEN_ID: &str = "00000000";
@@ -28,7 +28,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
                 Duration::from_secs(3600),
                 Duration::MAX,
             ])?;
-            let token = caller.privileged(actor.call(client.create_token(uses, lifetime)).await)?;
+            let token = caller.check_privileged(actor.call(client.create_token(uses, lifetime)).await)?;
             actor.claim(window, token.id(), move |id, state| {
                 let expires = state.time.saturating_add(lifetime);
                 let token = state.tokens.as_ref()?.token(id);
@@ -39,20 +39,20 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         0..5 => {
             let id = actor.pick(&caller.tokens).map_or(UNKNOWN_TOKEN_ID.to_owned(), |token| token.id());
             // Whether the token is revoked now, or `None` if the cluster does not know it.
-            let expected = match actor.call(client.revoke_token(&id)).await {
+            let expected_is_revoked = match actor.call(client.revoke_token(&id)).await {
                 Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
-                revoked => {
-                    caller.privileged(revoked)?;
+                result => {
+                    caller.check_privileged(result)?;
                     Some(true)
                 }
             };
-            actor.claim(window, expected, move |expected, state| {
-                Some(state.tokens.as_ref()?.token(&id).map(|token| token.is_revoked) == *expected)
+            actor.claim(window, expected_is_revoked, move |expected_is_revoked, state| {
+                Some(state.tokens.as_ref()?.token(&id).map(|token| token.is_revoked) == *expected_is_revoked)
             });
         }
         5 => {
-            let stale = caller.privileged(actor.call(client.stale_tokens()).await)?;
-            actor.require(stale.is_empty() || actor.shape().renews_certificates, stale);
+            let stale_tokens = caller.check_privileged(actor.call(client.stale_tokens()).await)?;
+            actor.require(stale_tokens.is_empty() || actor.shape().renews_certificates, stale_tokens);
         }
         6 => {
             for join in actor.call(client.pending_joins()).await.ok()? {
@@ -63,22 +63,23 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             }
         }
         _ => {
-            let listed = caller.privileged(actor.call(client.tokens()).await)?;
-            actor.claim(window, listed, |listed, state| are_tokens(listed, state));
+            let listed_tokens = caller.check_privileged(actor.call(client.tokens()).await)?;
+            actor
+                .claim(window, listed_tokens, |listed_tokens, state| agrees_with_model(listed_tokens, state));
         }
     }
     Some(())
 }
 
-fn are_tokens(listed: &[TokenStatus], state: &State) -> Option<bool> {
+fn agrees_with_model(listed_tokens: &[TokenStatus], state: &State) -> Option<bool> {
     let model = state.tokens.as_ref()?;
     let agrees = |status: &TokenStatus| {
         let Some(token) = model.token(&status.id) else { return false };
         let seconds_left_max = token.expires.saturating_sub(state.time).as_secs();
-        let seconds_left_min = seconds_left_max.saturating_sub(AHEAD_SECONDS_MAX);
+        let seconds_left_min = seconds_left_max.saturating_sub(CLOCK_LEAD_SECONDS_MAX);
         (seconds_left_min..=seconds_left_max).contains(&status.seconds_left)
             && status.uses_left == token.uses_left
             && status.admitted.iter().map(|node| node.value()).eq(token.admitted.iter().copied())
     };
-    Some(listed.len() == model.tokens.len() && listed.iter().all(agrees))
+    Some(listed_tokens.len() == model.tokens.len() && listed_tokens.iter().all(agrees))
 }

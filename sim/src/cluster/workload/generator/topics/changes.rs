@@ -24,9 +24,9 @@ use crate::cluster::workload::generator::caller::{CallResult, Caller};
 pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     // Thousands of partitions take longer to settle.
-    let settles =
+    let needs_time_to_settle =
         actor.shape().has_many_partitions() && actor.millis_elapsed() >= actor.shape().faults_until / 2;
-    if settles || actor.phase() >= Phase::Healed {
+    if needs_time_to_settle || actor.phase() >= Phase::Healed {
         return None;
     }
     let manager = &caller.manager().await?;
@@ -39,23 +39,23 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         // Half of the commands bypass the manager.
         command if actor.one_in(2) => {
             // The topic and the number of the first partition that the command adds.
-            let added = match &command {
+            let first_new_partition = match &command {
                 Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
                 Command::AddPartitions { topic, from, .. } => {
-                    name_of(manager, *topic).map(|name| (name, *from))
+                    topic_name(manager, *topic).map(|name| (name, *from))
                 }
                 _ => None,
             };
             propose(caller, command).await?;
-            if let Some((name, number)) = added {
-                look_up(actor, manager, name, number).await?;
+            if let Some((name, partition_number)) = first_new_partition {
+                look_up(actor, manager, name, partition_number).await?;
             }
         }
         Command::CreateTopic { spec, assignments } => {
             create_topic(caller, manager, spec, assignments.len()).await?
         }
         Command::ConfigureTopic { topic, .. } if !actor.has_procedure() && actor.one_in(2) => {
-            change_factor(actor, manager, topic).await?;
+            change_replication_factor(actor, manager, topic).await?;
         }
         Command::ConfigureTopic { topic, min_in_sync, recovery, retention, .. } => {
             configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
@@ -71,13 +71,23 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::SubmitPlan { .. } => {
             let Ok(Some(plan)) = actor.call(manager.start_plan()).await else { return None };
             actor.claim(window, plan, |plan, state| {
-                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_complete))
+                Some(
+                    state
+                        .metadata
+                        .plan()
+                        .is_some_and(|active_plan| active_plan.id == *plan && active_plan.is_complete),
+                )
             });
         }
         Command::CancelPlan { .. } => {
             let plan = actor.call(manager.cancel_plan()).await.ok()?;
             actor.claim(window, plan, |plan, state| {
-                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_cancelled))
+                Some(
+                    state
+                        .metadata
+                        .plan()
+                        .is_some_and(|active_plan| active_plan.id == *plan && active_plan.is_cancelled),
+                )
             });
         }
         Command::SetFeatureLevel { from, to } => {
@@ -92,7 +102,7 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
 
 async fn propose(caller: &Caller, command: Command) -> CallResult {
     let Caller { actor, client, .. } = caller;
-    let committed = actor.moment().committed;
+    let commit_index = actor.moment().commit_index;
     let ordered = actor.call(client.propose_metadata(command.clone())).await.ok()?;
     if let Err(refusal) = ordered.answer.clone() {
         actor.claim(When::Since(ordered.at.index), refusal, move |refusal, state| {
@@ -104,7 +114,7 @@ async fn propose(caller: &Caller, command: Command) -> CallResult {
         });
         return None;
     }
-    actor.require(committed < ordered.at.index, &ordered);
+    actor.require(commit_index < ordered.at.index, &ordered);
     actor.claim(When::At(ordered.at.index), ordered.answer, move |answer, state| {
         Some(
             state
@@ -141,13 +151,13 @@ async fn create_topic(
     caller: &mut Caller,
     manager: &PartitionManager,
     mut spec: TopicSpec,
-    partitions: usize,
+    partition_count: usize,
 ) -> CallResult {
     let actor = &caller.actor.clone();
     // A unique retention identifies the topic that this call creates.
-    let marker = Some(caller.unique());
+    let unique_retention = Some(caller.next_unique_number());
     if spec.retention.seconds.is_none() && actor.one_in(2) {
-        spec.retention.seconds = marker;
+        spec.retention.seconds = unique_retention;
     }
     let has_default_replicas = usize::from(spec.replicas) == REPLICAS_MAX;
     let topic = NewTopic {
@@ -155,19 +165,19 @@ async fn create_topic(
         min_in_sync: actor.one_in(2).then_some(spec.min_in_sync),
         recovery: spec.recovery,
         retention: spec.retention,
-        ..NewTopic::new(&spec.name, u32::try_from(partitions).ok()?)
+        ..NewTopic::new(&spec.name, u32::try_from(partition_count).ok()?)
     };
     let window = actor.linearization_window();
-    let created = actor.call(manager.create_topic(topic)).await;
-    if let Err(PartitionError::Client(error)) = created {
-        return claim_no_effect(caller, error, spec.name, marker);
+    let result = actor.call(manager.create_topic(topic)).await;
+    if let Err(PartitionError::Client(error)) = result {
+        return claim_no_effect(caller, error, spec.name, unique_retention);
     }
-    actor.claim(window, created, move |created, state| {
+    actor.claim(window, result, move |result, state| {
         let existing_topic = state.topics.named(&spec.name);
         let is_as_requested = existing_topic.is_some_and(|(_, topic)| {
-            effective(&topic.spec) == effective(&spec) && topic.partitions == partitions
+            effective_spec(&topic.spec) == effective_spec(&spec) && topic.partitions == partition_count
         });
-        Some(match created {
+        Some(match result {
             Ok(id) => is_as_requested && existing_topic.is_some_and(|(existing_id, _)| existing_id == *id),
             Err(PartitionError::TopicDiffers { .. } | PartitionError::Refused(Refusal::TopicExists(_))) => {
                 existing_topic.is_some() && !is_as_requested
@@ -179,7 +189,7 @@ async fn create_topic(
 }
 
 /// Returns the settings that are in effect: `Balanced` acts like `Manual`.
-fn effective(spec: &TopicSpec) -> TopicSpec {
+fn effective_spec(spec: &TopicSpec) -> TopicSpec {
     let recovery = if spec.recovery == Recovery::Balanced { Recovery::Manual } else { spec.recovery };
     TopicSpec { recovery, ..spec.clone() }
 }
@@ -194,32 +204,32 @@ async fn configure(
     let (name, version) = manager
         .with_metadata(|metadata| metadata.topic(id).map(|topic| (topic.spec.name.clone(), topic.version)))?;
     // A unique retention identifies the effect of this call.
-    let marker = Some(caller.unique());
+    let unique_retention = Some(caller.next_unique_number());
     if let Some(retention) = &mut changes.retention {
-        retention.seconds = retention.seconds.or(marker);
+        retention.seconds = retention.seconds.or(unique_retention);
     }
-    let committed = actor.moment().committed;
-    let began = Instant::now();
-    let changed = actor.call(manager.configure_topic(&name, changes)).await;
-    if let Err(PartitionError::Client(error)) = changed {
-        return claim_no_effect(caller, error, name, marker);
+    let commit_index = actor.moment().commit_index;
+    let started_at = Instant::now();
+    let result = actor.call(manager.configure_topic(&name, changes)).await;
+    if let Err(PartitionError::Client(error)) = result {
+        return claim_no_effect(caller, error, name, unique_retention);
     }
     // Unless that takes too long, the manager reads its own writes.
-    if changed.is_ok() && began.elapsed() < actor.timeout() {
-        caller.seen = committed;
+    if result.is_ok() && started_at.elapsed() < actor.timeout() {
+        caller.manager_index_min = commit_index;
     }
-    actor.claim(When::Since(committed), changed, move |changed, state| {
-        let Some((found, topic)) = state.topics.named(&name) else {
-            return Some(changed.as_ref().is_err_and(is_topic_unknown));
+    actor.claim(When::Since(commit_index), result, move |result, state| {
+        let Some((current_id, topic)) = state.topics.named(&name) else {
+            return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
-        Some(match changed {
+        Some(match result {
             Ok(()) => {
-                changes.min_in_sync.is_none_or(|wanted| wanted == topic.spec.min_in_sync)
-                    && changes.recovery.is_none_or(|wanted| wanted == topic.spec.recovery)
-                    && changes.retention.is_none_or(|wanted| wanted == topic.spec.retention)
+                changes.min_in_sync.is_none_or(|requested| requested == topic.spec.min_in_sync)
+                    && changes.recovery.is_none_or(|requested| requested == topic.spec.recovery)
+                    && changes.retention.is_none_or(|requested| requested == topic.spec.retention)
             }
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && (id, version) != (found, *current)
+                topic.version == *current && (id, version) != (current_id, *current)
             }
             Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
                 changes.min_in_sync > Some(topic.spec.replicas)
@@ -230,20 +240,20 @@ async fn configure(
     Some(())
 }
 
-async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
-    let name = name_of(manager, id)?;
+async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
+    let name = topic_name(manager, id)?;
     let replicas = actor.pick(1..=u16::try_from(REPLICAS_MAX).ok()?)?;
     let version = manager.with_metadata(|metadata| metadata.topic(id).map(|topic| topic.version))?;
     let window = actor.linearization_window();
-    let changed = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
-    actor.claim(window, changed, move |changed, state| {
-        let Some((found, topic)) = state.topics.named(&name) else {
-            return Some(changed.as_ref().is_err_and(is_topic_unknown));
+    let result = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
+    actor.claim(window, result, move |result, state| {
+        let Some((current_id, topic)) = state.topics.named(&name) else {
+            return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
-        Some(match changed {
+        Some(match result {
             Ok(()) => topic.spec.replicas == replicas,
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && (id, version) != (found, *current)
+                topic.version == *current && (id, version) != (current_id, *current)
             }
             Err(PartitionError::Refused(Refusal::FactorBelowMinInSync { .. })) => {
                 replicas < topic.spec.min_in_sync
@@ -262,33 +272,35 @@ async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -
 }
 
 async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
-    let name = name_of(manager, id)?;
+    let name = topic_name(manager, id)?;
     let window = actor.linearization_window();
-    let deleted = unless_client_error(actor, manager.delete_topic(&name)).await?;
-    actor.claim(window, deleted, move |deleted, state| {
-        let is_gone = matches!(deleted, Ok(()) | Err(PartitionError::TopicUnknown(_)));
+    let result = unless_client_error(actor, manager.delete_topic(&name)).await?;
+    actor.claim(window, result, move |result, state| {
+        let is_gone = matches!(result, Ok(()) | Err(PartitionError::TopicUnknown(_)));
         Some(is_gone && state.topics.named(&name).is_none())
     });
     Some(())
 }
 
 async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
-    let name = name_of(manager, id)?;
-    let count = actor.pick([1, 1, 1, 2])?;
+    let name = topic_name(manager, id)?;
+    let added_count = actor.pick([1, 1, 1, 2])?;
     let window = actor.linearization_window();
-    let added = unless_client_error(actor, manager.add_partitions(&name, count)).await?;
+    let result = unless_client_error(actor, manager.add_partitions(&name, added_count)).await?;
     // A success means that the topic has grown by this count from a size that it had during the call.
-    let sizes = Mutex::new(BTreeSet::new());
-    actor.claim(window, added, move |added, state| {
+    let seen_partition_counts = Mutex::new(BTreeSet::new());
+    actor.claim(window, result, move |result, state| {
         let Some((_, topic)) = state.topics.named(&name) else {
-            return Some(added.as_ref().is_err_and(is_topic_unknown));
+            return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
-        let mut sizes = lock(&sizes);
-        sizes.insert(topic.partitions);
-        Some(match added {
-            Ok(()) => sizes.iter().any(|size| sizes.contains(&(size + to_usize(count)))),
+        let mut seen_partition_counts = lock(&seen_partition_counts);
+        seen_partition_counts.insert(topic.partitions);
+        Some(match result {
+            Ok(()) => seen_partition_counts
+                .iter()
+                .any(|size| seen_partition_counts.contains(&(size + to_usize(added_count)))),
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => {
-                sizes.len() > 1 && sizes.contains(&to_usize(*current))
+                seen_partition_counts.len() > 1 && seen_partition_counts.contains(&to_usize(*current))
             }
             Err(error) => lacks_nodes(error, topic.spec.replicas, state),
         })
@@ -312,10 +324,20 @@ async fn unless_client_error(
 }
 
 /// Claims that no topic gets the retention by which a failed call is recognized.
-fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, marker: Option<u32>) -> CallResult {
+fn claim_no_effect(
+    caller: &mut Caller,
+    error: ClientError,
+    name: String,
+    unique_retention: Option<u32>,
+) -> CallResult {
     if !caller.may_have_written(&error) {
         caller.actor.claim(When::Never, error, move |_, state| {
-            Some(state.topics.named(&name).is_some_and(|(_, topic)| topic.spec.retention.seconds == marker))
+            Some(
+                state
+                    .topics
+                    .named(&name)
+                    .is_some_and(|(_, topic)| topic.spec.retention.seconds == unique_retention),
+            )
         });
     }
     None
@@ -323,29 +345,29 @@ fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, marker
 
 /// Checks that an error is about the nodes for new replicas, and that a state justifies it.
 fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
-    let mut active = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
+    let mut active_nodes = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
         let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS;
-        return match active.find(|(active_node, _)| active_node == node) {
+        return match active_nodes.find(|(active_node, _)| active_node == node) {
             Some((_, record)) => record.is_draining && does_draining_block,
             None => true,
         };
     }
     matches!(error, PartitionError::Assign(_))
-        && active.filter(|(_, record)| !record.is_draining).count() < usize::from(replicas)
+        && active_nodes.filter(|(_, record)| !record.is_draining).count() < usize::from(replicas)
 }
 
-fn name_of(manager: &PartitionManager, topic: TopicId) -> Option<String> {
+fn topic_name(manager: &PartitionManager, topic: TopicId) -> Option<String> {
     manager.with_metadata(|metadata| Some(metadata.topic(topic)?.spec.name.clone()))
 }
 
 fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
-    let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-    let are_up = active >= REPLICAS_MAX.min(to_usize(shape.initial_members()));
+    let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
+    let has_enough_nodes = active_count >= REPLICAS_MAX.min(to_usize(shape.initial_members()));
 
     actor.draw(|rng| match metadata.topic_named(FIRST_TOPIC) {
-        None if are_up => create(metadata, FIRST_TOPIC.to_owned(), rng),
+        None if has_enough_nodes => create(metadata, FIRST_TOPIC.to_owned(), rng),
         None if rng.chance(4, 5) => None,
         None | Some(_) => {
             if shape.has_many_partitions()

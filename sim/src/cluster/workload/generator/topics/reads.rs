@@ -20,16 +20,18 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
     let manager = &caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
     // The manager's copy may show any state since the last one that it is known to have reached.
-    let cache_window = When::Since(caller.seen);
+    let cache_window = When::Since(caller.manager_index_min);
     match actor.below(8) {
         0 if actor.one_in(2) => list_moves(actor, manager).await?,
-        0 | 1 => follow(actor, client).await?,
-        2 => route(actor, manager, cache_window)?,
+        0 | 1 => follow_metadata(actor, client).await?,
+        2 => check_routes(actor, manager, cache_window)?,
         3 => inspect_copy(actor, manager, cache_window)?,
         4 => {
-            let count = to_usize(actor.below(actor.shape().nodes + 2));
-            timeout(actor.millis(1, 300), manager.wait_for_nodes(count)).await.ok()?;
-            actor.claim(cache_window, count, |count, state| Some(active_nodes(state).len() >= *count));
+            let node_count = to_usize(actor.below(actor.shape().nodes + 2));
+            timeout(actor.millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
+            actor.claim(cache_window, node_count, |node_count, state| {
+                Some(active_nodes(state).len() >= *node_count)
+            });
         }
         5 => {
             let event =
@@ -47,9 +49,12 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
             };
             let when =
                 explanation.record.as_ref().map_or(When::EARLIER, |record| When::Since(record.changed));
-            actor.claim(when, explanation, move |found, state| {
-                let replicas = state.metadata.partitions_of(node).count();
-                Some(found.record.as_ref() == state.metadata.node(node) && found.replicas == replicas)
+            actor.claim(when, explanation, move |explanation, state| {
+                let replica_count = state.metadata.partitions_of(node).count();
+                Some(
+                    explanation.record.as_ref() == state.metadata.node(node)
+                        && explanation.replicas == replica_count,
+                )
             });
         }
     }
@@ -60,20 +65,22 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
 async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let list = actor.call(manager.moves()).await.ok()?;
     actor.claim(When::EARLIER, list, |list, state| {
-        let is_running = |listed: &Move| {
-            let record = state.metadata.partition(listed.partition);
+        let is_running = |listed_move: &Move| {
+            let record = state.metadata.partition(listed_move.partition);
             let reassignment = record.and_then(|record| record.reassignment.as_deref());
             reassignment.is_some_and(|reassignment| {
-                reassignment.original == listed.from && reassignment.target == listed.to
+                reassignment.original == listed_move.from && reassignment.target == listed_move.to
             })
         };
-        let running =
+        let running_count =
             state.metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some()).count();
-        let mut copying =
-            list.moves.iter().filter(|listed| matches!(listed.progress, MoveProgress::Copying { .. }));
-        let listed_count = list.moves.iter().filter(|listed| is_running(listed)).count();
+        let mut copying_moves = list
+            .moves
+            .iter()
+            .filter(|listed_move| matches!(listed_move.progress, MoveProgress::Copying { .. }));
+        let listed_count = list.moves.iter().filter(|listed_move| is_running(listed_move)).count();
         let is_truncated = list.omitted > 0;
-        Some(copying.all(is_running) && (listed_count == running || is_truncated))
+        Some(copying_moves.all(is_running) && (listed_count == running_count || is_truncated))
     });
     Some(())
 }
@@ -102,19 +109,19 @@ pub(super) async fn look_up(
 }
 
 /// Fetches the metadata, and later the commands that bring it up to date.
-async fn follow(actor: &Actor, client: &Client) -> CallResult {
-    let committed = actor.moment().committed;
+async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
+    let commit_index = actor.moment().commit_index;
     let (index, mut metadata) = actor.call(client.metadata()).await.ok()?;
-    actor.require(committed <= index, index);
+    actor.require(commit_index <= index, index);
     claim_metadata(actor, When::At(index), index, metadata.clone());
     actor.pause(0, 500).await;
     let watch = timeout(actor.millis(50, 500), actor.call(client.watch_metadata(index)));
-    let Ok(Ok(Some(followed))) = watch.await else { return None };
-    for (at, command) in &followed.commands {
+    let Ok(Ok(Some(update))) = watch.await else { return None };
+    for (at, command) in &update.commands {
         let is_replayed = index < *at && matches!(metadata.replay(*at, command), (Ok(_), _));
-        actor.require(is_replayed, &followed);
+        actor.require(is_replayed, &update);
     }
-    claim_metadata(actor, When::At(followed.applied.max(index)), followed.applied, metadata);
+    claim_metadata(actor, When::At(update.applied.max(index)), update.applied, metadata);
     Some(())
 }
 
@@ -123,15 +130,15 @@ fn claim_metadata(actor: &Actor, when: When, index: LogIndex, metadata: Metadata
     actor.claim(when, index, move |_, state| Some(*state.metadata == metadata));
 }
 
-fn route(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
+fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let name = format!("topic-{}", actor.below(3));
-    let by_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
-    let count = PartitionManager::partitions(manager, &name).ok();
-    let is_consistent = match by_key {
-        Some(number) => count.is_some_and(|count| number < count),
-        None => count.is_none(),
+    let partition_of_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
+    let partition_count = PartitionManager::partitions(manager, &name).ok();
+    let is_consistent = match partition_of_key {
+        Some(number) => partition_count.is_some_and(|partition_count| number < partition_count),
+        None => partition_count.is_none(),
     };
-    actor.require(is_consistent, (by_key, count));
+    actor.require(is_consistent, (partition_of_key, partition_count));
     let number = actor.pick(0..8)?;
     actor.claim(cache_window, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
         let Some((topic, _)) = state.topics.named(&name) else {
@@ -155,19 +162,19 @@ fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -
     let metadata = manager.with_metadata(Metadata::clone);
     let owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
-    let running = manager.progress().map(|(plan, _)| plan);
+    let running_plan = manager.progress().map(|(plan, _)| plan);
     let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(node_id(9999))] } else { Vec::new() };
     let changes = PartitionManager::plan(manager, extra_nodes).map(|plan| plan.changes).unwrap_or_default();
     actor.claim(cache_window, owner, move |owner, state| {
-        let active = active_nodes(state);
+        let active_node_names = active_nodes(state);
         let is_owner_active = match owner {
-            Some(owner) => active.contains(owner),
-            None => active.is_empty(),
+            Some(owner) => active_node_names.contains(owner),
+            None => active_node_names.is_empty(),
         };
         let are_changes_valid = changes
             .iter()
             .all(|change| change.from != change.to && state.metadata.partition(change.partition).is_some());
-        let is_same_state = *state.metadata == metadata && running.as_ref() == state.metadata.plan();
+        let is_same_state = *state.metadata == metadata && running_plan.as_ref() == state.metadata.plan();
         Some(is_same_state && is_owner_active && are_changes_valid)
     });
     Some(())
