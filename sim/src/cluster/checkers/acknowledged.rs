@@ -11,19 +11,21 @@ use crate::cluster::app::history::{History, Outcome};
 pub(super) fn check(history: &History, commands: &StateMachineSafety) -> Verdict {
     for operation in history.operations() {
         let Call::Command(command) = &operation.call else { continue };
-        let ticketed = operation.ticket.wrap(command);
-        let place = commands.index_of(&ticketed);
+        let ticketed_command = operation.ticket.wrap(command);
+        let applied_index = commands.index_of(&ticketed_command);
         match &operation.outcome {
-            Outcome::Done { index, .. } if place != Some(*index) && !commands.may_be_lost(*index) => {
+            Outcome::Done { index, .. } if applied_index != Some(*index) && !commands.may_be_lost(*index) => {
                 let description = format!(
-                    "{:?} was acknowledged at index {index}, but was executed at {place:?}",
+                    "{:?} was acknowledged at index {index}, but was executed at {applied_index:?}",
                     operation.ticket
                 );
                 return broken(Rule::Acknowledged, description);
             }
-            Outcome::Failed { reason } if place.is_some() => {
-                let description =
-                    format!("{:?} failed ({reason}), but was executed at {place:?}", operation.ticket);
+            Outcome::Failed { reason } if applied_index.is_some() => {
+                let description = format!(
+                    "{:?} failed ({reason}), but was executed at {applied_index:?}",
+                    operation.ticket
+                );
                 return broken(Rule::Acknowledged, description);
             }
             Outcome::Done { .. } | Outcome::Failed { .. } | Outcome::Unknown => {}

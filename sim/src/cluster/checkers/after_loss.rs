@@ -11,24 +11,24 @@ use super::{Rule, Verdict, Watched, broken};
 #[derive(Default)]
 pub struct AfterLoss {
     /// Highest index of any log before the loss. The cluster continues above it.
-    last_before_loss: Option<LogIndex>,
+    last_index_before_loss: Option<LogIndex>,
 }
 
 impl AfterLoss {
     /// Records that the cluster continues above an index.
-    pub fn on_recovery(&mut self, last: LogIndex) {
-        self.last_before_loss = Some(last);
+    pub fn on_recovery(&mut self, last_index: LogIndex) {
+        self.last_index_before_loss = Some(last_index);
     }
 
     /// Checks whether something that a client knew before the loss is still valid at an index.
-    fn survives(&self, known: LogIndex, at: LogIndex) -> bool {
-        self.last_before_loss.is_some_and(|last| known <= last && at > last)
+    fn spans_loss(&self, known_index: LogIndex, at: LogIndex) -> bool {
+        self.last_index_before_loss.is_some_and(|last_index| known_index <= last_index && at > last_index)
     }
 
     /// Checks an answer to a client that watches keys.
     pub fn check_watch(&self, watched: &Watched) -> Verdict {
         let Watched { watch, after, changes, .. } = watched;
-        if self.survives(*after, changes.until) {
+        if self.spans_loss(*after, changes.until) {
             let description =
                 format!("watch {watch} goes on from index {after}, before a loss, to {}", changes.until);
             return broken(Rule::Watches, description);
@@ -38,7 +38,7 @@ impl AfterLoss {
 
     /// Checks a command of a session, which was executed at an index.
     pub fn check_session(&self, session: LogIndex, at: LogIndex) -> Verdict {
-        if self.survives(session, at) {
+        if self.spans_loss(session, at) {
             let description =
                 format!("session {session} is older than a loss, and still executed a command at index {at}");
             return broken(Rule::Leases, description);

@@ -37,7 +37,7 @@ pub struct Attempts {
     /// Time at which an attempt on each node last failed or was abandoned.
     suspected_at: SortedMap<PeerName, Instant>,
     /// Whether the client prefers another node to its own.
-    prefers_another: bool,
+    prefers_remote_node: bool,
     /// Time at which the local node last failed a query that it got only because it is local.
     local_failed_at: Option<Instant>,
     /// The session of the last command.
@@ -59,7 +59,7 @@ struct Attempt {
     id: AttemptId,
     to: PeerName,
     /// Whether the client still waits for the response.
-    is_open: bool,
+    is_pending: bool,
     /// Whether it is a query that goes to the own node only because that is local.
     is_local_query: bool,
 }
@@ -93,13 +93,13 @@ impl Attempts {
             Some(_) | None => None,
         };
         self.redirects_in_a_row = if redirect_target.is_some() { self.redirects_in_a_row + 1 } else { 0 };
-        let is_last_node_healthy = self
-            .last_attempt
-            .as_ref()
-            .is_some_and(|last| !is_recent(self.suspected_at.get(&last.to), AVOID_FAILED_NODE));
+        let is_last_node_healthy = self.last_attempt.as_ref().is_some_and(|last_attempt| {
+            !is_recent(self.suspected_at.get(&last_attempt.to), AVOID_FAILED_NODE)
+        });
         let is_first_query = id.attempt == 1 && matches!(request, Request::Query { .. });
-        let is_local_query = is_first_query && self.local_node.as_ref() == Some(to) && self.prefers_another;
-        self.last_attempt = Some(Attempt { id, to: to.clone(), is_open: true, is_local_query });
+        let is_local_query =
+            is_first_query && self.local_node.as_ref() == Some(to) && self.prefers_remote_node;
+        self.last_attempt = Some(Attempt { id, to: to.clone(), is_pending: true, is_local_query });
         self.sent_at.retain(|earlier, _| earlier.request == id.request);
         self.sent_at.insert(id, now);
         self.session = None;
@@ -131,12 +131,12 @@ impl Attempts {
 
     /// Records that the client no longer waits for its last attempt, if that is still open.
     pub fn abandon(&mut self, now: Instant) {
-        if let Some(last) = &mut self.last_attempt
-            && last.is_open
+        if let Some(last_attempt) = &mut self.last_attempt
+            && last_attempt.is_pending
         {
-            last.is_open = false;
-            self.prefers_another = false;
-            self.suspected_at.insert(last.to.clone(), now);
+            last_attempt.is_pending = false;
+            self.prefers_remote_node = false;
+            self.suspected_at.insert(last_attempt.to.clone(), now);
         }
     }
 
@@ -146,27 +146,27 @@ impl Attempts {
         if let Some(sent_at) = self.sent_at.get(&id) {
             self.answered_attempt_sent_at = *sent_at;
         }
-        let Some(last) = &mut self.last_attempt else { return };
-        if !last.is_open || last.id != id {
+        let Some(last_attempt) = &mut self.last_attempt else { return };
+        if !last_attempt.is_pending || last_attempt.id != id {
             return;
         }
-        last.is_open = false;
+        last_attempt.is_pending = false;
         let has_failed = matches!(outcome, Err(_) | Ok(Reply::Unknown));
-        let is_local = self.local_node.as_ref() == Some(&last.to);
+        let is_local = self.local_node.as_ref() == Some(&last_attempt.to);
         if has_failed {
-            self.suspected_at.insert(last.to.clone(), now);
+            self.suspected_at.insert(last_attempt.to.clone(), now);
         }
         if has_failed && !is_local {
-            self.failed_at.insert(last.to.clone(), now);
+            self.failed_at.insert(last_attempt.to.clone(), now);
         } else {
-            self.failed_at.remove(&last.to);
+            self.failed_at.remove(&last_attempt.to);
         }
         if let Ok(Reply::Rejected(Rejection::NotLeader { address: Some(leader), .. })) = outcome {
             self.redirect = Some(Redirect { received_at: now, target: leader.clone() });
         }
         let is_served = !has_failed && !matches!(outcome, Ok(Reply::Rejected(_)));
-        if !last.is_local_query {
-            self.prefers_another = is_served && !is_local;
+        if !last_attempt.is_local_query {
+            self.prefers_remote_node = is_served && !is_local;
         } else if !is_served {
             self.local_failed_at = Some(now);
         }
@@ -188,17 +188,17 @@ impl Attempts {
             return Ok(());
         }
         let Some(session) = self.session else { return Ok(()) };
-        let until = machine.session(session).and_then(|numbers| numbers.time().until());
+        let lease_end = machine.session(session).and_then(|numbers| numbers.time().until());
         // A client relies on nine tenths of the lifetime.
-        let expected =
+        let expected_lease_end =
             self.lifetimes.get(&session).map(|lifetime| self.answered_attempt_sent_at + *lifetime / 10 * 9);
-        if let Some(until) = until
-            && let Some(expected) = expected
-            && until != expected
+        if let Some(lease_end) = lease_end
+            && let Some(expected_lease_end) = expected_lease_end
+            && lease_end != expected_lease_end
         {
             return broken(
                 Rule::Leases,
-                format!("a client relies on its lease until {until:?}, not {expected:?}"),
+                format!("a client relies on its lease until {lease_end:?}, not {expected_lease_end:?}"),
             );
         }
         Ok(())

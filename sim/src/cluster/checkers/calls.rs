@@ -21,8 +21,8 @@ impl Checkers {
     /// Checks the outcome of a call that has just ended.
     pub fn on_call(&mut self, report: CallReport) {
         let began = Duration::from_nanos(report.began);
-        let Some((rule, times)) = self.service.active_rule(self.recovery) else { return };
-        if !times.contains(&began) || !times.contains(&self.now) {
+        let Some((rule, period)) = self.service.active_rule(self.recovery) else { return };
+        if !period.contains(&began) || !period.contains(&self.now) {
             return;
         }
         let Some(failure) = report.failure else { return self.count(rule) };
@@ -33,27 +33,28 @@ impl Checkers {
         if is_for_records && report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
             return self.exempt(Exemption::OutdatedPolicy);
         }
-        let has_lost_session = self.service.old_session_refused.is_some_and(|at| began <= at);
+        let has_lost_session = self.service.old_session_refused_at.is_some_and(|at| began <= at);
         if has_lost_session && report.may_follow_suspension && report.needs == Needs::Quorum {
             return self.exempt(Exemption::OwnerlessLease);
         }
-        let removed: Vec<u64> = self.removed().collect();
-        if report.node.is_some_and(|node| removed.contains(&node)) {
+        let removed_nodes: Vec<u64> = self.removed().collect();
+        if report.node.is_some_and(|node| removed_nodes.contains(&node)) {
             return self.exempt(Exemption::RemovedCaller);
         }
-        self.service.faulty.extend(removed);
-        self.service.on_placement(self.copies.metadata(), self.now);
+        self.service.faulty_nodes.extend(removed_nodes);
+        self.service.on_placement(self.replayed_log.metadata(), self.now);
         if let Some(exemption) = self.service.exemption(&report.needs, began) {
             return self.exempt(exemption);
         }
-        let Service { faulty, stopped, .. } = &self.service;
-        let unavailable_nodes: Vec<u64> = faulty.iter().chain(stopped).copied().collect();
+        let Service { faulty_nodes, stopped_node, .. } = &self.service;
+        let unavailable_nodes: Vec<u64> = faulty_nodes.iter().chain(stopped_node).copied().collect();
         let mut description = format!(
             "from {began:?} to {:?}, with only the nodes {unavailable_nodes:?} out, {failure}",
             self.now
         );
         if let Needs::Topic(name) | Needs::Commit(name) | Needs::SteadyLeaders(name) = &report.needs
-            && let Some((id, topic)) = self.copies.metadata().and_then(|metadata| metadata.topic_named(name))
+            && let Some((id, topic)) =
+                self.replayed_log.metadata().and_then(|metadata| metadata.topic_named(name))
         {
             let describe = |partition: &Partition| {
                 format!("{:?} of {:?} led by {:?}", partition.in_sync, partition.replicas, partition.leader)
@@ -67,11 +68,12 @@ impl Checkers {
     /// Checks that the leadership of a healthy quorum does not flap.
     pub(super) fn check_election(&mut self, node: u64) {
         let active_rule = self.service.active_rule(self.recovery);
-        if active_rule.is_some_and(|(rule, times)| rule == Rule::Availability && times.contains(&self.now)) {
-            self.service.elections += 1;
+        if active_rule.is_some_and(|(rule, period)| rule == Rule::Availability && period.contains(&self.now))
+        {
+            self.service.election_count += 1;
             let description =
-                format!("node {node} wins election {} of a healthy quorum", self.service.elections);
-            let verdict = if self.service.elections > ELECTIONS_MAX {
+                format!("node {node} wins election {} of a healthy quorum", self.service.election_count);
+            let verdict = if self.service.election_count > ELECTIONS_MAX {
                 broken(Rule::Leadership, description)
             } else {
                 Ok(())
@@ -89,19 +91,19 @@ impl Checkers {
     }
 
     /// Records that the programs are about to lose their access, or that they have it again.
-    pub fn on_suspension(&mut self, begins: bool) {
-        self.service.on_suspension(begins, self.now);
+    pub fn on_suspension(&mut self, is_start: bool) {
+        self.service.on_suspension(is_start, self.now);
     }
 
     /// Records that the operator has finished all procedures.
     pub fn on_operator_done(&mut self) {
-        self.service.on_operator_stop(None, self.copies.metadata(), self.now);
+        self.service.on_operator_stop(None, self.replayed_log.metadata(), self.now);
     }
 
     /// Records that the cluster is disturbed until a time in milliseconds, and has to recover from then on.
-    pub(crate) fn extend_recovery(&mut self, cause: Exemption, until: u64) {
-        if until > self.recovery.since {
-            self.recovery.since = until;
+    pub(crate) fn extend_recovery(&mut self, cause: Exemption, until_ms: u64) {
+        if until_ms > self.recovery.since {
+            self.recovery.since = until_ms;
             self.exempt(cause);
         }
     }
@@ -114,20 +116,20 @@ impl Checkers {
 
     /// Returns the initial members whose disk was damaged before the cluster had formed, once that is overdue. Their
     /// refusal advises to empty the data directory.
-    pub fn stuck_initial_members(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
+    pub fn stuck_initial_members(&mut self, shape: &Shape, now_ms: u64) -> Vec<u64> {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
         let has_had_leader = self.latest_leader != Leadership::default();
         let cluster_exists = has_had_leader || (1..=shape.initial_members()).any(|node| self.is_member(node));
-        let is_overdue = now >= shape.faults_until + BOOTSTRAP_MILLIS;
+        let is_overdue = now_ms >= shape.faults_until + BOOTSTRAP_MILLIS;
         if !is_overdue || cluster_exists {
             return Vec::new();
         }
-        let stuck: Vec<u64> =
-            (1..=shape.initial_members()).filter(|node| self.quarantined.contains(node)).collect();
-        if !stuck.is_empty() {
-            self.extend_recovery(Exemption::FounderMissing, now);
+        let stuck_members: Vec<u64> =
+            (1..=shape.initial_members()).filter(|node| self.quarantined_nodes.contains(node)).collect();
+        if !stuck_members.is_empty() {
+            self.extend_recovery(Exemption::FounderMissing, now_ms);
         }
-        stuck
+        stuck_members
     }
 
     /// Checks the calls of the application's clients, in any run.

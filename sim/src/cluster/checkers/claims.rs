@@ -13,25 +13,25 @@ impl Checkers {
         // There is no state before the first entry.
         let has_state = match claim.when {
             When::At(index) => index > BIRTH.index,
-            When::Since(_) | When::InBranchOf(_) => self.last > BIRTH.index,
+            When::Since(_) | When::InBranchOf(_) => self.last_index > BIRTH.index,
             When::Never => true,
         };
         if !has_state {
             self.exempt(Exemption::UncheckedRead);
         } else if let Some(model) = &mut self.model {
-            model.claim(claim, self.last);
+            model.claim(claim, self.last_index);
         }
     }
 
     /// Claims that a backup has the topics of its last index, except those that were deleted while it ran.
     pub(super) fn claim_backup(&mut self, restored: &Restored) {
-        let topics = Topics::of(&restored.metadata);
-        let description = format!("a backup has {topics:?}");
-        let Some(current) = self.copies.metadata().map(Topics::of) else { return };
+        let backup_topics = Topics::of(&restored.metadata);
+        let description = format!("a backup has {backup_topics:?}");
+        let Some(current_topics) = self.replayed_log.metadata().map(Topics::of) else { return };
         let holds = Arc::new(move |state: &State| {
-            let undeleted_ids = state.topics.ids().filter(|id| current.get(*id).is_some());
-            let mut ids = topics.ids().chain(undeleted_ids);
-            Some(ids.all(|id| topics.get(id) == state.topics.get(id)))
+            let undeleted_ids = state.topics.ids().filter(|id| current_topics.get(*id).is_some());
+            let mut ids = backup_topics.ids().chain(undeleted_ids);
+            Some(ids.all(|id| backup_topics.get(id) == state.topics.get(id)))
         });
         self.on_claim(Claim { when: When::At(restored.last), description, holds });
     }
@@ -40,8 +40,8 @@ impl Checkers {
     pub(super) fn advance_model(&mut self, entry: Entry) {
         let Some(model) = &mut self.model else { return };
         let replayed = Replayed {
-            cluster: self.copies.state_at(entry.at.index),
-            ordered: self.copies.ordered(),
+            cluster: self.replayed_log.state_at(entry.at.index),
+            ordered: self.replayed_log.ordered(),
             members: self.committed.members_at(entry.at.index),
             coordination: self.coordination.as_ref(),
         };
@@ -52,7 +52,7 @@ impl Checkers {
     /// Checks the claims about a branch of the log that has ended.
     pub(super) fn check_claims(&mut self) {
         let Some(model) = &mut self.model else { return };
-        for verdict in model.check(&self.commands) {
+        for verdict in model.check(&self.applied_commands) {
             match verdict {
                 Some(verdict) => self.record_check(Rule::Model, verdict),
                 None => self.exempt(Exemption::IncompleteLog),

@@ -18,7 +18,7 @@ use super::leases::lifetime_in;
 use super::{Rule, Verdict, broken};
 
 /// Tolerance for the rounding of cluster time.
-const ROUNDING: Duration = Duration::from_millis(10);
+const ROUNDING_TOLERANCE: Duration = Duration::from_millis(10);
 
 /// Longest interval between two heartbeats within which no follower of any cluster gives up its leader.
 const HEARTBEAT_GAP_MAX: Duration = Duration::from_millis(90);
@@ -26,7 +26,7 @@ const HEARTBEAT_GAP_MAX: Duration = Duration::from_millis(90);
 /// Lifetime of a session that outlasts every run.
 pub const LONG_SESSION: Duration = Duration::from_secs(3000);
 /// Most time with a leader that may be lost while a deadline is pending: five seconds, and those of a leader without a quorum.
-const LOST_MAX: Duration = Duration::from_secs(7);
+const LOST_TIME_MAX: Duration = Duration::from_secs(7);
 /// Longest time between two steps of a leader that is not paused.
 const STEP_GAP_MAX: Duration = Duration::from_millis(200);
 
@@ -41,7 +41,7 @@ struct EntryTime {
 #[derive(Clone, Copy, Default)]
 struct LeaderIdlePeriod {
     term: Term,
-    last: LogIndex,
+    last_index: LogIndex,
     since: Duration,
     until: Duration,
 }
@@ -94,7 +94,7 @@ pub struct ClusterTime {
     /// Time that the leader of each term must add to that of the last entry.
     owed_time: SortedMap<Term, OwedTime>,
     /// Index and time of the last committed entry that has a time.
-    last: EntryTime,
+    last_timed_entry: EntryTime,
     /// Simulated time at which that entry was appended.
     last_appended_at: Duration,
     /// Simulated time at which the `most_lagging` entry was appended.
@@ -102,7 +102,7 @@ pub struct ClusterTime {
     /// Start of the period of simulated time that the last verdict covers. A clock fault in it excuses a violation.
     pub(super) measured_since: Duration,
     /// Whether a session that outlasts the run is open.
-    has_deadline: bool,
+    has_long_session: bool,
     /// The leader's current idle period, and the longest one since the last committed entry with a time.
     leader_idle: LeaderIdlePeriod,
     longest_leader_idle: LeaderIdlePeriod,
@@ -120,13 +120,14 @@ impl ClusterTime {
     }
 
     /// Records the last index of a leader after a step.
-    pub fn on_leader_step(&mut self, term: Term, last: LogIndex, now: Duration) {
-        self.appended_at.entry((term, last)).or_insert(now);
+    pub fn on_leader_step(&mut self, term: Term, last_index: LogIndex, now: Duration) {
+        self.appended_at.entry((term, last_index)).or_insert(now);
         let previous = self.leader_idle;
-        let is_still_idle =
-            previous.term == term && previous.last == last && now <= previous.until + STEP_GAP_MAX;
+        let is_still_idle = previous.term == term
+            && previous.last_index == last_index
+            && now <= previous.until + STEP_GAP_MAX;
         let since = if is_still_idle { previous.since } else { now };
-        self.leader_idle = LeaderIdlePeriod { term, last, since, until: now };
+        self.leader_idle = LeaderIdlePeriod { term, last_index, since, until: now };
         if self.leader_idle.duration() > self.longest_leader_idle.duration() {
             self.longest_leader_idle = self.leader_idle;
         }
@@ -197,29 +198,32 @@ impl ClusterTime {
         let Some(time) = time_in(entry) else { return Ok(()) };
         let entry_time = time.elapsed();
         self.time = self.time.max(entry_time);
-        let previous = core::mem::replace(&mut self.last, EntryTime { index: at.index, time: entry_time });
+        let previous =
+            core::mem::replace(&mut self.last_timed_entry, EntryTime { index: at.index, time: entry_time });
         let appended_at = self.append_time(at);
         self.measured_since = self.last_appended_at;
         self.last_appended_at = appended_at.unwrap_or(self.last_appended_at);
 
         let idle = core::mem::take(&mut self.longest_leader_idle);
-        let was_idle_in_between = (previous.index..at.index).contains(&idle.last);
-        if self.has_deadline && was_idle_in_between && entry_time + LOST_MAX < previous.time + idle.duration()
+        let was_idle_in_between = (previous.index..at.index).contains(&idle.last_index);
+        if self.has_long_session
+            && was_idle_in_between
+            && entry_time + LOST_TIME_MAX < previous.time + idle.duration()
         {
             let description = format!(
                 "cluster time has lost the {:?} in which a leader was idle at index {}",
                 idle.duration(),
-                idle.last
+                idle.last_index
             );
             return broken(Rule::Leases, description);
         }
         if level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION) {
-            self.has_deadline = true;
+            self.has_long_session = true;
         }
 
         if let Some(owed) = self.owed_time.remove(&at.term)
             && owed.after_index == previous.index
-            && entry_time + ROUNDING < previous.time + owed.duration
+            && entry_time + ROUNDING_TOLERANCE < previous.time + owed.duration
         {
             let description = format!(
                 "the leader of term {} drops {:?} of cluster time in which there was a leader",
@@ -241,7 +245,7 @@ impl ClusterTime {
     /// Checks that the entry that was just committed lags behind real time at least as much as any earlier entry.
     fn check_no_gain(&mut self, entry: EntryLag) -> Verdict {
         match self.most_lagging {
-            Some(earlier) if entry.lag + ROUNDING < earlier.lag => {
+            Some(earlier) if entry.lag + ROUNDING_TOLERANCE < earlier.lag => {
                 let description = format!(
                     "from index {} to {}, cluster time has gained {:?} on real time",
                     earlier.index,

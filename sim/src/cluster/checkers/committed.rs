@@ -33,8 +33,8 @@ pub struct Committed {
 
 impl Committed {
     /// Creates the checker of a cluster with this number of initial members, in which nothing is committed.
-    pub fn new(founders: u64) -> Committed {
-        let initial_voters = (1..=founders).filter_map(NodeId::new);
+    pub fn new(initial_member_count: u64) -> Committed {
+        let initial_voters = (1..=initial_member_count).filter_map(NodeId::new);
         let members = SortedMap::from([(BIRTH.index, Membership::of_voters(initial_voters))]);
         Committed { members, ..Committed::default() }
     }
@@ -80,8 +80,8 @@ impl Committed {
     /// Checks whether a node was demoted from voter to learner and not promoted since, in a cluster at this feature level.
     pub fn is_demoted(&self, node: NodeId, level: u16) -> bool {
         /// Lowest feature level at which a demotion outlasts a suspension.
-        const KEEPS_ROLES: u16 = 6;
-        self.demoted.get(&node).is_some_and(|was_suspended| !was_suspended || level >= KEEPS_ROLES)
+        const ROLE_KEEPING_LEVEL: u16 = 6;
+        self.demoted.get(&node).is_some_and(|was_suspended| !was_suspended || level >= ROLE_KEEPING_LEVEL)
     }
 
     /// Checks the entries that `node` has committed. `commit` is its commit index, limited to the entries on its own
@@ -101,11 +101,11 @@ impl Committed {
             let Some(prefix) = logs.prefix(node, index) else { break };
             self.checked_until.insert(node, index);
             match self.log.get(&index) {
-                Some((first, _)) if *first == prefix => {}
-                Some((first, _)) => {
+                Some((committed_prefix, _)) if *committed_prefix == prefix => {}
+                Some((committed_prefix, _)) => {
                     let description = format!(
                         "index {index} was committed in term {}, node {node} commits another log of term {}",
-                        first.term, prefix.term
+                        committed_prefix.term, prefix.term
                     );
                     return broken(Rule::Committed, description);
                 }
@@ -133,10 +133,10 @@ impl Committed {
     /// Checks that a quorum of a membership that may commit the entry has it on disk.
     fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, promises: &DurablePromise) -> bool {
         // Other entries may also be committed by the previous membership, until the leader has applied the change.
-        let memberships = if logs.change(at).is_some() { 1 } else { 2 };
-        self.members.range(..at.index).rev().take(memberships).any(|(_, members)| {
-            let holds = |node: &NodeId| promises.has_held(node.value(), at.index, at.term);
-            members.is_quorum(&members.members().filter(holds).collect())
+        let membership_count = if logs.change(at).is_some() { 1 } else { 2 };
+        self.members.range(..at.index).rev().take(membership_count).any(|(_, members)| {
+            let has_entry = |node: &NodeId| promises.has_held(node.value(), at.index, at.term);
+            members.is_quorum(&members.members().filter(has_entry).collect())
         })
     }
 
@@ -155,13 +155,13 @@ impl Committed {
         }
     }
 
-    /// Checks that `node`, which has rewritten its log from `first` on, still has all entries that it committed.
-    pub fn check_rewrite(&self, node: u64, first: LogIndex, logs: &LogMatching) -> Verdict {
+    /// Checks that `node`, which has rewritten its log from `first_rewritten` on, still has all entries that it committed.
+    pub fn check_rewrite(&self, node: u64, first_rewritten: LogIndex, logs: &LogMatching) -> Verdict {
         let Some(checked_until) = self.checked_until.get(&node) else { return Ok(()) };
-        if first > *checked_until {
+        if first_rewritten > *checked_until {
             return Ok(());
         }
-        for (index, (expected, _)) in self.log.range(first..=*checked_until) {
+        for (index, (expected, _)) in self.log.range(first_rewritten..=*checked_until) {
             if logs.prefix(node, *index) != Some(*expected) {
                 let description = format!("node {node} has committed index {index}, and replaces it");
                 return broken(Rule::Committed, description);

@@ -25,19 +25,19 @@ pub struct Compaction {
     /// Bytes of entries that a node may keep behind a snapshot that is smaller than this; `None` if that is not known.
     retained_bytes: Option<u64>,
     /// Length of the command in each committed entry.
-    lengths: SortedMap<LogIndex, u64>,
-    nodes: SortedMap<u64, Log>,
+    command_lengths: SortedMap<LogIndex, u64>,
+    nodes: SortedMap<u64, NodeLog>,
 }
 
 #[derive(Default)]
-struct Log {
+struct NodeLog {
     /// First entry in memory at the end of the last step.
-    first: Option<LogIndex>,
+    first_index: Option<LogIndex>,
     /// Index and length of the last snapshot that the node has saved.
     snapshot_index: LogIndex,
     snapshot_bytes: u64,
     /// Whether that snapshot has become durable in this step.
-    is_new: bool,
+    has_new_snapshot: bool,
     /// The snapshot transfer to each follower.
     transfers: SortedMap<u64, Transfer>,
 }
@@ -63,7 +63,7 @@ impl Compaction {
     /// Records a committed entry.
     pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>) {
         if let Some(Content::Command(command)) = content {
-            self.lengths.insert(index, to_u64(command.len()));
+            self.command_lengths.insert(index, to_u64(command.len()));
         }
     }
 
@@ -72,7 +72,7 @@ impl Compaction {
     pub fn on_input(&mut self, node: u64, input: &Input, now: Duration) {
         let log = self.nodes.entry(node).or_default();
         match input {
-            Input::SnapshotSaved => log.is_new = true,
+            Input::SnapshotSaved => log.has_new_snapshot = true,
             Input::Message {
                 from,
                 message: Message::Transfer(SnapshotMessage::Received { at, is_done, .. }),
@@ -99,7 +99,7 @@ impl Compaction {
             Output::SaveSnapshot(snapshot) => {
                 log.snapshot_index = snapshot.at.index;
                 log.snapshot_bytes = to_u64(snapshot.state.len());
-                log.is_new = false;
+                log.has_new_snapshot = false;
             }
             Output::Send {
                 to: Peer::Node(to),
@@ -119,35 +119,40 @@ impl Compaction {
     }
 
     /// Checks the first entry that `node` has in memory at the end of a step.
-    pub fn on_step_end(&mut self, node: u64, first: Option<LogIndex>, now: Duration) -> Verdict {
+    pub fn on_step_end(&mut self, node: u64, first_index: Option<LogIndex>, now: Duration) -> Verdict {
         let log = self.nodes.entry(node).or_default();
-        let before = core::mem::replace(&mut log.first, first);
-        let is_new = core::mem::take(&mut log.is_new);
-        let Some(before) = before else { return Ok(()) };
-        let Some(first) = first else { return Ok(()) };
+        let previous_first_index = core::mem::replace(&mut log.first_index, first_index);
+        let has_new_snapshot = core::mem::take(&mut log.has_new_snapshot);
+        let Some(previous_first_index) = previous_first_index else { return Ok(()) };
+        let Some(first_index) = first_index else { return Ok(()) };
         let Some(retained_bytes) = self.retained_bytes else { return Ok(()) };
-        if !is_new || first <= before {
+        if !has_new_snapshot || first_index <= previous_first_index {
             return Ok(());
         }
-        let end = log.snapshot_index;
+        let snapshot_index = log.snapshot_index;
         let bytes_max = retained_bytes.max(log.snapshot_bytes);
-        let bytes = |range: RangeInclusive<LogIndex>| {
-            let lengths = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
+        let command_bytes_in = |range: RangeInclusive<LogIndex>| {
+            let lengths =
+                self.command_lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
             lengths.map(|(_, length)| length).sum::<u64>()
         };
-        let kept_bytes = bytes(first..=end);
+        let kept_bytes = command_bytes_in(first_index..=snapshot_index);
         if kept_bytes > bytes_max {
-            let description =
-                format!("node {node} keeps {kept_bytes} bytes of entries behind its snapshot at {end}");
+            let description = format!(
+                "node {node} keeps {kept_bytes} bytes of entries behind its snapshot at {snapshot_index}"
+            );
             return broken(Rule::Resources, description);
         }
-        let is_known = self.lengths.last_key_value().is_some_and(|(last, _)| *last >= end);
+        let are_lengths_known =
+            self.command_lengths.last_key_value().is_some_and(|(last, _)| *last >= snapshot_index);
         for (follower, Transfer { snapshot_index: at, acknowledged_at }) in &log.transfers {
             let is_active = acknowledged_at.is_some_and(|acknowledged| now <= acknowledged + PROGRESS_WINDOW);
-            let needed_entry_count = end.value().saturating_sub(at.value());
-            let needed = bytes(at.next()..=end) + needed_entry_count * ENTRY_OVERHEAD;
-            let drops_needed_entries = (before..first).contains(&at.next()) && needed <= bytes_max;
-            if is_known && is_active && drops_needed_entries {
+            let needed_entry_count = snapshot_index.value().saturating_sub(at.value());
+            let needed_bytes =
+                command_bytes_in(at.next()..=snapshot_index) + needed_entry_count * ENTRY_OVERHEAD;
+            let drops_needed_entries =
+                (previous_first_index..first_index).contains(&at.next()) && needed_bytes <= bytes_max;
+            if are_lengths_known && is_active && drops_needed_entries {
                 let description = format!(
                     "node {node} drops the entries after {at}, whose snapshot it sends to {follower}"
                 );

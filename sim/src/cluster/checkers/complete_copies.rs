@@ -29,15 +29,15 @@ pub struct CompleteCopies {
     state: ClusterState,
     applied: LogIndex,
     /// Entries that are on some disk and not applied here yet.
-    written: SortedMap<Position, Content>,
+    unapplied_entries: SortedMap<Position, Content>,
     /// Number of metadata commands that were applied.
-    commands: u64,
+    command_count: u64,
     /// Partitions after the last command.
     partitions: SortedMap<PartitionId, PartitionHistory>,
     /// Active nodes after each of the last commands.
-    active: VecDeque<BTreeSet<NodeId>>,
+    active_node_history: VecDeque<BTreeSet<NodeId>>,
     /// Whether an entry is missing. The checker then waits for the next snapshot.
-    is_behind: bool,
+    has_missed_entry: bool,
     /// The last metadata command, until it is taken.
     ordered: Option<Ordered>,
 }
@@ -46,7 +46,7 @@ pub struct CompleteCopies {
 struct PartitionHistory {
     record: Partition,
     /// Number of the command that created this version of the record.
-    since: u64,
+    since_command: u64,
     /// Lowest `min_in_sync` of its topic since then.
     min_in_sync: usize,
 }
@@ -56,11 +56,11 @@ impl Default for CompleteCopies {
         CompleteCopies {
             state: ClusterState::default(),
             applied: BIRTH.index,
-            written: SortedMap::new(),
-            commands: 0,
+            unapplied_entries: SortedMap::new(),
+            command_count: 0,
             partitions: SortedMap::new(),
-            active: VecDeque::new(),
-            is_behind: false,
+            active_node_history: VecDeque::new(),
+            has_missed_entry: false,
             ordered: None,
         }
     }
@@ -70,22 +70,22 @@ impl CompleteCopies {
     /// Records entries that are on some disk.
     pub fn on_written(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| entry.at.index > self.applied) {
-            self.written.entry(entry.at).or_insert_with(|| entry.content.clone());
+            self.unapplied_entries.entry(entry.at).or_insert_with(|| entry.content.clone());
         }
     }
 
     /// Records a snapshot that is on some disk. The checker continues from it if an entry is missing.
     pub fn on_snapshot_saved(&mut self, snapshot: &Snapshot) {
-        if !self.is_behind || snapshot.at.index <= self.applied {
+        if !self.has_missed_entry || snapshot.at.index <= self.applied {
             return;
         }
         if let Ok((state, _)) = ClusterState::restore(&snapshot.state) {
             self.state = state;
             self.applied = snapshot.at.index;
-            self.is_behind = false;
-            self.written.retain(|at, _| at.index > snapshot.at.index);
+            self.has_missed_entry = false;
+            self.unapplied_entries.retain(|at, _| at.index > snapshot.at.index);
             self.partitions.clear();
-            self.active.clear();
+            self.active_node_history.clear();
             let topics: Vec<TopicId> = self.state.metadata().topics().map(|(topic, _)| topic).collect();
             self.record_deltas(topics.into_iter().map(Delta::Topic));
         }
@@ -93,12 +93,12 @@ impl CompleteCopies {
 
     /// Records that the cluster continues with one node, whose log begins with a new snapshot.
     pub fn on_recovery(&mut self) {
-        *self = CompleteCopies { is_behind: true, ..CompleteCopies::default() };
+        *self = CompleteCopies { has_missed_entry: true, ..CompleteCopies::default() };
     }
 
     /// Returns an entry that is on some disk and not applied here yet.
     pub fn content(&self, at: Position) -> Option<&Content> {
-        self.written.get(&at)
+        self.unapplied_entries.get(&at)
     }
 
     /// Returns the metadata command that was applied last, with the state after it.
@@ -108,7 +108,7 @@ impl CompleteCopies {
 
     /// Returns the state at an index, if that is the last one that was applied here.
     pub(super) fn state_at(&self, index: LogIndex) -> Option<&ClusterState> {
-        (!self.is_behind && self.applied == index).then_some(&self.state)
+        (!self.has_missed_entry && self.applied == index).then_some(&self.state)
     }
 
     /// Returns the metadata command that was applied last, until it is taken.
@@ -118,7 +118,7 @@ impl CompleteCopies {
 
     /// Returns the metadata after all committed entries, unless the checker has missed one.
     pub fn metadata(&self) -> Option<&Metadata> {
-        if self.is_behind { None } else { Some(self.state.metadata()) }
+        if self.has_missed_entry { None } else { Some(self.state.metadata()) }
     }
 
     /// Returns the feature level of the cluster after the last entry that was applied here.
@@ -133,27 +133,27 @@ impl CompleteCopies {
 
     /// Applies and checks the committed entry at `at`. The entries before it must have been passed already.
     pub fn on_commit(&mut self, at: Position) -> Verdict {
-        if self.is_behind || at.index <= self.applied {
+        if self.has_missed_entry || at.index <= self.applied {
             return Ok(());
         }
-        let content = match self.written.remove(&at) {
+        let content = match self.unapplied_entries.remove(&at) {
             Some(content) if at.index == self.applied.next() => content,
             Some(_) | None => {
-                self.is_behind = true;
+                self.has_missed_entry = true;
                 return Ok(());
             }
         };
         self.applied = at.index;
-        while self.written.pop_first_if(|first, _| first.index <= at.index).is_some() {}
+        while self.unapplied_entries.pop_first_if(|first, _| first.index <= at.index).is_some() {}
         match content {
             Content::Change(change) => self.state.apply_change(&change),
             Content::Command(command) if command.is_empty() => {}
             Content::Command(command) => {
                 let applied = self.state.apply(at, &command, |_| bytes::Bytes::new());
                 if let Applied::Metadata(ordered) = applied {
-                    let is_done = ordered.answer == Ok(Outcome::Changed);
+                    let has_changed = ordered.answer == Ok(Outcome::Changed);
                     let verdict =
-                        if is_done { self.check_reassignment(at, &ordered.command) } else { Ok(()) };
+                        if has_changed { self.check_reassignment(at, &ordered.command) } else { Ok(()) };
                     self.record_deltas(ordered.deltas.iter().cloned());
                     self.ordered = Some(*ordered);
                     return verdict;
@@ -165,7 +165,7 @@ impl CompleteCopies {
 
     /// Records the changes of the last metadata command.
     fn record_deltas(&mut self, deltas: impl IntoIterator<Item = Delta>) {
-        self.commands += 1;
+        self.command_count += 1;
         for delta in deltas {
             if let Delta::Partition(id) | Delta::MayHaveLost(id) = delta {
                 self.record_partition(id);
@@ -180,10 +180,11 @@ impl CompleteCopies {
             }
         }
         let nodes = self.state.metadata().nodes();
-        let active = nodes.filter(|(_, record)| record.state == NodeState::Active).map(|(node, _)| node);
-        self.active.push_back(active.collect());
-        let excess = self.active.len().saturating_sub(HISTORY_MAX);
-        self.active.drain(..excess);
+        let active_nodes =
+            nodes.filter(|(_, record)| record.state == NodeState::Active).map(|(node, _)| node);
+        self.active_node_history.push_back(active_nodes.collect());
+        let excess = self.active_node_history.len().saturating_sub(HISTORY_MAX);
+        self.active_node_history.drain(..excess);
     }
 
     /// Updates the history of a partition from the current metadata.
@@ -195,10 +196,16 @@ impl CompleteCopies {
         };
         let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
         match self.partitions.get_mut(&id) {
-            Some(known) if known.record == *record => known.min_in_sync = known.min_in_sync.min(min_in_sync),
+            Some(history) if history.record == *record => {
+                history.min_in_sync = history.min_in_sync.min(min_in_sync)
+            }
             Some(_) | None => {
-                let known = PartitionHistory { record: record.clone(), since: self.commands, min_in_sync };
-                self.partitions.insert(id, known);
+                let history = PartitionHistory {
+                    record: record.clone(),
+                    since_command: self.command_count,
+                    min_in_sync,
+                };
+                self.partitions.insert(id, history);
             }
         }
     }
@@ -206,31 +213,34 @@ impl CompleteCopies {
     /// Checks a command that was applied, before its changes are recorded.
     fn check_reassignment(&self, at: Position, command: &Command) -> Verdict {
         let Some((id, epoch)) = reassigned_partition(command) else { return Ok(()) };
-        let Some(after) = self.state.metadata().partition(id) else { return Ok(()) };
-        let Some(before) = self.partitions.get(&id) else { return Ok(()) };
-        if before.record.epoch != epoch {
+        let Some(new_record) = self.state.metadata().partition(id) else { return Ok(()) };
+        let Some(previous) = self.partitions.get(&id) else { return Ok(()) };
+        if previous.record.epoch != epoch {
             return Ok(());
         }
-        let commands_since_change = to_usize(self.commands - before.since + 1);
-        let mut active_sets = self.active.iter().rev().take(commands_since_change);
-        if active_sets.any(|active| before.keeps_enough(active, &after.replicas)) {
+        let commands_since_change = to_usize(self.command_count - previous.since_command + 1);
+        let mut active_sets = self.active_node_history.iter().rev().take(commands_since_change);
+        if active_sets.any(|active_nodes| previous.keeps_enough(active_nodes, &new_record.replicas)) {
             return Ok(());
         }
-        let record = &before.record;
-        let description =
-            format!("{command:?} at {} leaves too few complete copies of {record:?}: {after:?}", at.index);
+        let record = &previous.record;
+        let description = format!(
+            "{command:?} at {} leaves too few complete copies of {record:?}: {new_record:?}",
+            at.index
+        );
         broken(Rule::CompleteCopies, description)
     }
 }
 
 impl PartitionHistory {
-    /// Checks that `replicas` keep enough complete copies while the nodes in `active` are active.
-    fn keeps_enough(&self, active: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
+    /// Checks that `replicas` keep enough complete copies while the nodes in `active_nodes` are active.
+    fn keeps_enough(&self, active_nodes: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
         let Partition { in_sync, eligible, .. } = &self.record;
-        let complete = || in_sync.iter().chain(eligible).filter(|node| active.contains(node));
-        let remaining = complete().filter(|node| replicas.contains(node)).count();
-        let required_count = self.min_in_sync.min(self.record.replicas.len()).min(complete().count());
-        remaining >= required_count
+        let complete_replicas = || in_sync.iter().chain(eligible).filter(|node| active_nodes.contains(node));
+        let remaining_count = complete_replicas().filter(|node| replicas.contains(node)).count();
+        let required_count =
+            self.min_in_sync.min(self.record.replicas.len()).min(complete_replicas().count());
+        remaining_count >= required_count
     }
 }
 

@@ -41,19 +41,20 @@ impl Checkers {
         }
         let Output::Send { message, .. } = output else { return };
         if let Message::Dismissed { node: removed } = message
-            && let Some(removal) = self.committed.removal_of(*removed)
+            && let Some(removal_index) = self.committed.removal_of(*removed)
         {
-            self.record_verdict(self.promises.check_dismissal(node, *removed, removal));
+            self.record_verdict(self.durable_promises.check_dismissal(node, *removed, removal_index));
         }
         let Message::Raft(message) = message else { return };
         self.count_if(Rule::Disruption, matches!(message.body, Body::Vote(_)));
         let verdict = self.disruption.on_send(node, message);
         self.record_verdict(verdict);
-        let verdict = self.vote_promises.on_send(node, message, self.now, self.vote_promise);
-        let is_excused = !self.has_read_leases && self.clocks.may_distort(self.vote_promise, self.now);
+        let verdict = self.vote_promises.on_send(node, message, self.now, self.vote_promise_duration);
+        let is_excused =
+            !self.has_read_leases && self.uneven_clocks.may_distort(self.vote_promise_duration, self.now);
         self.record_unless_excused(is_excused, Exemption::UnevenClocks, verdict);
-        let leaves = |node: u64| self.to_remove.iter().any(|leaver| leaver.value() == node);
-        if message.body == Body::TimeoutNow && leaves(node) && leaves(message.to.value()) {
+        let is_leaving = |node: u64| self.nodes_to_remove.iter().any(|leaver| leaver.value() == node);
+        if message.body == Body::TimeoutNow && is_leaving(node) && is_leaving(message.to.value()) {
             let verdict = self.procedures.check_futile_transfer(message.term);
             self.record_verdict(verdict);
         }
@@ -65,39 +66,44 @@ impl Checkers {
     }
 
     /// Checks the state of `node` at the end of a step, at this time of its own clock.
-    pub fn on_step_end<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>, local: Instant) {
+    pub fn on_step_end<M: StateMachine>(
+        &mut self,
+        node: u64,
+        process: &Node<Recorded<M>>,
+        local_time: Instant,
+    ) {
         if self.clusters.is_foreign(node) {
             return;
         }
-        self.is_full.insert(node, machine.accepts_only_deletions());
-        let lease = machine.read_lease(local).zip(machine.membership());
+        self.is_disk_full.insert(node, process.accepts_only_deletions());
+        let lease = process.read_lease(local_time).zip(process.membership());
         self.count_if(Rule::ReadLeases, lease.is_some());
         let is_following = || {
-            let Some(replicas) = machine.replicas() else { return false };
-            machine.accepts_only_deletions() && replicas.iter().any(|(_, replica)| replica.fetch().is_some())
+            let Some(replicas) = process.replicas() else { return false };
+            process.accepts_only_deletions() && replicas.iter().any(|(_, replica)| replica.fetch().is_some())
         };
         let verdicts = [
             self.links.check_fetching(node, is_following),
-            match (machine.standing(), machine.membership()) {
+            match (process.standing(), process.membership()) {
                 (Some(soft_state), Some(members)) if soft_state.role == Role::Leader => {
                     self.disruption.check_leader(node, soft_state.term, members)
                 }
                 (_, _) => Ok(()),
             },
-            self.read_leases.check_lease(node, lease, self.now.saturating_sub(self.vote_promise)),
-            self.steps.on_step_end(node, machine, local),
-            self.machines.on_step_end(node, machine, local),
-            self.compaction.on_step_end(node, machine.first_entry(), self.now),
-            match machine.halted() {
-                None => self.features.check_level(node, machine.metadata().feature_level()),
+            self.read_leases.check_lease(node, lease, self.now.saturating_sub(self.vote_promise_duration)),
+            self.steps.on_step_end(node, process, local_time),
+            self.machines.on_step_end(node, process, local_time),
+            self.compaction.on_step_end(node, process.first_entry(), self.now),
+            match process.halted() {
+                None => self.features.check_level(node, process.metadata().feature_level()),
                 Some(_) => Ok(()),
             },
         ];
         for verdict in verdicts {
             self.record_verdict(verdict);
         }
-        let applied = machine.indexes().map(|indexes| indexes.applied).unwrap_or_default();
-        let has_more_work = machine.deadline().is_some_and(|deadline| deadline <= local);
+        let applied = process.indexes().map(|indexes| indexes.applied).unwrap_or_default();
+        let has_more_work = process.deadline().is_some_and(|deadline| deadline <= local_time);
         self.links.on_step_end(node, applied, has_more_work);
     }
 }

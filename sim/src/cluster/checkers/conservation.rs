@@ -18,13 +18,13 @@ const FIRST_RESERVED_ID: u64 = 1 << 63;
 /// The requests that each process has yet to answer, each with the time until which it has asked to wait.
 #[derive(Default)]
 pub struct Conservation {
-    open: SortedMap<u64, SortedMap<RequestId, Duration>>,
+    open_requests: SortedMap<u64, SortedMap<RequestId, Duration>>,
 }
 
 impl Conservation {
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.open.remove(&node);
+        self.open_requests.remove(&node);
     }
 
     /// Records a request to `node`.
@@ -35,13 +35,13 @@ impl Conservation {
             Duration::ZERO
         };
         if id.value() < FIRST_RESERVED_ID {
-            self.open.entry(node).or_default().insert(id, now.saturating_add(wait));
+            self.open_requests.entry(node).or_default().insert(id, now.saturating_add(wait));
         }
     }
 
     /// Checks a reply of `node`.
     pub fn on_reply(&mut self, node: u64, id: RequestId) -> Verdict {
-        match self.open.get_mut(&node).and_then(|open| open.remove(&id)) {
+        match self.open_requests.get_mut(&node).and_then(|requests| requests.remove(&id)) {
             Some(_) => Ok(()),
             None => {
                 broken(Rule::Conservation, format!("node {node} replies to request {id}, which is not open"))
@@ -52,8 +52,9 @@ impl Conservation {
     /// Describes an overdue request to one of these nodes.
     pub fn unanswered(&self, nodes: &BTreeSet<u64>, now: Duration) -> Option<String> {
         nodes.iter().find_map(|node| {
-            let (id, at) = self.open.get(node)?.iter().find(|(_, deadline)| **deadline <= now)?;
-            Some(format!("node {node} has not replied to request {id} since {at:?}"))
+            let (id, deadline) =
+                self.open_requests.get(node)?.iter().find(|(_, deadline)| **deadline <= now)?;
+            Some(format!("node {node} has not replied to request {id} since {deadline:?}"))
         })
     }
 }

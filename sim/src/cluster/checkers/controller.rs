@@ -24,21 +24,21 @@ const DUPLICATES_MAX: usize = 4;
 #[derive(Default)]
 pub struct Controller {
     /// Applied index of the leader of a term when its log first reached an index.
-    appended: SortedMap<(Term, LogIndex), LogIndex>,
+    applied_at_append: SortedMap<(Term, LogIndex), LogIndex>,
     /// Token of the disk with which each node has last registered.
-    disks: SortedMap<NodeId, Token>,
+    disk_tokens: SortedMap<NodeId, Token>,
     /// Epoch in which each node was last unfenced.
-    epochs: SortedMap<NodeId, NodeEpoch>,
+    unfenced_epochs: SortedMap<NodeId, NodeEpoch>,
     /// The last committed commands that the controller has proposed.
-    recent: VecDeque<(Position, Command)>,
+    recent_commands: VecDeque<(Position, Command)>,
     /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node has blocked.
-    untouched: SortedMap<PartitionId, Change>,
+    pending_changes: SortedMap<PartitionId, Change>,
     /// The copies that reassignments are making.
-    copies: SortedMap<PartitionId, Vec<ReplicaCopy>>,
+    copies_in_progress: SortedMap<PartitionId, Vec<ReplicaCopy>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
-    rejected: BTreeSet<PartitionId>,
+    rejected_partitions: BTreeSet<PartitionId>,
     /// Nodes that were removed, or whose disks were ever short of space. A plan leaves out the copies to them.
-    pub(super) unsuitable: BTreeSet<u64>,
+    pub(super) unsuitable_nodes: BTreeSet<u64>,
     /// Members that are suspended now. A plan leaves out the copies to them, too.
     pub(super) suspended: BTreeSet<NodeId>,
 }
@@ -52,7 +52,7 @@ struct ReplicaCopy {
 impl Controller {
     /// Records the indexes of a leader after a step.
     pub fn on_leader_step(&mut self, term: Term, indexes: Indexes) {
-        self.appended.entry((term, indexes.last)).or_insert(indexes.applied);
+        self.applied_at_append.entry((term, indexes.last)).or_insert(indexes.applied);
     }
 
     /// Checks a committed command. `state` is the state after it.
@@ -71,7 +71,7 @@ impl Controller {
             return Ok(());
         }
         let node = registration.node;
-        let previous_token = self.disks.insert(node, registration.token);
+        let previous_token = self.disk_tokens.insert(node, registration.token);
         let has_new_disk = previous_token.is_some_and(|token| token != registration.token);
         let is_eligible = |id: &PartitionId| {
             metadata.partition(*id).is_some_and(|partition| partition.eligible.contains(&node))
@@ -90,8 +90,8 @@ impl Controller {
         let stale_registration = match (&ordered.command, &ordered.answer) {
             (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
             (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
-                match self.epochs.insert(*node, *epoch) {
-                    Some(before) if before != *epoch => Some((*node, before)),
+                match self.unfenced_epochs.insert(*node, *epoch) {
+                    Some(previous_epoch) if previous_epoch != *epoch => Some((*node, previous_epoch)),
                     Some(_) | None => None,
                 }
             }
@@ -120,18 +120,19 @@ impl Controller {
         if !is_from_controller {
             return Ok(());
         }
-        let Some(((term, _), leader_applied)) = self.appended.range((at.term, at.index)..).next() else {
+        let Some(((term, _), leader_applied)) = self.applied_at_append.range((at.term, at.index)..).next()
+        else {
             return Ok(());
         };
         if *term != at.term {
             return Ok(());
         }
-        self.recent.push_back((*at, command.clone()));
-        self.recent.drain(..self.recent.len().saturating_sub(RECENT_COMMANDS_MAX));
+        self.recent_commands.push_back((*at, command.clone()));
+        self.recent_commands.drain(..self.recent_commands.len().saturating_sub(RECENT_COMMANDS_MAX));
         let is_unapplied_copy = |(recent_at, recent_command): &&(Position, Command)| {
             recent_at.term == at.term && recent_at.index > *leader_applied && recent_command == command
         };
-        match self.recent.iter().filter(is_unapplied_copy).count() {
+        match self.recent_commands.iter().filter(is_unapplied_copy).count() {
             ..=DUPLICATES_MAX => Ok(()),
             duplicates => {
                 broken(Rule::Efficiency, format!("{duplicates} copies of {command:?} wait in the log"))
@@ -141,12 +142,13 @@ impl Controller {
 
     /// Handles a command that may have abandoned copies of a partition. The controller then backs off between the same nodes.
     fn on_copies_ended(&mut self, id: PartitionId, metadata: &Metadata) {
-        for ReplicaCopy { source, target } in self.copies.remove(&id).unwrap_or_default() {
+        for ReplicaCopy { source, target } in self.copies_in_progress.remove(&id).unwrap_or_default() {
             let was_abandoned =
                 metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target));
             if was_abandoned {
-                self.untouched.retain(|other, change| {
-                    leader_of(*other, metadata) != source || added_replicas(change).all(|node| node != target)
+                self.pending_changes.retain(|other_partition, change| {
+                    leader_of(*other_partition, metadata) != source
+                        || added_replicas(change).all(|node| node != target)
                 });
             }
         }
@@ -157,31 +159,31 @@ impl Controller {
     fn check_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {
-                self.untouched.remove(id);
+                self.pending_changes.remove(id);
             }
         }
         let has_changed = ordered.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
         match &ordered.command {
             Command::StartReassignment { partition, .. } if !has_changed => {
-                _ = self.rejected.insert(*partition)
+                _ = self.rejected_partitions.insert(*partition)
             }
             _ if !has_changed => {}
             Command::SubmitPlan { changes, .. } => {
-                self.untouched.extend(changes.iter().map(|change| (change.partition, change.clone())));
+                self.pending_changes.extend(changes.iter().map(|change| (change.partition, change.clone())));
             }
-            Command::CancelPlan { .. } => self.untouched.clear(),
+            Command::CancelPlan { .. } => self.pending_changes.clear(),
             Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. } => {
                 self.on_copies_ended(*partition, metadata)
             }
             Command::FinishPlan { plan } => {
-                let mut remaining = core::mem::take(&mut self.untouched).into_values();
-                let is_due = |change: &Change| {
-                    !self.rejected.contains(&change.partition)
-                        && !added_replicas(change).any(|node| self.unsuitable.contains(&node.value()))
+                let mut pending_changes = core::mem::take(&mut self.pending_changes).into_values();
+                let should_have_started = |change: &Change| {
+                    !self.rejected_partitions.contains(&change.partition)
+                        && !added_replicas(change).any(|node| self.unsuitable_nodes.contains(&node.value()))
                         && !added_replicas(change).any(|node| self.suspended.contains(&node))
                         && can_start(change, metadata)
                 };
-                if let Some(change) = remaining.find(is_due) {
+                if let Some(change) = pending_changes.find(should_have_started) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
                 }
             }
@@ -191,12 +193,14 @@ impl Controller {
             if let Delta::Partition(id) = delta {
                 let source = leader_of(*id, metadata);
                 let targets = metadata.partition(*id).into_iter().flat_map(Partition::adding);
-                self.copies.insert(*id, targets.map(|target| ReplicaCopy { source, target }).collect());
+                self.copies_in_progress
+                    .insert(*id, targets.map(|target| ReplicaCopy { source, target }).collect());
             }
         }
-        self.untouched.retain(|_, change| !added_replicas(change).any(|node| self.suspended.contains(&node)));
+        self.pending_changes
+            .retain(|_, change| !added_replicas(change).any(|node| self.suspended.contains(&node)));
         if ordered.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
-            self.untouched.retain(|_, change| can_start(change, metadata));
+            self.pending_changes.retain(|_, change| can_start(change, metadata));
         }
         Ok(())
     }

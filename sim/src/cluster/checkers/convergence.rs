@@ -16,21 +16,21 @@ use crate::cluster::scenario::shape::Shape;
 impl Checkers {
     /// Describes a record that the consumer group has yet to process. `running` are the nodes that are not lost.
     pub fn backlog(&self, running: &BTreeSet<u64>) -> Option<String> {
-        let is_checked = self.feature_level() >= TRANSACTIONS && !self.ignored.contains(&Rule::Groups);
+        let is_checked = self.feature_level() >= TRANSACTIONS && !self.ignored_rules.contains(&Rule::Groups);
         if !is_checked {
             return None;
         }
-        let metadata = newest_metadata(&self.copies, &self.metadata)?;
+        let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
         self.groups.backlog(metadata, running, &self.records)
     }
 
     /// Returns whether the running nodes that an operator wants to remove have all complete copies of a partition.
     fn would_removal_lose_records(&self, running: &BTreeSet<u64>) -> bool {
-        let Some(metadata) = newest_metadata(&self.copies, &self.metadata) else { return false };
-        let runs = |node: NodeId| running.contains(&node.value());
-        let stays = |node: NodeId| runs(node) && !self.to_remove.contains(&node);
-        let mut leavers = self.to_remove.iter().copied().filter(|node| runs(*node));
-        leavers.any(|node| metadata.partitions_lost_with(node, stays).next().is_some())
+        let Some(metadata) = newest_metadata(&self.replayed_log, &self.metadata) else { return false };
+        let is_running = |node: NodeId| running.contains(&node.value());
+        let is_staying = |node: NodeId| is_running(node) && !self.nodes_to_remove.contains(&node);
+        let mut leavers = self.nodes_to_remove.iter().copied().filter(|node| is_running(*node));
+        leavers.any(|node| metadata.partitions_lost_with(node, is_staying).next().is_some())
     }
 
     /// Checks that the cluster has recovered after the faults. `running` are the nodes that are not lost.
@@ -58,8 +58,8 @@ impl Checkers {
         if members.is_joint() {
             return Err("a change of the members is half done".to_owned());
         }
-        let pending = self.to_remove.iter().find(|node| members.contains(**node));
-        if let Some(node) = pending
+        let pending_removal = self.nodes_to_remove.iter().find(|node| members.contains(**node));
+        if let Some(node) = pending_removal
             && !self.would_removal_lose_records(running)
         {
             return Err(format!("node {node} is still a member, which an operator wants to remove"));
@@ -68,11 +68,11 @@ impl Checkers {
             return Err(format!("node {node} has not got its place among the members"));
         }
         for node in running {
-            if let Some(index) = self.commands.first_gap(*node) {
+            if let Some(index) = self.applied_commands.first_gap(*node) {
                 return Err(format!("node {node} has not executed what others have, from {index} on"));
             }
         }
-        if let Some(node) = running.iter().find(|node| self.is_full.get(node) == Some(&true)) {
+        if let Some(node) = running.iter().find(|node| self.is_disk_full.get(node) == Some(&true)) {
             return Err(format!("node {node} still accepts only deletions"));
         }
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::unexpired_session) {
@@ -105,15 +105,15 @@ impl Checkers {
         {
             return Some(problem);
         }
-        if self.ignored.contains(&Rule::Records) {
+        if self.ignored_rules.contains(&Rule::Records) {
             return None;
         }
-        self.records.unsettled(newest_metadata(&self.copies, &self.metadata)?, running)
+        self.records.unsettled(newest_metadata(&self.replayed_log, &self.metadata)?, running)
     }
 
     /// Returns a number that changes while a reassignment copies records.
     pub(crate) fn reassignment_progress(&self) -> u64 {
-        newest_metadata(&self.copies, &self.metadata)
+        newest_metadata(&self.replayed_log, &self.metadata)
             .map_or(0, |metadata| self.records.reassignment_progress(metadata))
     }
 
@@ -146,24 +146,25 @@ impl Checkers {
     /// Counts what a run that has converged with these nodes was excused from.
     pub fn on_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) {
         self.count(Rule::Liveness);
-        let absent: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !running.contains(node)).collect();
+        let absent_nodes: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !running.contains(node)).collect();
         let is_stranded_joiner = |node: &u64| {
-            *node > shape.initial_members() && shape.peers(*node).iter().all(|peer| absent.contains(peer))
+            *node > shape.initial_members()
+                && shape.peers(*node).iter().all(|peer| absent_nodes.contains(peer))
         };
-        if absent.iter().any(is_stranded_joiner) {
+        if absent_nodes.iter().any(is_stranded_joiner) {
             self.exempt(Exemption::StrandedNewcomer);
         }
     }
 
     /// Checks that nodes that have applied the same entries have equal states.
     pub fn compare_states<S: PartialEq>(&mut self, states: &SortedMap<u64, (LogIndex, S)>) {
-        let mut first = SortedMap::new();
+        let mut first_by_index = SortedMap::new();
         for (node, (applied, state)) in states {
-            let (other, expected) = *first.entry(applied).or_insert((node, state));
-            if state != expected {
+            let (first_node, first_state) = *first_by_index.entry(applied).or_insert((node, state));
+            if state != first_state {
                 self.broken(
                     Rule::StateMachineSafety,
-                    format!("nodes {other} and {node} executed the same commands and differ"),
+                    format!("nodes {first_node} and {node} executed the same commands and differ"),
                 );
             }
         }
@@ -175,10 +176,12 @@ impl Checkers {
         let members = self.committed.members();
         let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
         let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
-        let has_nothing = |node: &u64| {
-            !is_member(*node) || self.wiped.contains(node) || self.commands.has_executed_nothing(*node)
+        let lacks_state = |node: &u64| {
+            !is_member(*node)
+                || self.wiped_nodes.contains(node)
+                || self.applied_commands.has_executed_nothing(*node)
         };
-        let joiners = (shape.initial_members() + 1..=shape.nodes).filter(has_nothing);
+        let joiners = (shape.initial_members() + 1..=shape.nodes).filter(lacks_state);
         let stranded: Vec<u64> = joiners.filter(has_no_peer).collect();
         lost.extend(stranded);
         lost

@@ -22,7 +22,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::Rule;
-use super::leases::{Leases, Renewed};
+use super::leases::{CommandEffect, Leases};
 use super::mutual_exclusion::{MutualExclusion, Tenure};
 use super::transactions::{Applied, Transactions};
 use super::watches::{Watched, Watches};
@@ -75,7 +75,7 @@ pub enum Observation {
 #[derive(Default)]
 pub struct Coordination {
     /// Simulated time in nanoseconds.
-    now: u64,
+    now_ns: u64,
     /// Index up to which the log was read, and the feature level there.
     read_index: LogIndex,
     level: u16,
@@ -85,7 +85,7 @@ pub struct Coordination {
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
     /// Number of observations for each rule.
-    observations: SortedMap<Rule, u64>,
+    observation_counts: SortedMap<Rule, u64>,
     leases: Leases,
     transactions: Transactions,
     watches: Watches,
@@ -96,7 +96,7 @@ pub struct Coordination {
     log: Vec<ReadEntry>,
     lost_branch: Option<LostBranch>,
     /// Index at which this branch began. What the state machines report up to there belongs to no branch.
-    base: LogIndex,
+    base_index: LogIndex,
 }
 
 struct ReadEntry {
@@ -117,7 +117,7 @@ impl Observation {
     /// Returns the log index that decides to which branch the observation belongs.
     fn index(&self) -> LogIndex {
         match self {
-            Observation::Transacted(done) => done.at,
+            Observation::Transacted(transacted) => transacted.at,
             Observation::Watched(watched) => watched.after,
             Observation::Compacted { after, .. } => *after,
             Observation::Executed { session, .. } | Observation::Relies { session, .. } => *session,
@@ -132,17 +132,18 @@ impl Coordination {
         Coordination { read_index: BIRTH.index, ..Coordination::default() }
     }
 
-    /// Begins the branch of a survivor with the state `durable`, whose log continues at `base`. The lost branch ends at `last`.
-    pub fn on_recovery(&mut self, durable: &Durable, last: LogIndex, base: LogIndex) {
-        let lost = core::mem::replace(self, Coordination::new());
-        let saved = durable.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
-        for entry in lost.log.iter().filter(|entry| entry.index <= saved) {
+    /// Begins the branch of a survivor with the state `durable`, whose log continues at `base_index`. The lost branch ends at `last_index`.
+    pub fn on_recovery(&mut self, durable: &Durable, last_index: LogIndex, base_index: LogIndex) {
+        let lost_checker = core::mem::replace(self, Coordination::new());
+        let snapshot_index = durable.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
+        for entry in lost_checker.log.iter().filter(|entry| entry.index <= snapshot_index) {
             self.level = entry.level;
             self.read_entry(entry.index, &entry.content);
         }
         let restored =
             durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
-        let has_read_up_to_snapshot = !lost.is_incomplete && lost.read_index >= saved;
+        let has_read_up_to_snapshot =
+            !lost_checker.is_incomplete && lost_checker.read_index >= snapshot_index;
         if !has_read_up_to_snapshot || restored.is_none() {
             self.is_incomplete = true;
         }
@@ -154,18 +155,18 @@ impl Coordination {
             state.apply(entry.at, command, |_| Bytes::new());
         }
         for session in self.leases.on_recovery() {
-            self.transactions.on_session_end(base, session);
+            self.transactions.on_session_end(base_index, session);
         }
         self.transactions.forget_answers();
-        self.read_index = base;
-        self.base = base;
-        self.now = lost.now;
-        self.lost_branch = Some(LostBranch { checker: Box::new(lost), last_index: last });
+        self.read_index = base_index;
+        self.base_index = base_index;
+        self.now_ns = lost_checker.now_ns;
+        self.lost_branch = Some(LostBranch { checker: Box::new(lost_checker), last_index });
     }
 
     /// Sets the simulated time, in nanoseconds since the run began.
-    pub fn set_time(&mut self, now: u64) {
-        self.now = now;
+    pub fn set_time(&mut self, now_ns: u64) {
+        self.now_ns = now_ns;
     }
 
     /// Reads the committed entry at `index`. `level` is the feature level before it.
@@ -190,21 +191,21 @@ impl Coordination {
     /// Applies an entry to the models of the sessions, the keys and the locks.
     fn read_entry(&mut self, index: LogIndex, entry: &Bytes) {
         self.log.push(ReadEntry { index, content: entry.clone(), level: self.level });
-        for session in self.leases.advance_time(index, entry, self.level, self.now) {
+        for session in self.leases.advance_time(index, entry, self.level, self.now_ns) {
             self.transactions.on_session_end(index, session);
         }
         self.is_incomplete |= self.leases.evicts(entry, self.level);
         let Some((ticket, command)) = command_in(entry) else {
-            return self.leases.open(index, entry, self.level);
+            return self.leases.open_or_terminate(index, entry, self.level);
         };
         if let Some(ticket) = ticket {
-            if !self.leases.admits(entry, &ticket, command, self.level) {
+            if !self.leases.admit_caller(entry, &ticket, command, self.level) {
                 return;
             }
             match self.leases.renew(index, &ticket, command, self.level) {
-                Renewed::Executes => {}
-                Renewed::Ends => return self.transactions.on_session_end(index, ticket.session),
-                Renewed::Nothing => return,
+                CommandEffect::Executes => {}
+                CommandEffect::Ends => return self.transactions.on_session_end(index, ticket.session),
+                CommandEffect::Nothing => return,
             }
         }
         // The commands of the application's clients have tickets of the simulator, and other rules check them.
@@ -227,7 +228,7 @@ impl Coordination {
     /// Records a command that a state machine has executed.
     pub fn on_execute(&mut self, executed: &Executed) {
         self.applied = self.applied.max(executed.index);
-        if executed.index > self.base && is_transaction(&executed.command) {
+        if executed.index > self.base_index && is_transaction(&executed.command) {
             self.transactions.record_answer(executed.index, &executed.answer);
         }
     }
@@ -235,7 +236,7 @@ impl Coordination {
     /// Records that a state machine has learned of the end of a session.
     pub fn on_session_end(&mut self, end: SessionEnd) {
         self.applied = self.applied.max(end.index);
-        if end.index > self.base {
+        if end.index > self.base_index {
             self.leases.record_end(end);
         }
     }
@@ -253,9 +254,9 @@ impl Coordination {
             Observation::Relies { .. } => Rule::Leases,
             Observation::Transacted(_) | Observation::Executed { .. } => Rule::Transactions,
         };
-        *self.observations.entry(rule).or_default() += 1;
+        *self.observation_counts.entry(rule).or_default() += 1;
         match observation {
-            Observation::Transacted(done) => self.transactions.record_client_answer(done),
+            Observation::Transacted(transacted) => self.transactions.record_client_answer(transacted),
             Observation::Watched(watched) => self.watches.record_response(watched),
             Observation::Executed { .. } => {}
             Observation::Held(tenure) => self.locks.record_tenure(tenure),
@@ -298,7 +299,7 @@ impl Coordination {
     pub fn checked_counts(&self) -> Option<BTreeMap<Rule, u64>> {
         let mut counts =
             self.lost_branch.as_ref().and_then(|branch| branch.checker.checked_counts()).unwrap_or_default();
-        for (rule, count) in &self.observations {
+        for (rule, count) in &self.observation_counts {
             *counts.entry(*rule).or_default() += count;
         }
         (!self.is_incomplete).then_some(counts)
@@ -306,49 +307,53 @@ impl Coordination {
 
     /// Checks all rules. Returns nothing if an entry is missing.
     ///
-    /// `is_excused` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
+    /// `try_excuse` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
     pub fn check(
         &self,
         shape: &Shape,
-        is_excused: &mut dyn FnMut(Duration, Duration) -> bool,
+        try_excuse: &mut dyn FnMut(Duration, Duration) -> bool,
     ) -> Vec<Verdict> {
         let mut verdicts = self
             .lost_branch
             .as_ref()
-            .map(|branch| branch.checker.check(shape, is_excused))
+            .map(|branch| branch.checker.check(shape, try_excuse))
             .unwrap_or_default();
         if self.is_incomplete {
             return verdicts;
         }
         let changes = self.transactions.changes();
-        let healed = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
-        let healthy_since = (healed + shape.service_bound()) * MILLISECOND;
+        let healed_at_ms = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
+        let healthy_since_ns = (healed_at_ms + shape.service_bound()) * MILLISECOND;
         let lifetime_max = Duration::from_secs(LIFETIME_MAX).max(Duration::from_millis(shape.timeout()));
         let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
         // Otherwise the store cannot tell which keys the compacted changes had.
-        let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
+        let knows_compacted_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
             && !shape.knobs.contains_key(&Knob::ChangeGroups);
         verdicts.extend([
             self.leases.check(self.read_index, self.applied),
-            self.leases.check_promises(is_excused),
-            if knows_keys { self.watches.check_rejections(changes, self.read_index) } else { Ok(()) },
+            self.leases.check_promises(try_excuse),
+            if knows_compacted_keys {
+                self.watches.check_rejections(changes, self.read_index)
+            } else {
+                Ok(())
+            },
             groups::check_owners(changes),
             groups::check_commits(changes, &self.sessions),
-            self.leases.check_delays(healthy_since, delay_max),
+            self.leases.check_delays(healthy_since_ns, delay_max),
             self.transactions.check(self.read_index, self.applied),
             self.watches.check(changes, self.read_index),
-            self.locks.check(changes, self.read_index, &mut |at| is_excused(lifetime_max, at)),
+            self.locks.check(changes, self.read_index, &mut |at| try_excuse(lifetime_max, at)),
         ]);
         verdicts
     }
 
     /// Returns the rare branches that the log and the observations show, and how often.
     pub fn marks(&self) -> [(Mark, u64); 5] {
-        let ends: BTreeSet<LogIndex> = self.leases.ends();
-        let handovers = self.locks.count_handovers(self.transactions.changes(), &ends);
+        let session_end_indexes: BTreeSet<LogIndex> = self.leases.ends();
+        let handovers = self.locks.count_handovers(self.transactions.changes(), &session_end_indexes);
         [
             (Mark::LeaseRenewed, self.leases.renewals()),
-            (Mark::LeaseEnded, to_u64(ends.len())),
+            (Mark::LeaseEnded, to_u64(session_end_indexes.len())),
             (Mark::LockPassedOn, to_u64(handovers)),
             (Mark::ConditionUnmet, to_u64(self.transactions.unmet_count())),
             (Mark::ChangeWatched, to_u64(self.watches.changes())),

@@ -38,7 +38,7 @@ impl Contents {
 pub struct Databases {
     calls: SortedMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
-    with_state: BTreeSet<u64>,
+    nodes_with_state: BTreeSet<u64>,
     /// Index before which no further call reaches a database, because the cluster has continued with a survivor's rows.
     adopted_until: LogIndex,
 }
@@ -47,28 +47,28 @@ impl Databases {
     /// Records calls that a node has made.
     pub(crate) fn record_calls(&mut self, node: u64, changes: &[(Context, Change)]) {
         if !changes.is_empty() {
-            self.with_state.insert(node);
+            self.nodes_with_state.insert(node);
         }
         for entry_calls in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
             let (context, _) = &entry_calls[0];
             if context.index < self.adopted_until {
                 continue;
             }
-            let known = self.calls.entry(context.index).or_default();
-            if known.len() < entry_calls.len() {
-                *known = entry_calls.to_vec();
+            let recorded_calls = self.calls.entry(context.index).or_default();
+            if recorded_calls.len() < entry_calls.len() {
+                *recorded_calls = entry_calls.to_vec();
             }
         }
     }
 
     /// Records that a node may lack its state for a good reason.
     pub fn allow_missing_state(&mut self, node: u64) {
-        self.with_state.remove(&node);
+        self.nodes_with_state.remove(&node);
     }
 
     /// Checks a node that finds that it lacks its state.
     pub fn check_missing_state(&self, node: u64, gap: StateGap) -> Verdict {
-        if !self.with_state.contains(&node) {
+        if !self.nodes_with_state.contains(&node) {
             return Ok(());
         }
         broken(
@@ -82,20 +82,20 @@ impl Databases {
         self.calls.split_off(&index.next().max(self.adopted_until));
     }
 
-    /// Keeps only the calls that a survivor's rows have. The log continues at `until`.
-    pub fn adopt(&mut self, app: &impl Application, rows: &Contents, until: LogIndex) {
+    /// Keeps only the calls that a survivor's rows have. The log continues at `log_continues_at`.
+    pub fn adopt(&mut self, app: &impl Application, rows: &Contents, log_continues_at: LogIndex) {
         let last_entry_calls = self.replay(app, rows).map_or(0, |(_, last_entry_calls)| last_entry_calls);
         self.calls.split_off(&rows.index.next());
         self.calls.entry(rows.index).or_default().truncate(last_entry_calls);
-        self.adopted_until = until;
+        self.adopted_until = log_continues_at;
     }
 
     /// Makes the calls that a database claims to have on a new one. Returns its contents, and the number of calls of the last entry.
-    fn replay(&self, app: &impl Application, found: &Contents) -> Option<(Contents, usize)> {
+    fn replay(&self, app: &impl Application, contents: &Contents) -> Option<(Contents, usize)> {
         let mut oracle = app.machine_on(app.releases(), Device::default()).ok()?;
         let mut version = 1;
         let mut last_entry_calls = 0;
-        for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
+        for (context, change) in self.calls.range(..=contents.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
             let is_raised_by_survivor = version < context.version && context.index == self.adopted_until;
             version = context.version;
@@ -104,10 +104,10 @@ impl Databases {
             for change in changes {
                 // The database may have only the first calls of its last entry.
                 let is_in_database =
-                    context.index < found.index || Contents::of(&oracle)?.calls < found.calls;
+                    context.index < contents.index || Contents::of(&oracle)?.calls < contents.calls;
                 if is_in_database {
                     change.make(context, &mut oracle);
-                    if context.index == found.index {
+                    if context.index == contents.index {
                         last_entry_calls += 1;
                     }
                 }
@@ -133,11 +133,11 @@ impl Databases {
                 format!("{claim}, but the log has {} calls up to there", expected.calls),
             );
         };
-        let show = |contents: &Contents| {
+        let describe_value = |contents: &Contents| {
             contents.rows.get(key).map_or("missing".to_owned(), |value| format!("{value:?}"))
         };
-        let found_value = show(found);
-        let expected_value = show(&expected);
+        let found_value = describe_value(found);
+        let expected_value = describe_value(&expected);
         broken(
             Rule::Database,
             format!(

@@ -21,28 +21,28 @@ pub struct Disruption {
     /// Terms for which each node was granted a pre-vote.
     granted_pre_votes: BTreeSet<(u64, Term)>,
     /// By leader and follower.
-    unanswered: SortedMap<(u64, u64), Unanswered>,
+    unanswered_heartbeats: SortedMap<(u64, u64), UnansweredHeartbeats>,
     /// By leader and follower.
-    rounds: SortedMap<(u64, u64), CatchUpRound>,
+    catch_up_rounds: SortedMap<(u64, u64), CatchUpRound>,
     /// Position of the latest membership change that a leader has proposed.
     last_change: Option<Position>,
     /// The latest proposed membership change, until it is checked.
-    proposed: Option<ProposedChange>,
+    unchecked_proposal: Option<ProposedChange>,
 }
 
 /// The periodic heartbeats that a leader has sent to a follower in a term since it last heard from it.
 #[derive(Default)]
-struct Unanswered {
+struct UnansweredHeartbeats {
     term: Term,
-    heartbeats: u64,
+    heartbeat_count: u64,
 }
 
 /// An index that a follower has yet to reach, and the heartbeats since its leader sent that entry.
 #[derive(Default)]
 struct CatchUpRound {
     term: Term,
-    target: LogIndex,
-    heartbeats: u64,
+    target_index: LogIndex,
+    heartbeat_count: u64,
 }
 
 struct ProposedChange {
@@ -63,11 +63,11 @@ impl Disruption {
 
     /// Records a message that `node` receives.
     pub fn on_receive(&mut self, node: u64, from: u64, message: &Message) {
-        self.unanswered.remove(&(node, from));
+        self.unanswered_heartbeats.remove(&(node, from));
         if let Body::AppendAccepted { index, .. } = message.body
-            && self.rounds.get(&(node, from)).is_some_and(|round| index >= round.target)
+            && self.catch_up_rounds.get(&(node, from)).is_some_and(|round| index >= round.target_index)
         {
-            self.rounds.remove(&(node, from));
+            self.catch_up_rounds.remove(&(node, from));
         }
         if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
             // raft-rs also counts a late pre-vote for the next election.
@@ -83,7 +83,8 @@ impl Disruption {
                 && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
             {
                 self.last_change = Some(*at);
-                self.proposed = Some(ProposedChange { leader: node, term: at.term, change: change.clone() });
+                self.unchecked_proposal =
+                    Some(ProposedChange { leader: node, term: at.term, change: change.clone() });
             }
         }
     }
@@ -95,18 +96,20 @@ impl Disruption {
         let is_periodic_heartbeat =
             matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty());
         if is_periodic_heartbeat {
-            let unanswered = self.unanswered.entry((node, message.to.value())).or_default();
+            let unanswered = self.unanswered_heartbeats.entry((node, message.to.value())).or_default();
             if unanswered.term != term {
-                *unanswered = Unanswered { term, heartbeats: 0 };
+                *unanswered = UnansweredHeartbeats { term, heartbeat_count: 0 };
             }
-            unanswered.heartbeats += 1;
-            self.rounds.entry((node, message.to.value())).and_modify(|round| round.heartbeats += 1);
+            unanswered.heartbeat_count += 1;
+            self.catch_up_rounds
+                .entry((node, message.to.value()))
+                .and_modify(|round| round.heartbeat_count += 1);
         }
         if let Body::Append { entries, .. } = &message.body {
-            if let Some(last) = entries.last() {
-                let round = self.rounds.entry((node, message.to.value())).or_default();
+            if let Some(last_entry) = entries.last() {
+                let round = self.catch_up_rounds.entry((node, message.to.value())).or_default();
                 if round.term != term {
-                    *round = CatchUpRound { term, target: last.at.index, heartbeats: 0 };
+                    *round = CatchUpRound { term, target_index: last_entry.at.index, heartbeat_count: 0 };
                 }
             }
             self.track_proposals(node, entries);
@@ -124,17 +127,17 @@ impl Disruption {
 
     /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
     pub fn check_leader(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
-        let proposed = self.proposed.take_if(|proposed| {
-            proposed.leader == node && proposed.term == term && proposed.change != Change::Leave
+        let proposal = self.unchecked_proposal.take_if(|proposal| {
+            proposal.leader == node && proposal.term == term && proposal.change != Change::Leave
         });
         let Some(heartbeats_max) = self.heartbeats_max else { return Ok(()) };
-        let lags = |learner: &NodeId| {
-            self.rounds
+        let is_lagging = |learner: &NodeId| {
+            self.catch_up_rounds
                 .get(&(node, learner.value()))
-                .is_some_and(|round| round.term == term && round.heartbeats > heartbeats_max)
+                .is_some_and(|round| round.term == term && round.heartbeat_count > heartbeats_max)
         };
-        if let Some(proposed) = &proposed
-            && let Some(learner) = proposed.change.promoted().find(lags)
+        if let Some(proposal) = &proposal
+            && let Some(learner) = proposal.change.promoted().find(is_lagging)
         {
             return broken(
                 Rule::Disruption,
@@ -143,27 +146,29 @@ impl Disruption {
                 ),
             );
         }
-        let is_silent =
-            |unanswered: &Unanswered| unanswered.term == term && unanswered.heartbeats > heartbeats_max;
-        let mut followers = self.unanswered.range((node, u64::MIN)..=(node, u64::MAX));
+        let is_silent = |unanswered: &UnansweredHeartbeats| {
+            unanswered.term == term && unanswered.heartbeat_count > heartbeats_max
+        };
+        let mut followers = self.unanswered_heartbeats.range((node, u64::MIN)..=(node, u64::MAX));
         if !followers.any(|(_, unanswered)| is_silent(unanswered)) {
             return Ok(());
         }
-        let responds = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
-        let active = members.members().filter(responds).collect();
-        if !members.is_quorum(&active) {
+        let is_responsive =
+            |member: &NodeId| !self.unanswered_heartbeats.get(&(node, member.value())).is_some_and(is_silent);
+        let responsive_members = members.members().filter(is_responsive).collect();
+        if !members.is_quorum(&responsive_members) {
             return broken(
                 Rule::Disruption,
                 format!("node {node} leads term {term} after {heartbeats_max} heartbeats without a quorum"),
             );
         }
-        if let Some(proposed) = proposed
-            && let Ok(next_members) = members.after(&proposed.change, term)
-            && !next_members.is_quorum(&active)
+        if let Some(proposal) = proposal
+            && let Ok(next_members) = members.after(&proposal.change, term)
+            && !next_members.is_quorum(&responsive_members)
         {
             return broken(
                 Rule::Disruption,
-                format!("node {node} proposes {next_members:?}, although only {active:?} answer"),
+                format!("node {node} proposes {next_members:?}, although only {responsive_members:?} answer"),
             );
         }
         Ok(())

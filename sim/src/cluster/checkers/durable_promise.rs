@@ -25,9 +25,9 @@ struct Disk {
     durable: Durable,
     in_flight: Option<WriteBatch>,
     /// Snapshot that is being saved.
-    saving: Option<Position>,
+    saving_snapshot: Option<Position>,
     /// Last snapshot that this process has saved.
-    saved: Option<Position>,
+    saved_snapshot: Option<Position>,
     /// Whether the node is the only survivor of a recovery or a restore. Its first snapshot is saved together with
     /// the batch that refers to it.
     is_recovering: bool,
@@ -45,7 +45,7 @@ impl DurablePromise {
         let disk = self.disks.entry(node).or_default();
         disk.in_flight = Some(batch.clone());
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
-            if snapshot.at != BIRTH && disk.saved != Some(snapshot.at) && !disk.is_recovering {
+            if snapshot.at != BIRTH && disk.saved_snapshot != Some(snapshot.at) && !disk.is_recovering {
                 let description =
                     format!("node {node} names the snapshot at {:?}, which is not saved", snapshot.at);
                 return broken(Rule::DurablePromise, description);
@@ -62,14 +62,14 @@ impl DurablePromise {
 
     /// Records that `node` starts to save a snapshot.
     pub fn on_snapshot_save(&mut self, node: u64, at: Position) {
-        self.disks.entry(node).or_default().saving = Some(at);
+        self.disks.entry(node).or_default().saving_snapshot = Some(at);
     }
 
     /// Records that the snapshot of `node` is durable.
     pub fn on_snapshot_saved(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
-        if let Some(at) = disk.saving.take() {
-            disk.saved = Some(at);
+        if let Some(at) = disk.saving_snapshot.take() {
+            disk.saved_snapshot = Some(at);
         }
     }
 
@@ -91,8 +91,8 @@ impl DurablePromise {
         if let Some(batch) = disk.in_flight.take() {
             with_in_flight.apply(&batch);
         }
-        disk.saving = None;
-        disk.saved = None;
+        disk.saving_snapshot = None;
+        disk.saved_snapshot = None;
         let is_expected = *found == disk.durable || *found == with_in_flight;
         let expected = core::mem::replace(&mut disk.durable, found.clone());
         if is_expected {
@@ -123,12 +123,13 @@ impl DurablePromise {
     /// Checks whether `node` has an entry of this index and term, or had it before its disk was emptied.
     pub fn has_held(&self, node: u64, index: LogIndex, term: Term) -> bool {
         // Entries that a snapshot replaces count as well, since a snapshot contains only committed entries.
-        let held = |durable: &Durable| {
-            let start = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            start.is_some_and(|start| index < start) || term_at(durable, index) == Some(term)
+        let has_entry_on = |durable: &Durable| {
+            let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index);
+            snapshot_index.is_some_and(|snapshot_index| index < snapshot_index)
+                || term_at(durable, index) == Some(term)
         };
-        self.disks.get(&node).is_some_and(|disk| held(&disk.durable))
-            || self.wiped_disks.get(&node).is_some_and(|wiped| wiped.iter().any(held))
+        self.disks.get(&node).is_some_and(|disk| has_entry_on(&disk.durable))
+            || self.wiped_disks.get(&node).is_some_and(|wiped| wiped.iter().any(has_entry_on))
     }
 
     /// Checks that the term is durable which `node` shows as its fencing token.
@@ -143,16 +144,17 @@ impl DurablePromise {
     }
 
     /// Checks that `node` knows durably that the removal at this index is committed, before it notifies the removed node.
-    pub fn check_dismissal(&self, node: u64, removed: NodeId, removal: LogIndex) -> Verdict {
-        let known = self.disks.get(&node).map(|Disk { durable, saved, .. }| {
+    pub fn check_dismissal(&self, node: u64, removed: NodeId, removal_index: LogIndex) -> Verdict {
+        let durable_commit = self.disks.get(&node).map(|Disk { durable, saved_snapshot: saved, .. }| {
             let snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved);
             durable.hard_state.commit.max(snapshot.unwrap_or_default().index)
         });
-        if known.is_some_and(|commit| commit >= removal) {
+        if durable_commit.is_some_and(|commit| commit >= removal_index) {
             return Ok(());
         }
-        let description =
-            format!("node {node} dismisses node {removed}, but may forget that index {removal} is committed");
+        let description = format!(
+            "node {node} dismisses node {removed}, but may forget that index {removal_index} is committed"
+        );
         broken(Rule::DurablePromise, description)
     }
 
@@ -160,7 +162,7 @@ impl DurablePromise {
     pub fn on_send(&self, node: u64, to: u64, message: &Message) -> Verdict {
         let empty = Disk::default();
         let durable = &self.disks.get(&node).unwrap_or(&empty).durable;
-        let holds = match &message.body {
+        let is_durable = match &message.body {
             // A pre-vote promises nothing (Raft thesis §9.6).
             Body::PreVote(_) | Body::PreVoteResponse(_) => true,
             Body::Vote(_) => has_voted(durable, message.term, node),
@@ -178,12 +180,12 @@ impl DurablePromise {
             | Body::HeartbeatResponse { .. }
             | Body::TimeoutNow => has_term(durable, message.term),
         };
-        if holds {
+        if is_durable {
             return Ok(());
         }
-        let last = durable.entries.last().map(|entry| entry.at);
+        let last_position = durable.entries.last().map(|entry| entry.at);
         let description = format!(
-            "node {node} sends {message:?}, but durable are {:?} and a log that ends at {last:?}",
+            "node {node} sends {message:?}, but durable are {:?} and a log that ends at {last_position:?}",
             durable.hard_state
         );
         broken(Rule::DurablePromise, description)
@@ -256,11 +258,11 @@ fn check_no_regression(node: u64, durable: &Durable, batch: &WriteBatch) -> Verd
 }
 
 fn term_at(durable: &Durable, index: LogIndex) -> Option<Term> {
-    let start = durable.snapshot.as_ref()?.at;
-    if index == start.index {
-        return Some(start.term);
+    let snapshot_at = durable.snapshot.as_ref()?.at;
+    if index == snapshot_at.index {
+        return Some(snapshot_at.term);
     }
-    let position = index.value().checked_sub(start.index.value() + 1)?;
+    let position = index.value().checked_sub(snapshot_at.index.value() + 1)?;
     durable.entries.get(usize::try_from(position).ok()?).map(|entry| entry.at.term)
 }
 
@@ -270,14 +272,14 @@ fn has_term(durable: &Durable, term: Term) -> bool {
 
 /// Checks that the vote for `candidate` in `term` is durable, or that the disk has a later term.
 fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
-    let recorded = durable.hard_state;
-    let voted = recorded.term == term && recorded.vote.map(NodeId::value) == Some(candidate);
-    voted || recorded.term > term
+    let hard_state = durable.hard_state;
+    let is_recorded = hard_state.term == term && hard_state.vote.map(NodeId::value) == Some(candidate);
+    is_recorded || hard_state.term > term
 }
 
 fn has_entry(durable: &Durable, index: LogIndex) -> bool {
-    let start = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
-    let end = durable.entries.last().map_or(start, |entry| entry.at.index);
+    let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
+    let end = durable.entries.last().map_or(snapshot_index, |entry| entry.at.index);
     index <= end
 }
 

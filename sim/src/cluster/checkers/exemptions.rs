@@ -173,29 +173,36 @@ impl Exemption {
         use FaultKind::{Ailment, Decay, FailedSync, FounderDamaged, FounderEmptied, FullDisk, Misdirection};
         use FaultKind::{ReadErrors, Recovery, Restore, WallClock, WrongDatabase, WrongFounder};
         let shape = &scenario.shape;
-        let has =
-            |is_it: fn(FaultKind) -> bool| scenario.faults.iter().any(|window| is_it(window.fault.kind()));
+        let has_fault = |predicate: fn(FaultKind) -> bool| {
+            scenario.faults.iter().any(|window| predicate(window.fault.kind()))
+        };
         // Faults for which the world first provides all nodes, or a period without other faults.
-        let is_prepared = |kind: FaultKind| {
+        let needs_preparation = |kind: FaultKind| {
             kind.is_procedure()
                 || matches!(kind, WrongFounder | WrongDatabase | Ailment)
                 || (Recovery..=FaultKind::Divergence).contains(&kind)
         };
-        let wipes_founder = has(|kind| matches!(kind, FounderEmptied | FounderDamaged));
+        let wipes_initial_member = has_fault(|kind| matches!(kind, FounderEmptied | FounderDamaged));
         let is_turmoil = scenario.world == WorldKind::Turmoil;
         let has_records = shape.beat_interval > 0;
         // Each exemption, and whether it applies to this run.
-        let all = [
+        let candidates = [
             (Exemption::SteadyClocks, shape.lease_reads),
-            (Exemption::WrongWallClock, has(|kind| kind == WallClock)),
+            (Exemption::WrongWallClock, has_fault(|kind| kind == WallClock)),
             (Exemption::OldFeatureLevel, shape.upgrade_at > 0),
-            (Exemption::LostNodesStayAway, has(|kind| matches!(kind, Recovery | Restore)) && is_turmoil),
-            (Exemption::FounderWipedInCalm, wipes_founder && !shape.has_founding_record),
-            (Exemption::PreparedOperation, has(is_prepared) && shape.trial != Some(Trial::Graceful)),
-            (Exemption::MinorityDamaged, has(|kind| kind.damages() || kind == Decay)),
+            (
+                Exemption::LostNodesStayAway,
+                has_fault(|kind| matches!(kind, Recovery | Restore)) && is_turmoil,
+            ),
+            (Exemption::FounderWipedInCalm, wipes_initial_member && !shape.has_founding_record),
+            (
+                Exemption::PreparedOperation,
+                has_fault(needs_preparation) && shape.trial != Some(Trial::Graceful),
+            ),
+            (Exemption::MinorityDamaged, has_fault(|kind| kind.damages() || kind == Decay)),
             (
                 Exemption::SparedDisk,
-                has(|kind| matches!(kind, FailedSync | FullDisk | ReadErrors | Misdirection)),
+                has_fault(|kind| matches!(kind, FailedSync | FullDisk | ReadErrors | Misdirection)),
             ),
             (Exemption::LightLoad, shape.has_tiny_limits()),
             (Exemption::RecordAges, has_records && is_turmoil),
@@ -205,9 +212,9 @@ impl Exemption {
             (Exemption::LargeRun, shape.has_many_partitions()),
             (Exemption::CalmHosts, shape.trial.is_some()),
             (Exemption::EndsWhenServed, shape.trial.is_none()),
-            (Exemption::PlacementLeftAlone, has_records && has(FaultKind::is_procedure)),
+            (Exemption::PlacementLeftAlone, has_records && has_fault(FaultKind::is_procedure)),
         ];
-        all.into_iter().filter(|(_, applies)| *applies).map(|(exemption, _)| exemption)
+        candidates.into_iter().filter(|(_, applies)| *applies).map(|(exemption, _)| exemption)
     }
 }
 

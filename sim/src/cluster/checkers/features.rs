@@ -18,7 +18,7 @@ use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
 
 /// Start of a run in which no initial member may restart, because it would then not know that its cluster is new.
-const UNDISTURBED: Duration = Duration::from_millis(1500);
+const STARTUP_PERIOD: Duration = Duration::from_millis(1500);
 
 /// Remembers the feature levels of the nodes.
 #[derive(Default)]
@@ -70,11 +70,11 @@ impl Features {
     pub fn of(Scenario { shape, faults, .. }: &Scenario, app: &impl Application) -> Features {
         // Upgrades of the application begin after a third of the time with faults.
         let is_upgraded_early =
-            app.releases() > 1 && Duration::from_millis(shape.faults_until / 3) < UNDISTURBED;
+            app.releases() > 1 && Duration::from_millis(shape.faults_until / 3) < STARTUP_PERIOD;
         // A fault that is there from the start restarts no node.
         let has_early_fault = faults
             .iter()
-            .any(|window| window.begins > 0 && Duration::from_millis(window.begins) < UNDISTURBED);
+            .any(|window| window.begins > 0 && Duration::from_millis(window.begins) < STARTUP_PERIOD);
         let starts_on_earlier_release = shape.upgrade_at > 0;
         let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
         let first_level_until =
@@ -90,8 +90,8 @@ impl Features {
 
     /// Checks that a new cluster runs its first commands at the latest level and version. The arguments hold before the entry.
     pub fn on_commit(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
-        let is_low = level < FEATURE_LEVEL || version < self.version;
-        if !is_low || now >= UNDISTURBED {
+        let is_below_latest = level < FEATURE_LEVEL || version < self.version;
+        if !is_below_latest || now >= STARTUP_PERIOD {
             return Ok(());
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
@@ -107,9 +107,12 @@ impl Features {
     }
 
     /// Records the feature level that a new process of `node` supports.
-    pub fn on_start(&mut self, node: u64, supported: u16) {
+    pub fn on_start(&mut self, node: u64, supported_level: u16) {
         let highest = self.nodes.get(&node).map_or(0, |levels| levels.highest);
-        self.nodes.insert(node, SupportedLevels { current: supported, highest: highest.max(supported) });
+        self.nodes.insert(
+            node,
+            SupportedLevels { current: supported_level, highest: highest.max(supported_level) },
+        );
     }
 
     /// Checks whether the process of `node` supports the latest feature level.
@@ -125,11 +128,14 @@ impl Features {
     /// Checks that `node`, which has not halted, supports the feature level of its state.
     pub fn check_level(&self, node: u64, level: u16) -> Verdict {
         let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
-        let supported = levels.current;
-        if supported >= level {
+        let supported_level = levels.current;
+        if supported_level >= level {
             return Ok(());
         }
-        broken(Rule::Features, format!("node {node} supports level {supported}, and runs at level {level}"))
+        broken(
+            Rule::Features,
+            format!("node {node} supports level {supported_level}, and runs at level {level}"),
+        )
     }
 
     /// Records that `node` has become a member.
@@ -140,13 +146,14 @@ impl Features {
     /// Checks that `node` supports a message that it receives.
     pub fn on_receive(&self, node: u64, message: &Message) -> Verdict {
         let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
-        let supported = levels.current;
-        let needed = level_of(message);
-        if needed <= supported || levels.is_rolled_back() {
+        let supported_level = levels.current;
+        let required_level = level_of(message);
+        if required_level <= supported_level || levels.is_rolled_back() {
             return Ok(());
         }
-        let description =
-            format!("node {node} understands level {supported} and is sent what came with level {needed}");
+        let description = format!(
+            "node {node} understands level {supported_level} and is sent what came with level {required_level}"
+        );
         broken(Rule::Features, description)
     }
 

@@ -13,7 +13,7 @@ pub struct FencingTokens {
     /// The first process that used each token.
     holders: SortedMap<Term, Process>,
     /// Number of processes that each node has started.
-    processes: SortedMap<u64, u64>,
+    start_counts: SortedMap<u64, u64>,
     /// Highest token that was used before the cluster continued with one node.
     highest_before_recovery: Term,
 }
@@ -28,39 +28,40 @@ struct Process {
 impl FencingTokens {
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        *self.processes.entry(node).or_default() += 1;
+        *self.start_counts.entry(node).or_default() += 1;
     }
 
     /// Checks the token that the leader `node` uses.
     pub fn check_token(&mut self, node: u64, token: Term) -> Verdict {
-        let process = Process { node, incarnation: self.processes.get(&node).copied().unwrap_or_default() };
-        let first = *self.holders.entry(token).or_insert(process);
-        if token > self.highest_before_recovery && first == process {
+        let process =
+            Process { node, incarnation: self.start_counts.get(&node).copied().unwrap_or_default() };
+        let first_holder = *self.holders.entry(token).or_insert(process);
+        if token > self.highest_before_recovery && first_holder == process {
             return Ok(());
         }
-        let former = self.highest_before_recovery;
-        let first_node = first.node;
+        let highest_before_recovery = self.highest_before_recovery;
+        let first_node = first_holder.node;
         let description = format!(
-            "node {node} shows the token {token}, which node {first_node} has shown, or which is not above {former}"
+            "node {node} shows the token {token}, which node {first_node} has shown, or which is not above {highest_before_recovery}"
         );
         broken(Rule::FencingTokens, description)
     }
 
-    /// Checks the term in which `node` continues alone. `latest` is the last term with a leader.
-    pub fn check_recovery_term(&self, node: u64, term: Term, latest: Term) -> Verdict {
-        if term > latest.max(self.highest_before_recovery) {
+    /// Checks the term in which `node` continues alone. `latest_leader_term` is the last term with a leader.
+    pub fn check_recovery_term(&self, node: u64, term: Term, latest_leader_term: Term) -> Verdict {
+        if term > latest_leader_term.max(self.highest_before_recovery) {
             return Ok(());
         }
         broken(
             Rule::FencingTokens,
-            format!("node {node} continues in term {term}, although {latest} had a leader"),
+            format!("node {node} continues in term {term}, although {latest_leader_term} had a leader"),
         )
     }
 
     /// Records that the cluster continues with one node.
     pub fn on_recovery(&mut self) {
-        let highest = self.holders.last_key_value().map(|(token, _)| *token);
-        self.highest_before_recovery = highest.unwrap_or_default().max(self.highest_before_recovery);
+        let highest_token = self.holders.last_key_value().map(|(token, _)| *token);
+        self.highest_before_recovery = highest_token.unwrap_or_default().max(self.highest_before_recovery);
     }
 }
 

@@ -20,22 +20,24 @@ pub struct Formation {
 impl Formation {
     /// Records the formation state on the disk of `node`.
     pub fn record_state(&mut self, node: u64, state: &FormationState) {
-        let FormationState::Pledged(founders) = state else { return };
+        let FormationState::Pledged(initial_voters) = state else { return };
         let pledges = self.pledges.entry(node).or_default();
-        if !pledges.contains(founders) {
-            pledges.push(founders.clone());
+        if !pledges.contains(initial_voters) {
+            pledges.push(initial_voters.clone());
         }
     }
 
     /// Checks a batch that `node` writes: a formed cluster needs the pledges of all its initial members.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
-        let Some(FormationState::Formed(founders)) = &batch.standing else { return Ok(()) };
+        let Some(FormationState::Formed(initial_voters)) = &batch.standing else { return Ok(()) };
         self.has_formed = true;
-        match founders.voters().iter().find(|founder| !self.has_pledged(**founder, founders)) {
+        match initial_voters.voters().iter().find(|voter| !self.has_pledged(**voter, initial_voters)) {
             None => Ok(()),
-            Some(missing) => broken(
+            Some(unpledged_voter) => broken(
                 Rule::Formation,
-                format!("node {node} holds {founders} for a cluster, which node {missing} has not pledged"),
+                format!(
+                    "node {node} holds {initial_voters} for a cluster, which node {unpledged_voter} has not pledged"
+                ),
             ),
         }
     }
@@ -45,8 +47,8 @@ impl Formation {
         self.has_formed
     }
 
-    fn has_pledged(&self, node: NodeId, founders: &VoterSet) -> bool {
-        self.pledges.get(&node.value()).is_some_and(|pledges| pledges.contains(founders))
+    fn has_pledged(&self, node: NodeId, initial_voters: &VoterSet) -> bool {
+        self.pledges.get(&node.value()).is_some_and(|pledges| pledges.contains(initial_voters))
     }
 }
 
@@ -60,13 +62,15 @@ mod tests {
 
     #[test]
     fn bootstrap_without_the_pledge_of_every_founding_node_is_a_violation() {
-        let formed =
-            WriteBatch { standing: Some(FormationState::Formed(founders(&[1, 2]))), ..WriteBatch::default() };
+        let formed = WriteBatch {
+            standing: Some(FormationState::Formed(initial_voters(&[1, 2]))),
+            ..WriteBatch::default()
+        };
         let mut checker = Formation::default();
-        checker.record_state(1, &FormationState::Pledged(founders(&[1, 2])));
-        checker.record_state(2, &FormationState::Pledged(founders(&[1, 2, 3])));
+        checker.record_state(1, &FormationState::Pledged(initial_voters(&[1, 2])));
+        checker.record_state(2, &FormationState::Pledged(initial_voters(&[1, 2, 3])));
         assert!(checker.on_write(1, &formed).is_err(), "the other has pledged itself to more");
-        checker.record_state(2, &FormationState::Pledged(founders(&[1, 2])));
+        checker.record_state(2, &FormationState::Pledged(initial_voters(&[1, 2])));
         checker.record_state(2, &FormationState::Damaged);
         assert_eq!(checker.on_write(1, &formed), Ok(()), "a pledge counts, whatever becomes of the disk");
     }

@@ -12,20 +12,20 @@ use super::{Rule, Verdict, broken};
 /// Remembers the calls that each node has answered since its role or term last changed.
 #[derive(Default)]
 pub struct Forwards {
-    answered: SortedMap<u64, BTreeSet<CallId>>,
+    answered_calls: SortedMap<u64, BTreeSet<CallId>>,
 }
 
 impl Forwards {
     /// Checks an output of `node`.
     pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
         if let Output::Event(Event::Standing(_)) = output {
-            self.answered.remove(&node);
+            self.answered_calls.remove(&node);
         }
         if let Output::Send { to: Peer::Node(to), message: Message::Forwarded { call, reply } } = output
             && call.node == *to
             && **reply != Reply::Unknown
         {
-            let is_first_answer = self.answered.entry(node).or_default().insert(*call);
+            let is_first_answer = self.answered_calls.entry(node).or_default().insert(*call);
             if !is_first_answer {
                 return broken(Rule::Acknowledged, format!("node {node} answers {call:?} twice"));
             }

@@ -16,9 +16,9 @@ pub struct Gossip {
     /// Epoch and state, by observer and member.
     views: SortedMap<(u64, NodeId), (u64, State)>,
     /// Nodes whose boot number is durable.
-    booted: BTreeSet<u64>,
+    booted_nodes: BTreeSet<u64>,
     /// Nodes that have gossiped since their last check.
-    dirty: BTreeSet<u64>,
+    unchecked_nodes: BTreeSet<u64>,
     /// Nodes whose wall clocks were wrong. They may restart with a lower epoch if no peer accepts theirs.
     wrong_wall_clocks: BTreeSet<u64>,
 }
@@ -27,8 +27,8 @@ impl Gossip {
     /// Records that a process of `node` started. It knows no other member.
     pub fn on_start(&mut self, node: u64) {
         self.views.retain(|(observer, _), _| *observer != node);
-        self.booted.remove(&node);
-        self.dirty.remove(&node);
+        self.booted_nodes.remove(&node);
+        self.unchecked_nodes.remove(&node);
     }
 
     /// Records that the wall clock of `node` becomes wrong or right again.
@@ -38,18 +38,18 @@ impl Gossip {
 
     /// Records that a batch of `node` is durable. The first one contains its boot number.
     pub fn on_written(&mut self, node: u64) {
-        self.booted.insert(node);
+        self.booted_nodes.insert(node);
     }
 
     /// Records that `node` has sent gossip or reported an event of it.
     pub fn mark_dirty(&mut self, node: u64) {
-        self.dirty.insert(node);
+        self.unchecked_nodes.insert(node);
     }
 
     /// Checks that `node` gossips only after its boot number is durable.
     pub fn on_send(&mut self, node: u64) -> Verdict {
         self.mark_dirty(node);
-        if self.booted.contains(&node) {
+        if self.booted_nodes.contains(&node) {
             return Ok(());
         }
         broken(Rule::Gossip, format!("node {node} gossips before its boot number is durable"))
@@ -57,21 +57,22 @@ impl Gossip {
 
     /// Checks the members that `node` knows.
     pub fn on_drained(&mut self, node: u64, swim: &Swim) -> Verdict {
-        if !self.dirty.remove(&node) {
+        if !self.unchecked_nodes.remove(&node) {
             return Ok(());
         }
         for member in swim.members() {
             let id = member.record.id;
             let epoch = member.record.epoch.value();
-            let current = (epoch, member.state);
-            let Some(before) = self.views.insert((node, id), current) else { continue };
-            let (previous_epoch, previous_state) = before;
-            let returns = !previous_state.is_live() && member.state.is_live();
+            let view = (epoch, member.state);
+            let Some(previous_view) = self.views.insert((node, id), view) else { continue };
+            let (previous_epoch, previous_state) = previous_view;
+            let is_revived = !previous_state.is_live() && member.state.is_live();
             if id.value() == node && self.wrong_wall_clocks.contains(&node) {
                 continue;
             }
-            if current < before || (returns && epoch == previous_epoch) {
-                let description = format!("node {node} held node {id} as {before:?}, then as {current:?}");
+            if view < previous_view || (is_revived && epoch == previous_epoch) {
+                let description =
+                    format!("node {node} held node {id} as {previous_view:?}, then as {view:?}");
                 return broken(Rule::Gossip, description);
             }
         }

@@ -74,7 +74,7 @@ pub struct Groups {
     /// Values of the records that the group has processed, or may have.
     values: BTreeSet<Bytes>,
     /// The finished positions by member name and partition number, and then by the last index of the log at that time.
-    finished: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
+    finished_positions: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
 }
 
 impl Groups {
@@ -88,7 +88,10 @@ impl Groups {
         let (partition, offsets, how) = match delivery {
             Delivery::Processed { partition, offsets, how } => (partition, offsets, how),
             Delivery::Finished { member, position, at } => {
-                self.finished.entry((member, position.partition().number)).or_default().insert(at, position);
+                self.finished_positions
+                    .entry((member, position.partition().number))
+                    .or_default()
+                    .insert(at, position);
                 return Ok(());
             }
             Delivery::Values(values) => {
@@ -103,14 +106,14 @@ impl Groups {
         self.initial_partitions
             .entry(partition.topic)
             .or_insert_with(|| records.written_partitions(partition.topic));
-        let may_repeat = self.may_have_lost_commits || records.may_have_lost(partition);
+        let are_repeats_allowed = self.may_have_lost_commits || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
             if how != Processed::Once {
                 continue;
             }
             let was_committed = core::mem::replace(is_committed, true);
-            if was_committed && !may_repeat {
+            if was_committed && !are_repeats_allowed {
                 return broken(
                     Rule::Groups,
                     format!("the group has committed the record at {offset} of {partition} twice"),
@@ -123,34 +126,43 @@ impl Groups {
     /// Checks that a member commits what it has finished in a partition before that partition is revoked.
     pub fn check_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
         let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-        let members = keys.members();
-        let positions = keys.positions();
-        let mut stored = SortedMap::new();
-        let mut assigned = SortedMap::new();
+        let member_keys = keys.members();
+        let position_keys = keys.positions();
+        let mut committed_positions = SortedMap::new();
+        let mut assignment_indexes = SortedMap::new();
         let decode_member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
-            if positions.contains(key) {
+            if position_keys.contains(key) {
                 let position = after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok());
-                stored.insert(key, position.flatten());
+                committed_positions.insert(key, position.flatten());
             }
-            if !members.contains(key) {
+            if !member_keys.contains(key) {
                 continue;
             }
-            let Some(current) = decode_member(after) else { continue };
-            let earlier = decode_member(before).unwrap_or_default().partitions;
-            assigned.extend(current.partitions.difference(&earlier).map(|number| (*number, *at)));
-            for number in earlier.difference(&current.partitions) {
-                let Some(finished) = self.finished.get(&(current.name.clone(), *number)) else { continue };
-                let Some(assigned_at) = assigned.get(number) else { continue };
-                let Some((_, expected)) = finished.range(assigned_at..at).next_back() else { continue };
-                let Some(Some(found)) = stored.get(&keys.position(*number)) else { continue };
-                if found.partition() == expected.partition()
-                    && found.offset() < expected.offset()
-                    && !records.may_have_lost(expected.partition())
+            let Some(member) = decode_member(after) else { continue };
+            let previous_partitions = decode_member(before).unwrap_or_default().partitions;
+            assignment_indexes
+                .extend(member.partitions.difference(&previous_partitions).map(|number| (*number, *at)));
+            for number in previous_partitions.difference(&member.partitions) {
+                let Some(finished_positions) = self.finished_positions.get(&(member.name.clone(), *number))
+                else {
+                    continue;
+                };
+                let Some(assigned_at) = assignment_indexes.get(number) else { continue };
+                let Some((_, finished_position)) = finished_positions.range(assigned_at..at).next_back()
+                else {
+                    continue;
+                };
+                let Some(Some(committed_position)) = committed_positions.get(&keys.position(*number)) else {
+                    continue;
+                };
+                if committed_position.partition() == finished_position.partition()
+                    && committed_position.offset() < finished_position.offset()
+                    && !records.may_have_lost(finished_position.partition())
                 {
                     let description = format!(
-                        "at index {at}, {} gives up {expected:?}, and has committed {found:?}",
-                        current.name
+                        "at index {at}, {} gives up {finished_position:?}, and has committed {committed_position:?}",
+                        member.name
                     );
                     return broken(Rule::Groups, description);
                 }
@@ -159,12 +171,12 @@ impl Groups {
         Ok(())
     }
 
-    /// Describes a record that the group has yet to process. `members` are the running nodes.
-    pub fn backlog(&self, metadata: &Metadata, members: &BTreeSet<u64>, records: &Records) -> Option<String> {
+    /// Describes a record that the group has yet to process. `running` are the running nodes.
+    pub fn backlog(&self, metadata: &Metadata, running: &BTreeSet<u64>, records: &Records) -> Option<String> {
         let begins_at_end = self.begins_at_end?;
         let (topic, record) = metadata.topic_named(FIRST_TOPIC)?;
         (0..).take(record.partitions.len()).find_map(|number| {
-            self.partition_backlog(PartitionId { topic, number }, begins_at_end, metadata, members, records)
+            self.partition_backlog(PartitionId { topic, number }, begins_at_end, metadata, running, records)
         })
     }
 
@@ -174,18 +186,19 @@ impl Groups {
         id: PartitionId,
         begins_at_end: bool,
         metadata: &Metadata,
-        members: &BTreeSet<u64>,
+        running: &BTreeSet<u64>,
         records: &Records,
     ) -> Option<String> {
-        if let Some(remaining) = records.records_after_loss(metadata, members, id)
+        if let Some(remaining_records) = records.records_after_loss(metadata, running, id)
             && !begins_at_end
         {
-            let (missing, _) = remaining.into_iter().find(|(_, value)| !self.values.contains(value))?;
+            let (missing_offset, _) =
+                remaining_records.into_iter().find(|(_, value)| !self.values.contains(value))?;
             return Some(format!(
-                "the group has not processed the record at {missing} of {id}, which has lost others"
+                "the group has not processed the record at {missing_offset} of {id}, which has lost others"
             ));
         }
-        let readable = records.readable(metadata, members, id)?;
+        let readable = records.readable(metadata, running, id)?;
         if begins_at_end && self.may_have_lost_commits {
             // The group may have begun at the end a second time.
             return None;
@@ -200,10 +213,10 @@ impl Groups {
         } else {
             readable.start
         };
-        let missing = (start.value()..readable.end.value())
+        let missing_offset = (start.value()..readable.end.value())
             .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
         Some(format!(
-            "the group has not processed the record at {missing} of {id}, which ends at {}",
+            "the group has not processed the record at {missing_offset} of {id}, which ends at {}",
             readable.end
         ))
     }
@@ -212,17 +225,19 @@ impl Groups {
 /// Checks that no partition is in the keys of two members, after any change of the log.
 pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-    let members = keys.members();
-    let mut owned = SortedMap::<&Bytes, BTreeSet<u32>>::new();
-    for Change { at, key, after, .. } in changes.iter().filter(|change| members.contains(&change.key)) {
-        owned.remove(key);
+    let member_keys = keys.members();
+    let mut partitions_by_member = SortedMap::<&Bytes, BTreeSet<u32>>::new();
+    for Change { at, key, after, .. } in changes.iter().filter(|change| member_keys.contains(&change.key)) {
+        partitions_by_member.remove(key);
         let Some(member) = after.as_ref().and_then(|entry| keys.decode_member(&entry.value).ok()) else {
             continue;
         };
-        if let Some(number) = owned.values().flatten().find(|number| member.partitions.contains(number)) {
+        if let Some(number) =
+            partitions_by_member.values().flatten().find(|number| member.partitions.contains(number))
+        {
             return broken(Rule::Groups, format!("at index {at}, partition {number} has two owners"));
         }
-        owned.insert(key, member.partitions);
+        partitions_by_member.insert(key, member.partitions);
     }
     Ok(())
 }
@@ -230,15 +245,15 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
 /// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
 pub fn check_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-    let members = keys.members();
-    let positions = keys.positions();
-    let mut joined = SortedMap::new();
+    let member_keys = keys.members();
+    let position_keys = keys.positions();
+    let mut member_sessions = SortedMap::new();
     for Change { at, key, after, .. } in changes {
-        if members.contains(key) {
-            joined.insert(key, after.as_ref().and_then(|entry| entry.session));
+        if member_keys.contains(key) {
+            member_sessions.insert(key, after.as_ref().and_then(|entry| entry.session));
         } else if let Some(session) = sessions.get(at)
-            && positions.contains(key)
-            && !joined.values().any(|member| *member == Some(*session))
+            && position_keys.contains(key)
+            && !member_sessions.values().any(|member| *member == Some(*session))
         {
             return broken(
                 Rule::Groups,

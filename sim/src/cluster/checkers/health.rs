@@ -24,11 +24,11 @@ pub struct Health {
     /// Time of the last committed change of the metadata.
     pub(super) placement_changed_at: Duration,
     /// Time of the last committed change of the members.
-    pub(super) members_changed: Duration,
+    pub(super) members_changed_at: Duration,
     /// Replication factor of each topic. It changes without a metadata command.
-    factors: Vec<u16>,
+    replication_factors: Vec<u16>,
     /// The last answer, and the time at which its call began.
-    pub(super) last: Option<(Duration, ClusterHealth)>,
+    pub(super) last_report: Option<(Duration, ClusterHealth)>,
 }
 
 impl Health {
@@ -45,8 +45,8 @@ impl Health {
     /// Records the replication factors after a committed entry.
     pub(super) fn record_factors(&mut self, metadata: &Metadata, now: Duration) {
         let factors = || metadata.topics().map(|(_, topic)| topic.spec.replicas);
-        if !factors().eq(self.factors.iter().copied()) {
-            self.factors = factors().collect();
+        if !factors().eq(self.replication_factors.iter().copied()) {
+            self.replication_factors = factors().collect();
             self.placement_changed_at = now;
         }
     }
@@ -105,16 +105,18 @@ fn stop_obstacle(
     members: &Membership,
     metadata: Option<&Metadata>,
 ) -> Option<String> {
-    let others: BTreeSet<NodeId> = active.iter().copied().filter(|other| *other != node).collect();
-    if !members.is_quorum(&others) {
-        return Some(format!("{others:?} are no quorum of {members:?}"));
+    let other_active_members: BTreeSet<NodeId> =
+        active.iter().copied().filter(|other| *other != node).collect();
+    if !members.is_quorum(&other_active_members) {
+        return Some(format!("{other_active_members:?} are no quorum of {members:?}"));
     }
     let metadata = metadata?;
     metadata.partitions_of(node).find_map(|id| {
         let record = metadata.partition(id)?;
         let topic = metadata.topic(id.topic)?;
-        let remaining = record.in_sync.iter().filter(|other| others.contains(other)).count();
-        if remaining >= record.min_in_sync(topic.spec.min_in_sync) {
+        let remaining_in_sync =
+            record.in_sync.iter().filter(|other| other_active_members.contains(other)).count();
+        if remaining_in_sync >= record.min_in_sync(topic.spec.min_in_sync) {
             return None;
         }
         Some(format!("too few other replicas are in sync for {id}: {record:?}"))

@@ -30,14 +30,15 @@ impl LeaderAppendOnly {
     /// Checks the entries that `node` writes against its log in `logs`.
     pub fn on_write(&self, node: u64, batch: &WriteBatch, logs: &LogMatching) -> Verdict {
         let Some(term) = self.leader_term(node) else { return Ok(()) };
-        let Some(first) = batch.entries.first() else { return Ok(()) };
-        let replaced = logs.prefix(node, first.at.index);
-        let is_own = replaced.is_some_and(|prefix| prefix.term == term) && first.at.term == term;
-        if !is_own {
+        let Some(first_entry) = batch.entries.first() else { return Ok(()) };
+        let replaced_prefix = logs.prefix(node, first_entry.at.index);
+        let replaces_own_entry =
+            replaced_prefix.is_some_and(|prefix| prefix.term == term) && first_entry.at.term == term;
+        if !replaces_own_entry {
             return Ok(());
         }
         let description =
-            format!("node {node} leads term {term} and replaces its own entry at {:?}", first.at);
+            format!("node {node} leads term {term} and replaces its own entry at {:?}", first_entry.at);
         broken(Rule::LeaderAppendOnly, description)
     }
 

@@ -34,20 +34,20 @@ const ENDED_BY_CLIENT: u64 = 0;
 pub struct Leases {
     /// Latest cluster time in the log.
     time: Duration,
-    open: SortedMap<LogIndex, OpenSession>,
+    open_sessions: SortedMap<LogIndex, OpenSession>,
     /// Ends of sessions that the state machines have to learn of.
     ended: SortedMap<SessionEnd, EndedSession>,
     /// Ends of sessions that a state machine has learned of.
-    notified: BTreeSet<SessionEnd>,
+    notified_ends: BTreeSet<SessionEnd>,
     /// Number of commands that only renewed a session.
     renewals: u64,
     /// Simulated time until which the client of each session has relied on it, in nanoseconds.
-    relied_on: SortedMap<LogIndex, u64>,
+    relied_until_ns: SortedMap<LogIndex, u64>,
 }
 
 /// What a command of a session does, beside renewing the session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Renewed {
+pub enum CommandEffect {
     /// Nothing: the session has ended, or the command is a copy or empty.
     Nothing,
     /// It is executed.
@@ -61,12 +61,12 @@ struct OpenSession {
     /// The restricted client that has sent the first command, while there was no owner.
     claimant: Option<Principal>,
     /// Whether an operator has ended it.
-    is_ended: bool,
+    is_terminated: bool,
     lifetime: Duration,
     /// Cluster time at which it expires.
-    ends: Duration,
+    expires_at: Duration,
     /// Lowest number of a command that may still be executed.
-    oldest: u64,
+    oldest_number: u64,
     /// Numbers of the commands that were executed, from the lowest one that may still be repeated.
     executed: BTreeSet<u64>,
 }
@@ -76,31 +76,32 @@ struct EndedSession {
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
     /// Simulated time when the entry was committed, in nanoseconds, or [`ENDED_BY_CLIENT`].
-    committed: u64,
+    committed_at_ns: u64,
 }
 
 impl Leases {
     /// Returns the open sessions with their lifetimes.
     pub(super) fn lifetimes(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
-        self.open.iter().map(|(session, open)| (session, &open.lifetime))
+        self.open_sessions.iter().map(|(session, state)| (session, &state.lifetime))
     }
 
-    /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now` is the
+    /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now_ns` is the
     /// simulated time in nanoseconds.
-    pub fn advance_time(&mut self, index: LogIndex, entry: &[u8], level: u16, now: u64) -> Vec<LogIndex> {
+    pub fn advance_time(&mut self, index: LogIndex, entry: &[u8], level: u16, now_ns: u64) -> Vec<LogIndex> {
         let time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
         self.time = self.time.max(time);
-        let expired = self.open.iter().filter(|(_, open)| open.ends <= self.time);
+        let expired = self.open_sessions.iter().filter(|(_, state)| state.expires_at <= self.time);
         let mut expired: Vec<(Duration, LogIndex)> =
-            expired.map(|(session, open)| (open.ends, *session)).collect();
+            expired.map(|(session, state)| (state.expires_at, *session)).collect();
         expired.sort_unstable();
         if level >= LEASES {
             expired.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
-        for (ends, session) in &expired {
-            let lifetime = self.open.remove(session).expect("it was open").lifetime;
+        for (expires_at, session) in &expired {
+            let lifetime = self.open_sessions.remove(session).expect("it was open").lifetime;
             if level >= LEASES {
-                let ended = EndedSession { lifetime, delay: self.time - *ends, committed: now };
+                let ended =
+                    EndedSession { lifetime, delay: self.time - *expires_at, committed_at_ns: now_ns };
                 self.ended.insert(SessionEnd { session: *session, index }, ended);
             }
         }
@@ -110,17 +111,17 @@ impl Leases {
     /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
     pub fn evicts(&self, entry: &[u8], level: u16) -> bool {
         level < SESSIONS_END
-            && self.open.len() >= Knob::Sessions.or(usize::MAX)
+            && self.open_sessions.len() >= Knob::Sessions.or(usize::MAX)
             && lifetime_in(entry).is_some()
     }
 
     /// Applies an entry without a command: it opens a session unless the table is full, or it terminates sessions.
-    pub fn open(&mut self, index: LogIndex, entry: &[u8], level: u16) {
+    pub fn open_or_terminate(&mut self, index: LogIndex, entry: &[u8], level: u16) {
         if let Some(Termination { sessions, release, .. }) = Termination::in_entry(entry) {
-            for (_, open) in self.open.iter_mut().filter(|(id, _)| sessions.contains(id)) {
-                open.is_ended = true;
+            for (_, state) in self.open_sessions.iter_mut().filter(|(id, _)| sessions.contains(id)) {
+                state.is_terminated = true;
                 if release == Release::UnsafeImmediate {
-                    open.ends = open.ends.min(self.time);
+                    state.expires_at = state.expires_at.min(self.time);
                 }
             }
         }
@@ -129,118 +130,131 @@ impl Leases {
         let owner = caller.map(|(principal, _)| principal);
         let is_restricted = caller.is_some_and(|(_, is_restricted)| is_restricted);
         let capacity = Knob::Sessions.or(LEASES_MAX);
-        let counted = self.open.values().filter(|open| !open.is_ended);
-        let mut used = counted.clone().count();
+        let live_sessions = self.open_sessions.values().filter(|state| !state.is_terminated);
+        let mut used_slots = live_sessions.clone().count();
         if is_restricted && level >= ACCESS_CHANGES {
             // The sessions of a restricted client count twice, and a sixteenth of the table is reserved for others.
-            used += counted.filter(|open| open.owner == owner).count() + capacity / 16;
+            used_slots += live_sessions.filter(|state| state.owner == owner).count() + capacity / 16;
         }
-        if used < capacity {
-            let ends = self.time + lifetime;
+        if used_slots < capacity {
+            let expires_at = self.time + lifetime;
             let executed = BTreeSet::new();
-            self.open.insert(
+            self.open_sessions.insert(
                 index,
-                OpenSession { owner, claimant: None, is_ended: false, lifetime, ends, oldest: 0, executed },
+                OpenSession {
+                    owner,
+                    claimant: None,
+                    is_terminated: false,
+                    lifetime,
+                    expires_at,
+                    oldest_number: 0,
+                    executed,
+                },
             );
         }
     }
 
     /// Returns whether the caller of an entry may use its session, which it may claim. A refused entry can still renew it.
-    pub fn admits(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
-        let Some(open) = self.open.get_mut(&ticket.session) else { return false };
-        if open.ends <= self.time || open.is_ended {
+    pub fn admit_caller(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
+        let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return false };
+        if state.expires_at <= self.time || state.is_terminated {
             return false;
         }
         let (caller, _) = split_caller(entry);
         let Some((caller, is_restricted)) = caller else { return true };
-        match open.owner {
+        match state.owner {
             Some(owner) => {
                 let are_both_unnamed = owner.name().is_none() && caller.name().is_none();
                 return owner == caller || (are_both_unnamed && !is_restricted);
             }
             None if level < ACCESS_CHANGES => return !is_restricted,
-            None if !is_restricted => open.owner = Some(caller),
+            None if !is_restricted => state.owner = Some(caller),
             // In the remaining cases, a restricted client uses a session without an owner. It may renew it, but not end it.
             None if command.is_empty() && ticket.number == Ticket::END => return false,
             None if command.is_empty() => {
-                open.ends = self.time + open.lifetime;
+                state.expires_at = self.time + state.lifetime;
                 return false;
             }
-            None if open.claimant.is_some() => return open.claimant == Some(caller),
+            None if state.claimant.is_some() => return state.claimant == Some(caller),
             None => {
-                open.claimant = Some(caller);
-                open.oldest = open.executed.last().map_or(open.oldest, |last| last + 1);
+                state.claimant = Some(caller);
+                state.oldest_number = state.executed.last().map_or(state.oldest_number, |last| last + 1);
             }
         }
         true
     }
 
     /// Renews the session of the command at an index, or ends it.
-    pub fn renew(&mut self, index: LogIndex, ticket: &Ticket, command: &[u8], level: u16) -> Renewed {
+    pub fn renew(&mut self, index: LogIndex, ticket: &Ticket, command: &[u8], level: u16) -> CommandEffect {
         let time = self.time;
-        let Some(open) = self.open.get_mut(&ticket.session) else { return Renewed::Nothing };
-        if open.ends <= time {
-            return Renewed::Nothing;
+        let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return CommandEffect::Nothing };
+        if state.expires_at <= time {
+            return CommandEffect::Nothing;
         }
-        open.ends = time + open.lifetime;
+        state.expires_at = time + state.lifetime;
         if !command.is_empty() || level >= SESSIONS_END {
-            open.oldest = open.oldest.max(ticket.oldest);
-            open.executed = open.executed.split_off(&open.oldest);
+            state.oldest_number = state.oldest_number.max(ticket.oldest);
+            state.executed = state.executed.split_off(&state.oldest_number);
         }
         if !command.is_empty() {
-            let is_new = ticket.number >= open.oldest && !open.executed.contains(&ticket.number);
+            let is_new = ticket.number >= state.oldest_number && !state.executed.contains(&ticket.number);
             if is_new {
-                open.executed.insert(ticket.number);
+                state.executed.insert(ticket.number);
             }
-            if open.executed.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
-                open.oldest = open.executed.pop_first().map_or(open.oldest, |oldest| oldest + 1);
+            if state.executed.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
+                state.oldest_number =
+                    state.executed.pop_first().map_or(state.oldest_number, |oldest| oldest + 1);
             }
-            return if is_new { Renewed::Executes } else { Renewed::Nothing };
+            return if is_new { CommandEffect::Executes } else { CommandEffect::Nothing };
         }
         if level >= SESSIONS_END && ticket.number == Ticket::END {
-            self.open.remove(&ticket.session);
+            self.open_sessions.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
             self.ended.insert(
                 end,
-                EndedSession { lifetime: Duration::ZERO, delay: Duration::ZERO, committed: ENDED_BY_CLIENT },
+                EndedSession {
+                    lifetime: Duration::ZERO,
+                    delay: Duration::ZERO,
+                    committed_at_ns: ENDED_BY_CLIENT,
+                },
             );
-            return Renewed::Ends;
+            return CommandEffect::Ends;
         }
         self.renewals += 1;
-        Renewed::Nothing
+        CommandEffect::Nothing
     }
 
     /// Ends all sessions, as a recovery does, and returns them.
     pub fn on_recovery(&mut self) -> Vec<LogIndex> {
-        let open = core::mem::take(&mut self.open);
+        let open_sessions = core::mem::take(&mut self.open_sessions);
         *self = Leases { time: self.time, ..Leases::default() };
-        open.into_keys().collect()
+        open_sessions.into_keys().collect()
     }
 
     /// Records that a state machine has learned of the end of a session.
     pub fn record_end(&mut self, end: SessionEnd) {
-        self.notified.insert(end);
+        self.notified_ends.insert(end);
     }
 
     /// Records that a client may rely on a session until a simulated time, in nanoseconds.
-    pub fn record_reliance(&mut self, session: LogIndex, until: u64) {
-        self.relied_on.insert(session, until);
+    pub fn record_reliance(&mut self, session: LogIndex, until_ns: u64) {
+        self.relied_until_ns.insert(session, until_ns);
     }
 
     /// Checks that no session has expired before the time that its client was promised.
-    pub fn check_promises(&self, is_excused: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
+    pub fn check_promises(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
         for (SessionEnd { session, index }, ended) in &self.ended {
-            if ended.committed == ENDED_BY_CLIENT {
+            if ended.committed_at_ns == ENDED_BY_CLIENT {
                 continue;
             }
-            let Some(&relied_until_ns) = self.relied_on.get(session) else { continue };
-            if relied_until_ns < ended.committed {
+            let Some(&relied_until_ns) = self.relied_until_ns.get(session) else { continue };
+            if relied_until_ns < ended.committed_at_ns {
                 continue;
             }
-            if is_excused(ended.lifetime, Duration::from_nanos(ended.committed)) {
+            if try_excuse(ended.lifetime, Duration::from_nanos(ended.committed_at_ns)) {
                 continue;
             }
-            let early_by = Duration::from_nanos(relied_until_ns - ended.committed);
+            let early_by = Duration::from_nanos(relied_until_ns - ended.committed_at_ns);
             let description = format!(
                 "session {session} expired at index {index}, {early_by:?} before its client expected that"
             );
@@ -251,7 +265,10 @@ impl Leases {
 
     /// Returns an open session whose lifetime is not longer than `lifetime_max`.
     pub fn short_lived_session(&self, lifetime_max: Duration) -> Option<LogIndex> {
-        self.open.iter().find(|(_, open)| open.lifetime <= lifetime_max).map(|(session, _)| *session)
+        self.open_sessions
+            .iter()
+            .find(|(_, state)| state.lifetime <= lifetime_max)
+            .map(|(session, _)| *session)
     }
 
     /// Returns the indexes at which sessions have ended.
@@ -268,7 +285,7 @@ impl Leases {
     /// some state machine has applied it up to `applied`.
     pub fn check(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
         if let Some(end) =
-            self.notified.iter().find(|end| end.index <= read_index && !self.ended.contains_key(*end))
+            self.notified_ends.iter().find(|end| end.index <= read_index && !self.ended.contains_key(*end))
         {
             let SessionEnd { session, index } = end;
             let expected = self.ended.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
@@ -277,8 +294,8 @@ impl Leases {
             );
             return broken(Rule::Leases, description);
         }
-        let known = read_index.min(applied);
-        match self.ended.keys().find(|end| end.index <= known && !self.notified.contains(*end)) {
+        let checked_until = read_index.min(applied);
+        match self.ended.keys().find(|end| end.index <= checked_until && !self.notified_ends.contains(*end)) {
             None => Ok(()),
             Some(SessionEnd { session, index }) => {
                 let description =
@@ -288,11 +305,12 @@ impl Leases {
         }
     }
 
-    /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `since` is
+    /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `healthy_since_ns` is
     /// the simulated time of that, in nanoseconds.
-    pub fn check_delays(&self, since: u64, delay_max: Duration) -> Verdict {
-        let late = |ended: &EndedSession| ended.committed >= since && ended.delay > delay_max;
-        match self.ended.iter().find(|(_, ended)| late(ended)) {
+    pub fn check_delays(&self, healthy_since_ns: u64, delay_max: Duration) -> Verdict {
+        let is_late =
+            |ended: &EndedSession| ended.committed_at_ns >= healthy_since_ns && ended.delay > delay_max;
+        match self.ended.iter().find(|(_, ended)| is_late(ended)) {
             None => Ok(()),
             Some((SessionEnd { session, .. }, EndedSession { delay, .. })) => {
                 let description = format!("session {session} of a healthy cluster ended {delay:?} too late");
@@ -337,13 +355,13 @@ mod tests {
     /// has the time `ends`.
     fn log(ends: Duration) -> Leases {
         let mut leases = Leases::default();
-        let open = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
-        leases.advance_time(SESSION, &open, LEASES, 0);
-        leases.open(SESSION, &open, LEASES);
+        let state = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
+        leases.advance_time(SESSION, &state, LEASES, 0);
+        leases.open_or_terminate(SESSION, &state, LEASES);
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
         assert_eq!(leases.advance_time(LogIndex::new(3), &renewal, LEASES, 0), []);
-        assert_eq!(leases.renew(LogIndex::new(3), &ticket, b"", LEASES), Renewed::Nothing);
+        assert_eq!(leases.renew(LogIndex::new(3), &ticket, b"", LEASES), CommandEffect::Nothing);
         let command = |time| Proposal::Command(Bytes::from("a")).seal(at(time));
         assert_eq!(leases.advance_time(LogIndex::new(4), &command(seconds(3)), LEASES, 0), []);
         assert_eq!(leases.advance_time(LogIndex::new(5), &command(ends), LEASES, 7), [SESSION]);
@@ -376,17 +394,21 @@ mod tests {
     #[test]
     fn duplicate_command_is_not_applied() {
         let mut leases = Leases::default();
-        leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))), LEASES);
+        leases.open_or_terminate(
+            SESSION,
+            &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))),
+            LEASES,
+        );
         let index = LogIndex::new(9);
         let renew = |leases: &mut Leases, number, oldest, command: &[u8]| {
             leases.renew(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)
         };
-        assert_eq!(renew(&mut leases, 1, 1, b"a"), Renewed::Executes);
-        assert_eq!(renew(&mut leases, 1, 1, b"a"), Renewed::Nothing);
-        assert_eq!(renew(&mut leases, 3, 3, b"a"), Renewed::Executes);
-        assert_eq!(renew(&mut leases, 2, 2, b"a"), Renewed::Nothing, "its client has given it up");
-        assert_eq!(renew(&mut leases, Ticket::END, 4, b""), Renewed::Ends);
-        assert_eq!(renew(&mut leases, 4, 4, b"d"), Renewed::Nothing);
+        assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::Executes);
+        assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::Nothing);
+        assert_eq!(renew(&mut leases, 3, 3, b"a"), CommandEffect::Executes);
+        assert_eq!(renew(&mut leases, 2, 2, b"a"), CommandEffect::Nothing, "its client has given it up");
+        assert_eq!(renew(&mut leases, Ticket::END, 4, b""), CommandEffect::Ends);
+        assert_eq!(renew(&mut leases, 4, 4, b"d"), CommandEffect::Nothing);
         assert_eq!(leases.ends(), BTreeSet::from([index]));
     }
 }

@@ -25,21 +25,23 @@ pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdic
 pub(super) fn linearizable_around<A: Application>(
     app: &A,
     history: &History,
-    loss: u64,
+    loss_at_ns: u64,
     survives: impl Fn(&Operation) -> bool,
 ) -> Result<Verdict, Undecided> {
-    let before =
-        history.operations().iter().filter(|operation| operation.called < loss).filter_map(|operation| {
-            if operation.returned.is_some_and(|returned| returned < loss) {
-                as_call(app, operation)
-            } else {
-                Some((operation.called..NEVER_RETURNED, app.register(&operation.call, None)?))
-            }
-        });
-    let after =
-        history.operations().iter().filter(|operation| operation.called >= loss || survives(operation));
-    let verdict_before = linearizable_calls(before)?;
-    let verdict_after = linearizable_calls(after.filter_map(|operation| as_call(app, operation)))?;
+    let calls_before =
+        history.operations().iter().filter(|operation| operation.called < loss_at_ns).filter_map(
+            |operation| {
+                if operation.returned.is_some_and(|returned| returned < loss_at_ns) {
+                    as_call(app, operation)
+                } else {
+                    Some((operation.called..NEVER_RETURNED, app.register(&operation.call, None)?))
+                }
+            },
+        );
+    let operations_after =
+        history.operations().iter().filter(|operation| operation.called >= loss_at_ns || survives(operation));
+    let verdict_before = linearizable_calls(calls_before)?;
+    let verdict_after = linearizable_calls(operations_after.filter_map(|operation| as_call(app, operation)))?;
     Ok(verdict_before.and(verdict_after))
 }
 

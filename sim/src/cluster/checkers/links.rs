@@ -31,16 +31,16 @@ struct NodeLinks {
     /// Addresses that were sent no hello yet, with the number of writes since their links came up.
     awaiting_hello: SortedMap<PeerName, u64>,
     /// Requests of this step that no change of a link has followed.
-    requests: BTreeSet<RequestId>,
+    requests_since_link_change: BTreeSet<RequestId>,
     /// All requests of this step.
-    arrived: BTreeSet<RequestId>,
+    step_requests: BTreeSet<RequestId>,
     is_leaderless: bool,
     /// Whether the last step has applied an entry. The node's watchers then get an answer, even an empty one.
     has_applied: bool,
     /// Applied index at the end of the last step.
     applied: LogIndex,
     /// Number of heartbeats to the controller since the last fetch, while a fetch was due.
-    heartbeats: u64,
+    heartbeats_since_fetch: u64,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -53,7 +53,7 @@ struct Link {
 impl NodeLinks {
     /// Returns whether a request for changes has waited since an earlier step, and nothing was applied meanwhile.
     fn is_idle_poll(&self, id: RequestId, applied: LogIndex) -> bool {
-        applied == self.applied && !self.has_applied && !self.arrived.contains(&id)
+        applied == self.applied && !self.has_applied && !self.step_requests.contains(&id)
     }
 
     /// Checks whether there have been links to `node`, and all of them are down.
@@ -75,7 +75,7 @@ impl Links {
         let state = self.nodes.entry(node).or_default();
         match input {
             Input::Link { name, state: LinkState::Up { node: peer } } => {
-                state.requests.clear();
+                state.requests_since_link_change.clear();
                 let link = Link { peer: *peer, is_up: true };
                 let previous = state.links.insert(name.clone(), link);
                 let is_new = previous != Some(link);
@@ -84,19 +84,20 @@ impl Links {
                 }
             }
             Input::Link { name, .. } => {
-                state.requests.clear();
+                state.requests_since_link_change.clear();
                 state.links.entry(name.clone()).and_modify(|link| link.is_up = false);
                 state.awaiting_hello.remove(name);
             }
             Input::Request { id, .. } => {
-                state.requests.insert(*id);
-                state.arrived.insert(*id);
+                state.requests_since_link_change.insert(*id);
+                state.step_requests.insert(*id);
             }
             Input::Written(_) => {
-                for writes in state.awaiting_hello.values_mut() {
-                    *writes += 1;
+                for write_count in state.awaiting_hello.values_mut() {
+                    *write_count += 1;
                 }
-                if let Some((name, _)) = state.awaiting_hello.iter().find(|(_, writes)| **writes > WRITES_MAX)
+                if let Some((name, _)) =
+                    state.awaiting_hello.iter().find(|(_, write_count)| **write_count > WRITES_MAX)
                 {
                     return broken(Rule::Formation, format!("node {node} does not greet the node at {name}"));
                 }
@@ -116,8 +117,10 @@ impl Links {
             {
                 state.awaiting_hello.remove(name);
             }
-            Output::Send { message: Message::Records(io::Message::Fetch(_)), .. } => state.heartbeats = 0,
-            Output::Send { message: Message::Beat(_), .. } => state.heartbeats += 1,
+            Output::Send { message: Message::Records(io::Message::Fetch(_)), .. } => {
+                state.heartbeats_since_fetch = 0
+            }
+            Output::Send { message: Message::Beat(_), .. } => state.heartbeats_since_fetch += 1,
             Output::HangUp(name) => {
                 state.links.remove(name);
                 state.awaiting_hello.remove(name);
@@ -126,7 +129,7 @@ impl Links {
             Output::Reply {
                 id,
                 reply: Reply::Rejected(Rejection::NotLeader { leader: Some(leader), .. }),
-            } if state.requests.contains(id) && state.has_lost(*leader) => {
+            } if state.requests_since_link_change.contains(id) && state.has_lost(*leader) => {
                 let description =
                     format!("node {node} redirects a client to node {leader}, which it has lost");
                 return broken(Rule::Clients, description);
@@ -146,10 +149,10 @@ impl Links {
     /// Checks that a follower keeps fetching, even without space for records: it must learn what retention has deleted.
     pub fn check_fetching(&mut self, node: u64, is_following: impl FnOnce() -> bool) -> Verdict {
         let state = self.nodes.entry(node).or_default();
-        if state.heartbeats > 0 && !is_following() {
-            state.heartbeats = 0;
+        if state.heartbeats_since_fetch > 0 && !is_following() {
+            state.heartbeats_since_fetch = 0;
         }
-        match state.heartbeats {
+        match state.heartbeats_since_fetch {
             ..=HEARTBEATS_MAX => Ok(()),
             heartbeats => broken(
                 Rule::Records,
@@ -158,15 +161,15 @@ impl Links {
         }
     }
 
-    /// Records that a step of `node` has ended, with this applied index. If it `has_more`, answers may still be queued.
-    pub fn on_step_end(&mut self, node: u64, applied: LogIndex, has_more: bool) {
+    /// Records that a step of `node` has ended, with this applied index. If it `has_more_work`, answers may still be queued.
+    pub fn on_step_end(&mut self, node: u64, applied: LogIndex, has_more_work: bool) {
         let state = self.nodes.entry(node).or_default();
         let has_applied = state.applied != applied;
         state.applied = applied;
-        state.has_applied = has_applied || (has_more && state.has_applied);
-        state.requests.clear();
-        if !has_more {
-            state.arrived.clear();
+        state.has_applied = has_applied || (has_more_work && state.has_applied);
+        state.requests_since_link_change.clear();
+        if !has_more_work {
+            state.step_requests.clear();
         }
     }
 }

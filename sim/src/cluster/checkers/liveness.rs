@@ -22,40 +22,43 @@ impl Liveness {
         else {
             return Ok(());
         };
-        let healed =
+        let healed_nodes =
             if *called < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
-        let bound = shape.service_bound();
-        broken(Rule::Liveness, format!("{bound} ms after {healed} healed, {ticket:?} ended as {outcome:?}"))
+        let bound_ms = shape.service_bound();
+        broken(
+            Rule::Liveness,
+            format!("{bound_ms} ms after {healed_nodes} healed, {ticket:?} ended as {outcome:?}"),
+        )
     }
 
     /// Returns the time since which every client has been served and no call has failed, if that is the case. It is not
-    /// before `from`. Both are in milliseconds.
-    pub(crate) fn serves_since(shape: &Shape, history: &History, from: u64) -> Option<u64> {
-        let recent = || {
-            let oldest = from.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
-            history.operations().iter().rev().take_while(move |operation| operation.called >= oldest)
+    /// before `from_ms`. Both are in milliseconds.
+    pub(crate) fn serves_since(shape: &Shape, history: &History, from_ms: u64) -> Option<u64> {
+        let recent_calls = || {
+            let oldest_ns = from_ms.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
+            history.operations().iter().rev().take_while(move |operation| operation.called >= oldest_ns)
         };
-        let failed = recent()
+        let last_failure_ns = recent_calls()
             .filter(|operation| has_failed(operation))
             .filter_map(|operation| operation.returned)
             .max();
-        let since = failed.unwrap_or_default().max(from * MILLISECOND);
+        let since_ns = last_failure_ns.unwrap_or_default().max(from_ms * MILLISECOND);
         let is_served = |client| {
-            let mut client_calls =
-                recent().filter(|operation| operation.ticket.client == client && operation.called >= since);
+            let mut client_calls = recent_calls()
+                .filter(|operation| operation.ticket.client == client && operation.called >= since_ns);
             client_calls.any(|operation| matches!(operation.outcome, Outcome::Done { .. }))
         };
-        (1..=shape.clients).all(is_served).then_some(since / MILLISECOND)
+        (1..=shape.clients).all(is_served).then_some(since_ns / MILLISECOND)
     }
 }
 
 /// Iterates over the calls that must succeed. The healing of the last nodes may disturb those that are in flight.
 pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
-    let recovered = |healed: u64| (healed + shape.service_bound()) * MILLISECOND;
-    let quorum_phase = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
+    let recovered_at_ns = |healed_at_ms: u64| (healed_at_ms + shape.service_bound()) * MILLISECOND;
+    let quorum_phase = recovered_at_ns(shape.faults_until)..shape.quorum_until * MILLISECOND;
     // In liveness mode, `Rule::Availability` covers the calls of that phase.
     let checks_quorum_phase = shape.trial != Some(Trial::Lasting);
-    let all_healed_at = recovered(shape.quorum_until);
+    let all_healed_at = recovered_at_ns(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called, returned, .. }| {
         let is_in_quorum_phase =
             quorum_phase.contains(called) && returned.is_some_and(|at| at < quorum_phase.end);

@@ -51,31 +51,31 @@ impl LogMatching {
     /// Records the log that `node` started with.
     pub fn on_start(&mut self, node: u64, durable: &Durable) -> Verdict {
         self.logs.insert(node, HashedLog::default());
-        self.put(node, durable.snapshot.as_ref(), &durable.entries)
+        self.append(node, durable.snapshot.as_ref(), &durable.entries)
     }
 
     /// Checks a batch that is durable on `node`.
     pub fn on_written(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
-        self.put(node, batch.snapshot.as_ref(), &batch.entries)
+        self.append(node, batch.snapshot.as_ref(), &batch.entries)
     }
 
-    fn put(&mut self, node: u64, snapshot: Option<&Snapshot>, entries: &[Entry]) -> Verdict {
+    fn append(&mut self, node: u64, snapshot: Option<&Snapshot>, entries: &[Entry]) -> Verdict {
         let log = self.logs.entry(node).or_default();
         if let Some(snapshot) = snapshot {
             // A snapshot gets the hash of the log prefix that it replaces, if any node has written that prefix.
-            let known = self.prefixes.get(&snapshot.at).map(|first| first.hash);
-            log.begin(snapshot, known);
+            let known_hash = self.prefixes.get(&snapshot.at).map(|first| first.hash);
+            log.restart_at(snapshot, known_hash);
         }
         for entry in entries {
             if let Content::Change(change) = &entry.content {
                 self.changes.insert(entry.at, change.clone());
             }
-            let Some(hash) = log.put(entry) else {
+            let Some(hash) = log.append(entry) else {
                 return broken(Rule::LogMatching, format!("node {node} writes {:?} after a gap", entry.at));
             };
-            let FirstWrite { node: first, hash: expected } =
+            let FirstWrite { node: first, hash: first_hash } =
                 *self.prefixes.entry(entry.at).or_insert(FirstWrite { node, hash });
-            if hash != expected {
+            if hash != first_hash {
                 let description = format!("the logs of nodes {first} and {node} differ up to {:?}", entry.at);
                 return broken(Rule::LogMatching, description);
             }
@@ -87,9 +87,9 @@ impl LogMatching {
     pub fn prefixes_of(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
-        log.begin(snapshot, self.prefixes.get(&snapshot.at).map(|first| first.hash));
+        log.restart_at(snapshot, self.prefixes.get(&snapshot.at).map(|first| first.hash));
         for entry in durable.entries.iter() {
-            log.put(entry);
+            log.append(entry);
         }
         let indexes = (log.start..).map(LogIndex::new);
         indexes.zip(log.prefixes).collect()
@@ -113,20 +113,20 @@ impl LogMatching {
 }
 
 impl HashedLog {
-    fn begin(&mut self, snapshot: &Snapshot, known: Option<u64>) {
+    fn restart_at(&mut self, snapshot: &Snapshot, known_hash: Option<u64>) {
         self.start = snapshot.at.index.value();
         let term = snapshot.at.term;
-        let hash = known.unwrap_or_else(|| xxh3_64_with_seed(&snapshot.state, term.value()));
+        let hash = known_hash.unwrap_or_else(|| xxh3_64_with_seed(&snapshot.state, term.value()));
         self.prefixes = vec![Prefix { term, hash }];
     }
 
     /// Adds an entry and removes the entries from its index on. Returns `None` if the entry leaves a gap.
-    fn put(&mut self, entry: &Entry) -> Option<u64> {
+    fn append(&mut self, entry: &Entry) -> Option<u64> {
         let position = self.position(entry.at.index)?;
-        let before = self.prefixes.get(position.checked_sub(1)?)?;
+        let previous_prefix = self.prefixes.get(position.checked_sub(1)?)?;
         let hash = xxh3_64_with_seed(
             &codec::encode(&entry.content),
-            before.hash ^ entry.at.term.value().rotate_left(32),
+            previous_prefix.hash ^ entry.at.term.value().rotate_left(32),
         );
         self.prefixes.truncate(position);
         self.prefixes.push(Prefix { term: entry.at.term, hash });

@@ -20,11 +20,11 @@ use crate::cluster::app::recorded::{INJECTED, Recorded};
 /// Shortest time between two attempts to restore a snapshot.
 const RESTORE_BACKOFF: Duration = Duration::from_secs(2);
 /// Number of commands that a leader may append while it knows that a timer is due. Each counts only if it is
-/// [`OVERTAKEN_EVERY`] later than the previous one, and that one is applied.
+/// [`OVERTAKING_INTERVAL`] later than the previous one, and that one is applied.
 ///
 /// A timer may wait for one earlier entry, and then for the commands that the leader holds, which it does for up to 3 s.
-const OVERTAKEN_MAX: u64 = 5;
-const OVERTAKEN_EVERY: Duration = Duration::from_secs(1);
+const OVERTAKING_COMMANDS_MAX: u64 = 5;
+const OVERTAKING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Remembers the last step of each node.
 #[derive(Default)]
@@ -37,16 +37,16 @@ pub struct Machines {
 #[derive(Clone, Copy, Default)]
 struct Process {
     /// End of the log after the previous step, if no admitted command waited to be appended.
-    last: Option<LogIndex>,
+    last_index: Option<LogIndex>,
     /// Index of a command that the node has appended and sent in this step.
-    appended: Option<LogIndex>,
+    appended_index: Option<LogIndex>,
     /// The last timers that the node has written to its log.
     burst: Option<Burst>,
     /// The burst before `burst`, if that one began in this step.
     previous_burst: Option<Burst>,
     /// The last command that the node has written in this step, with its cluster time.
-    written: Option<WrittenCommand>,
-    overdue: Option<Overdue>,
+    written_command: Option<WrittenCommand>,
+    overdue: Option<OverdueTimer>,
     has_failed_to_restore: bool,
     /// Time of the failure before this step, by the node's clock.
     failed_at: Option<Instant>,
@@ -57,12 +57,12 @@ struct Process {
 struct Burst {
     last: Position,
     time: Option<ClusterTime>,
-    entries: u64,
+    entry_count: u64,
 }
 
 /// A timer that is due, and the commands that its leader has appended instead.
 #[derive(Clone, Copy)]
-struct Overdue {
+struct OverdueTimer {
     deadline: Duration,
     /// Number of commands that have overtaken the timer.
     commands: u64,
@@ -94,8 +94,8 @@ impl Machines {
             ..
         } = output
         {
-            let is_new = |entry: &&Entry| process.last.is_some_and(|last| entry.at.index > last);
-            process.appended =
+            let is_new = |entry: &&Entry| process.last_index.is_some_and(|last| entry.at.index > last);
+            process.appended_index =
                 entries.iter().filter(is_new).find(|entry| is_command(entry)).map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in &batch.entries {
@@ -114,14 +114,14 @@ impl Machines {
         local_time: Instant,
     ) -> Verdict {
         let process = self.nodes.entry(node).or_default();
-        process.last = match machine.indexes() {
+        process.last_index = match machine.indexes() {
             Some(indexes) if machine.commands_waiting() == 0 => Some(indexes.last),
             Some(_) | None => None,
         };
         if process.has_failed_to_restore {
             process.has_failed_to_restore = false;
             let previous_failure = process.failed_at.replace(local_time);
-            if previous_failure.is_some_and(|before| local_time < before + RESTORE_BACKOFF) {
+            if previous_failure.is_some_and(|previous_at| local_time < previous_at + RESTORE_BACKOFF) {
                 return broken(
                     Rule::Efficiency,
                     format!("node {node} fails to restore one snapshot right after another"),
@@ -130,7 +130,7 @@ impl Machines {
         }
         process.check_timers(node, machine)?;
         process.check_overdue(node, machine)?;
-        let Some(index) = process.appended.take() else { return Ok(()) };
+        let Some(index) = process.appended_index.take() else { return Ok(()) };
         if machine.pending_task().is_none() {
             return Ok(());
         }
@@ -156,14 +156,14 @@ impl Process {
             self.overdue = None;
             self.record_timer(entry.at, time_in(content));
         } else if is_command(entry) {
-            self.written =
+            self.written_command =
                 time_in(content).map(|time| WrittenCommand { index: entry.at.index, time: time.elapsed() });
         }
     }
 
     /// Checks that a leader does not keep appending commands instead of a timer that it knows to be due.
     fn check_overdue<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) -> Verdict {
-        let written = self.written.take();
+        let written_command = self.written_command.take();
         let fires_timers = machine.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
             && machine.metadata().feature_level() >= TIMERS;
         let deadline = if fires_timers { machine.state_machine().reported_deadline() } else { None };
@@ -171,52 +171,57 @@ impl Process {
             self.overdue = None;
         }
         let Some(deadline) = deadline else { return Ok(()) };
-        let Some(written) = written else { return Ok(()) };
+        let Some(written_command) = written_command else { return Ok(()) };
         let Some(indexes) = machine.indexes() else { return Ok(()) };
-        let time = written.time;
+        let time = written_command.time;
         if time <= deadline {
             return Ok(());
         }
-        let overdue = self.overdue.get_or_insert(Overdue { deadline, commands: 1, last: written });
-        if overdue.last.index <= indexes.applied && overdue.last.time + OVERTAKEN_EVERY <= time {
+        let overdue =
+            self.overdue.get_or_insert(OverdueTimer { deadline, commands: 1, last: written_command });
+        if overdue.last.index <= indexes.applied && overdue.last.time + OVERTAKING_INTERVAL <= time {
             overdue.commands += 1;
-            overdue.last = written;
+            overdue.last = written_command;
         }
-        if overdue.commands > OVERTAKEN_MAX {
+        if overdue.commands > OVERTAKING_COMMANDS_MAX {
             let description = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
             return broken(Rule::Liveness, description);
         }
         Ok(())
     }
 
-    fn record_timer(&mut self, last: Position, time: Option<ClusterTime>) {
+    fn record_timer(&mut self, at: Position, time: Option<ClusterTime>) {
         match &mut self.burst {
-            Some(burst) if burst.last.term == last.term && burst.time == time => {
-                *burst = Burst { last, time, entries: burst.entries + 1 }
+            Some(burst) if burst.last.term == at.term && burst.time == time => {
+                *burst = Burst { last: at, time, entry_count: burst.entry_count + 1 }
             }
-            Some(_) | None => self.previous_burst = self.burst.replace(Burst { last, time, entries: 1 }),
+            Some(_) | None => {
+                self.previous_burst = self.burst.replace(Burst { last: at, time, entry_count: 1 })
+            }
         }
     }
 
     /// Checks the timers that a leader has written in this step.
     fn check_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
-        let Some(previous) = self.previous_burst.take() else { return Ok(()) };
+        let Some(previous_burst) = self.previous_burst.take() else { return Ok(()) };
         let Some(soft_state) = machine.standing() else { return Ok(()) };
         let Some(indexes) = machine.indexes() else { return Ok(()) };
-        if soft_state.role != Role::Leader || previous.last.term != soft_state.term {
+        if soft_state.role != Role::Leader || previous_burst.last.term != soft_state.term {
             return Ok(());
         }
         if let Some(burst) = self.burst
-            && burst.entries > 2 * previous.entries
+            && burst.entry_count > 2 * previous_burst.entry_count
         {
-            let description =
-                format!("node {node} appends {} timers after a burst of {}", burst.entries, previous.entries);
+            let description = format!(
+                "node {node} appends {} timers after a burst of {}",
+                burst.entry_count, previous_burst.entry_count
+            );
             return broken(Rule::Resources, description);
         }
-        if previous.last.index > indexes.applied {
+        if previous_burst.last.index > indexes.applied {
             let description = format!(
                 "node {node} appends a timer before it has applied the one at {}",
-                previous.last.index
+                previous_burst.last.index
             );
             return broken(Rule::Resources, description);
         }

@@ -22,7 +22,7 @@ pub struct MetadataRules {
     /// Last epochs of each partition that each node had.
     epochs: SortedMap<(u64, PartitionId), (PartitionEpoch, LeaderEpoch)>,
     /// Nodes whose metadata has changed since their last check, with the index of the last command.
-    dirty: SortedMap<u64, LogIndex>,
+    unchecked_changes: SortedMap<u64, LogIndex>,
     /// Newest metadata of any node, and the index of its last command.
     newest: Option<(LogIndex, Metadata)>,
     /// Hash of the metadata of each running node.
@@ -42,15 +42,15 @@ impl MetadataRules {
     /// Records that a process of `node` started. Its state may be older than before.
     pub fn on_start(&mut self, node: u64) {
         self.epochs.retain(|(owner, _), _| *owner != node);
-        self.dirty.remove(&node);
+        self.unchecked_changes.remove(&node);
         self.hashes.remove(&node);
     }
 
-    /// Records that the cluster continues with one node, which has the committed log up to `shared`.
-    pub fn on_recovery(&mut self, shared: LogIndex) {
-        self.states.split_off(&shared.next());
+    /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`.
+    pub fn on_recovery(&mut self, common_prefix_end: LogIndex) {
+        self.states.split_off(&common_prefix_end.next());
         self.epochs.clear();
-        self.dirty.clear();
+        self.unchecked_changes.clear();
         self.hashes.clear();
         self.newest = None;
         self.is_recovering = true;
@@ -58,12 +58,12 @@ impl MetadataRules {
 
     /// Records that `node` has applied the command at this index, or has installed a snapshot of it.
     pub fn on_change(&mut self, node: u64, at: LogIndex) {
-        self.dirty.insert(node, at);
+        self.unchecked_changes.insert(node, at);
     }
 
     /// Checks the metadata of `node`. Also returns whether it has changed since the last check.
     pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> (Verdict, bool) {
-        let Some(at) = self.dirty.remove(&node) else { return (Ok(()), false) };
+        let Some(at) = self.unchecked_changes.remove(&node) else { return (Ok(()), false) };
         let hash = xxh3_64(&codec::encode(metadata));
         self.hashes.insert(node, hash);
         if core::mem::take(&mut self.is_recovering) {
@@ -72,7 +72,7 @@ impl MetadataRules {
             self.leaders.retain(|(id, _), _| metadata.partition(*id).is_some());
         }
         let verdict = self.check(node, at, hash, metadata);
-        if self.newest.as_ref().is_none_or(|(newest, _)| *newest < at) {
+        if self.newest.as_ref().is_none_or(|(newest_index, _)| *newest_index < at) {
             self.newest = Some((at, metadata.clone()));
         }
         (verdict, true)
@@ -95,17 +95,17 @@ impl MetadataRules {
                 let leader = *self.leaders.entry(key).or_insert(partition.leader);
                 if leader != partition.leader {
                     let epoch = partition.leader_epoch;
-                    let now = partition.leader;
+                    let current_leader = partition.leader;
                     return violation(format!(
-                        "partition {id} is led by {leader:?} and {now:?} in epoch {epoch}"
+                        "partition {id} is led by {leader:?} and {current_leader:?} in epoch {epoch}"
                     ));
                 }
                 let epochs = (partition.epoch, partition.leader_epoch);
-                let before = self.epochs.insert((node, id), epochs).unwrap_or_default();
-                let (previous_epoch, previous_leader_epoch) = before;
+                let previous_epochs = self.epochs.insert((node, id), epochs).unwrap_or_default();
+                let (previous_epoch, previous_leader_epoch) = previous_epochs;
                 if partition.epoch < previous_epoch || partition.leader_epoch < previous_leader_epoch {
                     return violation(format!(
-                        "the epochs of partition {id} went from {before:?} to {epochs:?}"
+                        "the epochs of partition {id} went from {previous_epochs:?} to {epochs:?}"
                     ));
                 }
             }
@@ -134,50 +134,50 @@ impl MetadataRules {
         metadata.plan().is_some() || undrained_partition(metadata, removed).is_some()
     }
 
-    /// Returns a description of what is missing at the end of the run. `members` are the running nodes.
+    /// Returns a description of what is missing at the end of the run. `running` are the running nodes.
     pub fn unsettled(
         &self,
-        members: &BTreeSet<u64>,
+        running: &BTreeSet<u64>,
         removed: impl IntoIterator<Item = u64>,
     ) -> Option<String> {
-        let Some((newest, metadata)) = &self.newest else {
+        let Some((newest_index, metadata)) = &self.newest else {
             return Some("no node has begun a session".to_owned());
         };
         let hash = xxh3_64(&codec::encode(metadata));
-        if let Some(node) = members.iter().find(|node| self.hashes.get(node) != Some(&hash)) {
-            return Some(format!("node {node} has not the metadata of {newest}"));
+        if let Some(node) = running.iter().find(|node| self.hashes.get(node) != Some(&hash)) {
+            return Some(format!("node {node} has not the metadata of {newest_index}"));
         }
-        let state =
+        let state_of =
             |node: u64| NodeId::new(node).and_then(|node| metadata.node(node)).map(|record| record.state);
-        if let Some(node) = members.iter().find(|node| state(**node) != Some(NodeState::Active)) {
-            return Some(format!("node {node} is {:?}, and there", state(*node)));
+        if let Some(node) = running.iter().find(|node| state_of(**node) != Some(NodeState::Active)) {
+            return Some(format!("node {node} is {:?}, and there", state_of(*node)));
         }
         let removed: BTreeSet<u64> = removed.into_iter().collect();
-        if let Some(node) = removed.iter().find(|node| state(**node) == Some(NodeState::Active)) {
+        if let Some(node) = removed.iter().find(|node| state_of(**node) == Some(NodeState::Active)) {
             return Some(format!("node {node} is active, and was removed"));
         }
         if let Some(plan) = metadata.plan() {
             let change = plan.changes.iter().find(|change| {
                 metadata.partition(change.partition).is_some_and(|record| record.replicas != change.to)
             });
-            let now = change.and_then(|change| metadata.partition(change.partition));
+            let current_record = change.and_then(|change| metadata.partition(change.partition));
             let is_complete = plan.is_complete;
             let is_cancelled = plan.is_cancelled;
             return Some(format!(
-                "plan {} has not ended, complete: {is_complete}, cancelled: {is_cancelled}; {change:?} is to become of {now:?}",
+                "plan {} has not ended, complete: {is_complete}, cancelled: {is_cancelled}; {change:?} is to become of {current_record:?}",
                 plan.id
             ));
         }
         if let Some(description) = undrained_partition(metadata, &removed) {
             return Some(description);
         }
-        let is_active = |node: &NodeId| state(node.value()) == Some(NodeState::Active);
+        let is_active = |node: &NodeId| state_of(node.value()) == Some(NodeState::Active);
         for (topic, record) in metadata.topics() {
             for (number, partition) in (0..).zip(&record.partitions) {
                 let id = PartitionId { topic, number };
-                let lacks = |node: &&NodeId| is_active(node) && !partition.in_sync.contains(node);
+                let is_out_of_sync = |node: &&NodeId| is_active(node) && !partition.in_sync.contains(node);
                 if partition.leader.is_some()
-                    && let Some(node) = partition.replicas.iter().find(lacks)
+                    && let Some(node) = partition.replicas.iter().find(is_out_of_sync)
                 {
                     return Some(format!("node {node} is there, and not in sync in partition {id}"));
                 }
@@ -198,15 +198,15 @@ impl MetadataRules {
 fn undrained_partition(metadata: &Metadata, removed: &BTreeSet<u64>) -> Option<String> {
     let accepts_replicas =
         |(_, record): &(NodeId, &NodeRecord)| record.state == NodeState::Active && !record.is_draining;
-    let targets = metadata.nodes().filter(accepts_replicas).count();
-    let leaves =
+    let target_count = metadata.nodes().filter(accepts_replicas).count();
+    let is_leaving =
         |(node, record): &(NodeId, &NodeRecord)| record.is_draining || removed.contains(&node.value());
-    for (node, _) in metadata.nodes().filter(leaves) {
+    for (node, _) in metadata.nodes().filter(is_leaving) {
         let could_move = |id: &PartitionId| {
-            let needed = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
+            let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
             // Only a leader can supply a copy.
             metadata.partition(*id).is_some_and(|partition| {
-                partition.leader.is_some() && partition.replicas.len().max(needed) <= targets
+                partition.leader.is_some() && partition.replicas.len().max(min_in_sync) <= target_count
             })
         };
         if let Some(id) = metadata.partitions_of(node).find(could_move) {
@@ -221,11 +221,11 @@ fn check_partition(partition: &Partition, min_in_sync: u16, metadata: &Metadata)
     let Partition { replicas, in_sync, eligible, leader, .. } = partition;
     let is_active =
         |node: &NodeId| metadata.node(*node).is_some_and(|record| record.state == NodeState::Active);
-    let distinct: BTreeSet<&NodeId> = replicas.iter().collect();
-    if distinct.is_empty() || distinct.len() != replicas.len() {
+    let distinct_replicas: BTreeSet<&NodeId> = replicas.iter().collect();
+    if distinct_replicas.is_empty() || distinct_replicas.len() != replicas.len() {
         return Err("its replicas are not different ones");
     }
-    if !in_sync.iter().chain(eligible).all(|node| distinct.contains(node)) {
+    if !in_sync.iter().chain(eligible).all(|node| distinct_replicas.contains(node)) {
         return Err("who is in sync or eligible has no replica");
     }
     if in_sync.iter().any(|node| eligible.contains(node)) {

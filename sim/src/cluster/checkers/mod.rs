@@ -149,15 +149,15 @@ use crate::kit::rule::broken;
 #[derive(Default)]
 pub struct Checkers {
     /// Rules that are not checked, for example to see whether other rules catch the same bug.
-    ignored: BTreeSet<Rule>,
+    ignored_rules: BTreeSet<Rule>,
     elections: ElectionSafety,
     append_only: LeaderAppendOnly,
     logs: LogMatching,
     committed: Committed,
     monotone: Monotone,
     /// The commands that the state machines have applied, with their results.
-    commands: StateMachineSafety,
-    promises: DurablePromise,
+    applied_commands: StateMachineSafety,
+    durable_promises: DurablePromise,
     formation: Formation,
     features: Features,
     stored: Stored,
@@ -165,10 +165,10 @@ pub struct Checkers {
     metadata: MetadataRules,
     records: Records,
     clusters: OneCluster,
-    sessions: SessionIds,
-    tokens: FencingTokens,
+    session_ids: SessionIds,
+    fencing_tokens: FencingTokens,
     /// The checkers' own replica of the cluster state, built from the committed log.
-    copies: CompleteCopies,
+    replayed_log: CompleteCopies,
     survivor: Survivor,
     /// `None` without the coordination workload, and after events that its rules do not cover.
     coordination: Option<Coordination>,
@@ -176,9 +176,9 @@ pub struct Checkers {
     model: Option<model::Model>,
     after_loss: AfterLoss,
     /// Time of a forced recovery or a restore.
-    lost_at: Option<Duration>,
+    forced_recovery_at: Option<Duration>,
     /// The IDs that joining nodes were given.
-    enrolled: BTreeSet<NodeId>,
+    enrolled_ids: BTreeSet<NodeId>,
     groups: Groups,
     cluster_time: ClusterTime,
     read_indexes: ReadIndexes,
@@ -193,7 +193,7 @@ pub struct Checkers {
     machines: Machines,
     databases: Databases,
     /// Indexes at which a leader has appended the command that makes state machines fail.
-    poisoned: BTreeSet<LogIndex>,
+    poison_indexes: BTreeSet<LogIndex>,
     compaction: Compaction,
     forwards: Forwards,
     access: access::Permissions,
@@ -204,7 +204,7 @@ pub struct Checkers {
     /// Bytes that the nodes without their state have fetched so far.
     pub(crate) fetched_bytes: u64,
     pub(crate) recovery: Recovery,
-    clocks: UnevenClocks,
+    uneven_clocks: UnevenClocks,
     service: Service,
     health: Health,
     conservation: Conservation,
@@ -212,32 +212,32 @@ pub struct Checkers {
     /// Simulated time since the run began.
     now: Duration,
     /// Last index of the longest log so far.
-    last: LogIndex,
+    last_index: LogIndex,
     /// Highest commit index of any node so far.
-    commit: LogIndex,
+    commit_index: LogIndex,
     /// The latest term with a leader, and that leader.
     latest_leader: Leadership,
     /// Whether the state of the application is undecodable at some time, by the plan of faults.
     expects_unreadable_state: bool,
     divergence: InjectedDivergence,
     /// Nodes that an operator wants to remove.
-    to_remove: BTreeSet<NodeId>,
+    nodes_to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
-    suspects: BTreeSet<u64>,
+    damaged_nodes: BTreeSet<u64>,
     /// Whether each node considers its disk full.
-    is_full: SortedMap<u64, bool>,
+    is_disk_full: SortedMap<u64, bool>,
     /// Nodes with records that have decayed.
-    decayed: BTreeSet<u64>,
+    decayed_nodes: BTreeSet<u64>,
     /// Description of damage that could be repaired, and is still there.
-    unrepaired: Option<String>,
+    unrepaired_damage: Option<String>,
     /// Nodes whose disks were emptied at least once.
-    wiped: BTreeSet<u64>,
+    wiped_nodes: BTreeSet<u64>,
     /// The value of `last_index` when the last disk was emptied.
     last_index_at_wipe: LogIndex,
     /// Nodes whose stores were quarantined and that have made nothing durable since.
     awaiting_first_write: BTreeSet<u64>,
     /// Nodes that run on an empty store because their damaged one was quarantined.
-    quarantined: BTreeSet<u64>,
+    quarantined_nodes: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
     forgers: BTreeSet<u64>,
     /// Divergence that a node has reported in this step. It is recorded after the commands of the step, which explain it better.
@@ -246,7 +246,7 @@ pub struct Checkers {
     /// The first violation. Later ones may be consequences of it and are ignored.
     violation: Option<Violation>,
     /// Shortest time for which a follower that has heard from its leader votes for no other node.
-    vote_promise: Duration,
+    vote_promise_duration: Duration,
 }
 
 /// A term and its leader. The default stands for the time before the first election.
@@ -279,7 +279,7 @@ impl Checkers {
     /// Records the verdict of a checker.
     pub fn record_verdict(&mut self, verdict: Verdict) {
         let Err(violation) = verdict else { return };
-        if !self.has_failed() && !self.ignored.contains(&violation.rule) {
+        if !self.has_failed() && !self.ignored_rules.contains(&violation.rule) {
             self.violation = Some(violation);
         }
     }
@@ -311,7 +311,7 @@ impl Checkers {
     }
 
     fn count_all(&mut self, rule: Rule, cases: u64) {
-        if !self.ignored.contains(&rule) {
+        if !self.ignored_rules.contains(&rule) {
             self.tally.count_checks(rule, cases);
         }
     }
@@ -338,12 +338,12 @@ impl Checkers {
         self.has_stopped_checking = true;
         self.coordination = None;
         let still_checked = [Rule::Invariant, Rule::Stored];
-        self.ignored.extend(Rule::ALL.iter().copied().filter(|rule| !still_checked.contains(rule)));
+        self.ignored_rules.extend(Rule::ALL.iter().copied().filter(|rule| !still_checked.contains(rule)));
     }
 
     /// Excludes a node from most checks.
     pub fn ignore(&mut self, node: u64) {
-        self.suspects.insert(node);
+        self.damaged_nodes.insert(node);
         self.clusters.ignore(node);
     }
 
@@ -357,6 +357,9 @@ impl Checkers {
 ///
 /// Nodes of earlier releases show no metadata, and one that replays its log shows an outdated one. So the nodes' metadata counts
 /// only while the checker's own copy lacks an entry, as after a recovery.
-fn newest_metadata<'a>(copies: &'a CompleteCopies, of_nodes: &'a MetadataRules) -> Option<&'a Metadata> {
-    copies.metadata().or_else(|| of_nodes.newest())
+fn newest_metadata<'a>(
+    replayed_log: &'a CompleteCopies,
+    node_metadata: &'a MetadataRules,
+) -> Option<&'a Metadata> {
+    replayed_log.metadata().or_else(|| node_metadata.newest())
 }

@@ -9,28 +9,28 @@ use super::{Rule, Verdict, broken};
 /// Remembers the last term, commit index and applied index of each process.
 #[derive(Default)]
 pub struct Monotone {
-    reached: SortedMap<u64, (Term, LogIndex, LogIndex)>,
+    last_seen: SortedMap<u64, (Term, LogIndex, LogIndex)>,
 }
 
 impl Monotone {
     /// Records that a new process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.reached.remove(&node);
+        self.last_seen.remove(&node);
     }
 
     /// Checks the term and the indexes of `node`.
     pub fn on_drained(&mut self, node: u64, term: Term, indexes: Indexes) -> Verdict {
-        let now = (term, indexes.commit, indexes.applied);
-        let before = self.reached.insert(node, now).unwrap_or(now);
-        let (previous_term, previous_commit, previous_applied) = before;
-        let decreases =
+        let current = (term, indexes.commit, indexes.applied);
+        let previous = self.last_seen.insert(node, current).unwrap_or(current);
+        let (previous_term, previous_commit, previous_applied) = previous;
+        let has_decreased =
             term < previous_term || indexes.commit < previous_commit || indexes.applied < previous_applied;
         let is_ordered = indexes.applied <= indexes.commit && indexes.commit <= indexes.last;
-        if !decreases && is_ordered {
+        if !has_decreased && is_ordered {
             return Ok(());
         }
         let description =
-            format!("node {node} went from (term, commit, applied) {before:?} to {now:?}, {indexes:?}");
+            format!("node {node} went from (term, commit, applied) {previous:?} to {current:?}, {indexes:?}");
         broken(Rule::Monotone, description)
     }
 }

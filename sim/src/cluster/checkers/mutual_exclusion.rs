@@ -68,12 +68,12 @@ fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_
     entries
 }
 
-/// Checks whether a rule lets a participant proceed next to others, of which `exclusive` do not share.
-fn admits(turn: Turn, others: usize, exclusive: usize) -> bool {
+/// Checks whether a rule lets a participant proceed next to others, of which `exclusive_count` do not share.
+fn admits(turn: Turn, other_count: usize, exclusive_count: usize) -> bool {
     match turn {
-        Turn::First => others == 0,
-        Turn::Shared => exclusive == 0,
-        Turn::Permits(permits) => others < permits,
+        Turn::First => other_count == 0,
+        Turn::Shared => exclusive_count == 0,
+        Turn::Permits(permits) => other_count < permits,
         // The enum is not exhaustive. Barriers are checked in `check_log_order`.
         Turn::Participants(_) | Turn::Always | _ => true,
     }
@@ -127,20 +127,24 @@ impl MutualExclusion {
     }
 
     /// Returns how often the place of a holder ended at one of these indexes.
-    pub fn count_handovers(&self, changes: &[Change<Entry>], ends: &BTreeSet<LogIndex>) -> usize {
+    pub fn count_handovers(
+        &self,
+        changes: &[Change<Entry>],
+        session_end_indexes: &BTreeSet<LogIndex>,
+    ) -> usize {
         let entries = queue_entries(changes);
         let deleted_at = self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deleted_at);
-        deleted_at.filter(|at| ends.contains(at)).count()
+        deleted_at.filter(|at| session_end_indexes.contains(at)).count()
     }
 
     /// Checks all holders against the changes of the log, which was read up to `read_index`.
     ///
-    /// `is_excused` tells whether a wrong clock may have ended a lease early at this time.
+    /// `try_excuse` tells whether a wrong clock may have ended a lease early at this time.
     pub fn check(
         &self,
         changes: &[Change<Entry>],
         read_index: LogIndex,
-        is_excused: &mut dyn FnMut(Duration) -> bool,
+        try_excuse: &mut dyn FnMut(Duration) -> bool,
     ) -> Verdict {
         let entries = queue_entries(changes);
         if let Some((token, QueueEntry { key, .. })) =
@@ -152,8 +156,8 @@ impl MutualExclusion {
         }
         for tenure in self.tenures.iter().filter(|tenure| tenure.since <= read_index) {
             check_log_order(tenure, &entries)?;
-            if let Err(overlap) = self.check_time(tenure)
-                && !is_excused(Duration::from_nanos(tenure.from))
+            if let Err(overlap) = self.check_real_time(tenure)
+                && !try_excuse(Duration::from_nanos(tenure.from))
             {
                 return Err(overlap);
             }
@@ -167,21 +171,21 @@ impl MutualExclusion {
     }
 
     /// Checks a holder against those that still relied on their places when it began.
-    fn check_time(&self, tenure: &Tenure) -> Verdict {
+    fn check_real_time(&self, tenure: &Tenure) -> Verdict {
         let overlaps = |other: &&Tenure| {
             other.queue == tenure.queue
                 && other.token != tenure.token
                 && (other.from..other.until).contains(&tenure.from)
         };
-        let others: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
-        let exclusive = others.iter().filter(|other| other.turn != Turn::Shared).count();
+        let overlapping: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
+        let exclusive_count = overlapping.iter().filter(|other| other.turn != Turn::Shared).count();
         let has_never_relied = tenure.from == tenure.until;
-        if has_never_relied || admits(tenure.turn, others.len(), exclusive) {
+        if has_never_relied || admits(tenure.turn, overlapping.len(), exclusive_count) {
             return Ok(());
         }
         broken(
             Rule::MutualExclusion,
-            format!("{tenure:?} began while others still relied on their places: {others:?}"),
+            format!("{tenure:?} began while others still relied on their places: {overlapping:?}"),
         )
     }
 }

@@ -18,15 +18,15 @@ use crate::cluster::observe::questions::answers;
 #[derive(Default)]
 pub struct OneCluster {
     /// Initial members of the first cluster.
-    founders: Option<VoterSet>,
+    initial_voters: Option<VoterSet>,
     /// Nodes whose bootstrap is durable.
     bootstrapped: BTreeSet<u64>,
     /// Nodes that are still writing their bootstrap. If that write is lost, the node bootstraps the same cluster again.
     bootstrapping: BTreeSet<u64>,
     /// Nodes of another cluster.
-    foreign: BTreeSet<u64>,
+    foreign_nodes: BTreeSet<u64>,
     /// Whether the first cluster has acknowledged a write since a second one exists.
-    has_first_acknowledged: bool,
+    has_first_cluster_acknowledged: bool,
     /// A node of the second cluster that has acknowledged a write.
     foreign_writer: Option<u64>,
     /// Time before which the clusters cannot have found each other.
@@ -36,12 +36,12 @@ pub struct OneCluster {
 impl OneCluster {
     /// Records a batch that `node` writes. It may bootstrap a cluster.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
-        let Some(FormationState::Formed(founders)) = &batch.standing else { return };
-        let first = self.founders.get_or_insert_with(|| founders.clone());
-        let is_sole_voter = founders.voters().len() == 1;
+        let Some(FormationState::Formed(initial_voters)) = &batch.standing else { return };
+        let first_cluster_voters = self.initial_voters.get_or_insert_with(|| initial_voters.clone());
+        let is_sole_voter = initial_voters.voters().len() == 1;
         let bootstraps_again = is_sole_voter && self.bootstrapped.contains(&node);
-        if first != founders || bootstraps_again {
-            self.foreign.insert(node);
+        if first_cluster_voters != initial_voters || bootstraps_again {
+            self.foreign_nodes.insert(node);
         }
         self.bootstrapping.insert(node);
     }
@@ -55,7 +55,7 @@ impl OneCluster {
 
     /// Treats `node` as a member of another cluster.
     pub fn ignore(&mut self, node: u64) {
-        self.foreign.insert(node);
+        self.foreign_nodes.insert(node);
     }
 
     /// Allows both clusters to acknowledge writes until a time.
@@ -65,20 +65,20 @@ impl OneCluster {
 
     /// Checks whether `node` belongs to another cluster than the first one.
     pub fn is_foreign(&self, node: u64) -> bool {
-        self.foreign.contains(&node)
+        self.foreign_nodes.contains(&node)
     }
 
     /// Checks the answer of `node` to a request.
     pub fn on_reply(&mut self, node: u64, reply: &Reply, now: Duration) -> Verdict {
-        if self.foreign.is_empty() || now < self.excused_until || !acknowledges_write(reply) {
+        if self.foreign_nodes.is_empty() || now < self.excused_until || !acknowledges_write(reply) {
             return Ok(());
         }
         if self.is_foreign(node) {
             self.foreign_writer = Some(node);
         } else {
-            self.has_first_acknowledged = true;
+            self.has_first_cluster_acknowledged = true;
         }
-        if self.has_first_acknowledged
+        if self.has_first_cluster_acknowledged
             && let Some(node) = self.foreign_writer
         {
             let description =
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
     use rivven_cluster::id::{LogIndex, NodeId};
 
-    fn founds(founders: &[u64]) -> WriteBatch {
-        let founders = founders.iter().copied().filter_map(NodeId::new).collect();
-        let standing = VoterSet::new(founders).map(FormationState::Formed);
+    fn founds(initial_voters: &[u64]) -> WriteBatch {
+        let initial_voters = initial_voters.iter().copied().filter_map(NodeId::new).collect();
+        let standing = VoterSet::new(initial_voters).map(FormationState::Formed);
         WriteBatch { standing, ..WriteBatch::default() }
     }
 

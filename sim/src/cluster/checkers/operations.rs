@@ -20,11 +20,11 @@ impl Checkers {
         if machine.health().ready.is_err() {
             return;
         }
-        let log = self.readiness.check_log(id, indexes.applied, self.now);
+        let log_verdict = self.readiness.check_log(id, indexes.applied, self.now);
         self.record_unless_excused(
             self.readiness.trusts_deposed_leader(id, self.now),
             Exemption::DeposedLeader,
-            log,
+            log_verdict,
         );
         let predecessors = self.procedures.predecessors(id);
         self.record_check(
@@ -43,7 +43,7 @@ impl Checkers {
 
     /// Records that an operator stops a node.
     pub fn on_operator_stop(&mut self, node: u64) {
-        self.service.on_operator_stop(Some(node), self.copies.metadata(), self.now);
+        self.service.on_operator_stop(Some(node), self.replayed_log.metadata(), self.now);
     }
 
     /// Records that an operator deletes the volume of a node. With `is_planned`, all nodes have just been ready.
@@ -56,9 +56,9 @@ impl Checkers {
     }
 
     /// Records that a node has joined at the address of another one.
-    pub fn on_replacement(&mut self, node: NodeId, former: u64) {
-        if let Some(former) = NodeId::new(former) {
-            self.procedures.record_replacement(node, former);
+    pub fn on_replacement(&mut self, node: NodeId, predecessor: u64) {
+        if let Some(predecessor) = NodeId::new(predecessor) {
+            self.procedures.record_replacement(node, predecessor);
         }
     }
 }

@@ -36,20 +36,22 @@ impl LatestCall {
 pub(super) fn check<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
     let mut machine = app.machine_of(app.releases());
     let mut version = 1;
-    let mut seen = BTreeSet::new();
-    let mut queries = queries(history);
+    let mut executed_tickets = BTreeSet::new();
+    let mut queries = answered_queries(history);
     queries.retain(|index, _| !commands.may_be_lost(*index));
     for (_, queries) in queries.iter_mut().filter(|(index, _)| is_missing_in_database(commands, **index)) {
         queries.retain(|query| !reads_database(app, query));
     }
     // Precedes every real call.
-    let mut latest = LatestCall { called: 0, ticket: Ticket { client: 0, operation: 0 } };
-    for Executed { index, command: ticketed, version: entry_version, .. } in replay_order(app, commands) {
+    let mut latest_call = LatestCall { called: 0, ticket: Ticket { client: 0, operation: 0 } };
+    for Executed { index, command: ticketed_command, version: entry_version, .. } in
+        replay_order(app, commands)
+    {
         let index = *index;
-        let later = queries.split_off(&index);
-        check_queries(&machine, &queries, &mut latest)?;
-        queries = later;
-        if is_transaction(ticketed) {
+        let later_queries = queries.split_off(&index);
+        check_queries(&machine, &queries, &mut latest_call)?;
+        queries = later_queries;
+        if is_transaction(ticketed_command) {
             // The coordination workload has keys and rules of its own.
             continue;
         }
@@ -59,9 +61,9 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
             version = *entry_version;
             machine.raised(&context);
         }
-        if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
+        if app.coordinates() && Ticket::unwrap(ticketed_command).is_none() {
             // The command of a program has no history, but may change what the clients see.
-            machine.apply_in(&context, ticketed);
+            machine.apply_in(&context, ticketed_command);
             continue;
         }
         let unexplained = || {
@@ -70,20 +72,20 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
                 format!("index {index} holds what no client sent, or what stands elsewhere, too"),
             )
         };
-        let Some((ticket, command)) = Ticket::unwrap(ticketed) else { return unexplained() };
+        let Some((ticket, command)) = Ticket::unwrap(ticketed_command) else { return unexplained() };
         let Some(operation) = history.find(ticket) else { return unexplained() };
         let was_sent = matches!(&operation.call, Call::Command(sent) if sent == command);
-        let is_first_execution = seen.insert(ticket);
+        let is_first_execution = executed_tickets.insert(ticket);
         if !was_sent || !is_first_execution {
             return unexplained();
         }
         let answer = machine.apply_in(&context, command);
         if !is_answer_to_lost_execution(operation, index, commands) {
-            check_answer(index, operation, &answer, latest)?;
+            check_answer(index, operation, &answer, latest_call)?;
         }
-        latest = latest.max(LatestCall::of(operation));
+        latest_call = latest_call.max(LatestCall::of(operation));
     }
-    check_queries(&machine, &queries, &mut latest)
+    check_queries(&machine, &queries, &mut latest_call)
 }
 
 /// Returns the commands that have led to the final state. That is the log, unless the cluster has continued with the
@@ -92,8 +94,8 @@ fn replay_order<'a>(
     app: &'a impl Application,
     commands: &'a StateMachineSafety,
 ) -> impl Iterator<Item = &'a Executed> {
-    let (log_continues_at, ahead_of_log) = match &commands.adopted {
-        Some(rows) => (rows.until, &rows.ahead[..]),
+    let (log_continues_at, ahead_of_log) = match &commands.adopted_rows {
+        Some(rows) => (rows.log_continues_at, &rows.ahead_of_log[..]),
         None => (LogIndex::default(), &[][..]),
     };
     let before_recovery = commands.in_order().filter(move |executed| {
@@ -107,7 +109,7 @@ fn replay_order<'a>(
 
 /// Checks whether the cluster has continued with a database that lacks the command at this index.
 fn is_missing_in_database(commands: &StateMachineSafety, index: LogIndex) -> bool {
-    commands.adopted.as_ref().is_some_and(|rows| rows.lacks(index))
+    commands.adopted_rows.as_ref().is_some_and(|rows| rows.lacks(index))
 }
 
 /// Checks whether a query is for the application's own state machine, and not for the key-value store beside it.
@@ -117,8 +119,8 @@ fn reads_database(app: &impl Application, query: &Operation) -> bool {
 
 /// Checks the same for a command.
 fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
-    let bare = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, bare)| bare);
-    !app.coordinates() || bare.starts_with(&own_command(&[]))
+    let command = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, command)| command);
+    !app.coordinates() || command.starts_with(&own_command(&[]))
 }
 
 /// Checks whether the client was answered for an earlier execution of its command, which was lost in a recovery.
@@ -132,7 +134,7 @@ fn is_answer_to_lost_execution(
 }
 
 /// Returns the answered queries, by the index at which each one was answered.
-fn queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
+fn answered_queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
     let mut queries: SortedMap<LogIndex, Vec<&Operation>> = SortedMap::new();
     for operation in history.operations() {
         if let Call::Query(_) = &operation.call
@@ -148,20 +150,20 @@ fn queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
 fn check_queries<M: StateMachine>(
     machine: &M,
     queries: &SortedMap<LogIndex, Vec<&Operation>>,
-    latest: &mut LatestCall,
+    latest_call: &mut LatestCall,
 ) -> Verdict {
     for (index, queries) in queries {
-        let before = *latest;
+        let latest_before_index = *latest_call;
         for operation in queries {
-            check_answer(*index, operation, &machine.query(operation.call.bytes()), before)?;
-            *latest = (*latest).max(LatestCall::of(operation));
+            check_answer(*index, operation, &machine.query(operation.call.bytes()), latest_before_index)?;
+            *latest_call = (*latest_call).max(LatestCall::of(operation));
         }
     }
     Ok(())
 }
 
 /// Checks the answer that the client of `operation` received.
-fn check_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: LatestCall) -> Verdict {
+fn check_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest_call: LatestCall) -> Verdict {
     let Outcome::Done { answer: received, .. } = &operation.outcome else { return Ok(()) };
     let ticket = operation.ticket;
     if received != answer {
@@ -169,10 +171,10 @@ fn check_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: 
             format!("{ticket:?} at index {index} was answered {received:?}, the log says {answer:?}");
         return broken(Rule::Oracle, description);
     }
-    if operation.returned.is_some_and(|returned| returned < latest.called) {
+    if operation.returned.is_some_and(|returned| returned < latest_call.called) {
         let description = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
-            latest.ticket
+            latest_call.ticket
         );
         return broken(Rule::Oracle, description);
     }

@@ -18,33 +18,34 @@ pub(crate) fn misplacement(
         if record.reassignment.is_some() || !record.replicas.iter().all(is_settled) {
             return None;
         }
-        let free: Vec<NodeId> =
-            free_nodes(metadata, &record.replicas).filter(|node| has_space(id, *node)).collect();
-        let count = record.replicas.len();
+        let candidates: Vec<NodeId> =
+            candidate_nodes(metadata, &record.replicas).filter(|node| has_space(id, *node)).collect();
+        let replica_count = record.replicas.len();
         let factor = usize::from(spec.replicas);
-        let can_grow = !free.is_empty() && count + free.len() >= usize::from(spec.min_in_sync);
-        let description = if count > factor {
+        let can_grow =
+            !candidates.is_empty() && replica_count + candidates.len() >= usize::from(spec.min_in_sync);
+        let description = if replica_count > factor {
             "has too many replicas"
-        } else if count < factor && can_grow {
+        } else if replica_count < factor && can_grow {
             "lacks a replica"
-        } else if count == factor
-            && free.iter().any(|node| improves_spread(metadata, &record.replicas, *node))
+        } else if replica_count == factor
+            && candidates.iter().any(|node| improves_spread(metadata, &record.replicas, *node))
         {
             "could span more racks"
         } else {
             return None;
         };
-        Some(format!("partition {id} {description}, and nodes {free:?} have room: {record:?}"))
+        Some(format!("partition {id} {description}, and nodes {candidates:?} have room: {record:?}"))
     })
 }
 
 /// Checks whether a partition could span more racks, whatever the free space of the nodes.
 pub(super) fn could_span_more_racks(metadata: &Metadata, replicas: &[NodeId]) -> bool {
-    free_nodes(metadata, replicas).any(|node| improves_spread(metadata, replicas, node))
+    candidate_nodes(metadata, replicas).any(|node| improves_spread(metadata, replicas, node))
 }
 
 /// Returns the nodes that could take another replica of a partition with these replicas.
-fn free_nodes(metadata: &Metadata, replicas: &[NodeId]) -> impl Iterator<Item = NodeId> {
+fn candidate_nodes(metadata: &Metadata, replicas: &[NodeId]) -> impl Iterator<Item = NodeId> {
     let nodes = metadata.nodes().map(|(node, _)| node);
     nodes.filter(|node| takes_replicas(metadata, *node) && !replicas.contains(node))
 }
@@ -55,7 +56,7 @@ fn takes_replicas(metadata: &Metadata, node: NodeId) -> bool {
 
 /// Checks whether fewer pairs of replicas share a rack if `node` takes the place of one of them.
 fn improves_spread(metadata: &Metadata, replicas: &[NodeId], node: NodeId) -> bool {
-    let pairs = |replicas: &[NodeId]| {
+    let same_rack_pairs = |replicas: &[NodeId]| {
         let racks: Vec<&String> =
             replicas.iter().filter_map(|node| metadata.node(*node)?.rack.as_ref()).collect();
         let others_in_rack = |rack: &&String| racks.iter().filter(|other| *other == rack).count() - 1;
@@ -64,6 +65,6 @@ fn improves_spread(metadata: &Metadata, replicas: &[NodeId], node: NodeId) -> bo
     (0..replicas.len()).any(|position| {
         let mut exchanged = replicas.to_vec();
         exchanged[position] = node;
-        pairs(&exchanged) < pairs(replicas)
+        same_rack_pairs(&exchanged) < same_rack_pairs(replicas)
     })
 }

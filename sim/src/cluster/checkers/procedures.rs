@@ -12,7 +12,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Longest time between the leader's last contact with a ready node and the end of that node.
-const LAST_CONTACT: Duration = Duration::from_secs(1);
+const LAST_CONTACT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// It is a violation if nodes that are being removed transfer the leadership among themselves this often.
 const FUTILE_TRANSFERS_LIMIT: usize = 3;
@@ -38,9 +38,9 @@ impl Procedures {
     }
 
     /// Records that a node has joined at the address of another one.
-    pub fn record_replacement(&mut self, node: NodeId, former: NodeId) {
-        let all = self.predecessors(former).iter().copied().chain([former]).collect();
-        self.predecessors.insert(node, all);
+    pub fn record_replacement(&mut self, node: NodeId, predecessor: NodeId) {
+        let predecessors = self.predecessors(predecessor).iter().copied().chain([predecessor]).collect();
+        self.predecessors.insert(node, predecessors);
     }
 
     /// Returns the nodes that a node replaces.
@@ -65,20 +65,21 @@ impl Procedures {
 
     /// Checks the committed membership: a replacement waits for the former member, and never enlarges the quorum.
     pub fn check_members(&mut self, members: &Membership, now: Duration) -> Verdict {
-        let votes = |node: &NodeId| members.voters().contains(node);
+        let is_voter = |node: &NodeId| members.voters().contains(node);
         if let Some((node, predecessors)) = self
             .predecessors
             .iter()
-            .find(|(node, predecessors)| votes(node) && predecessors.iter().any(votes))
+            .find(|(node, predecessors)| is_voter(node) && predecessors.iter().any(is_voter))
         {
             return broken(
                 Rule::Procedures,
                 format!("node {node} votes next to one of its predecessors {predecessors:?}"),
             );
         }
-        let silence = Duration::from_millis(to_u64(Knob::ReplacementMillis.or(REPLACEMENT_SILENCE_MILLIS)));
-        let mut demoted = self.stopped_at.extract_if(.., |node, _| !votes(node));
-        match demoted.find(|(_, at)| now + LAST_CONTACT < *at + silence) {
+        let required_silence =
+            Duration::from_millis(to_u64(Knob::ReplacementMillis.or(REPLACEMENT_SILENCE_MILLIS)));
+        let mut demoted_nodes = self.stopped_at.extract_if(.., |node, _| !is_voter(node));
+        match demoted_nodes.find(|(_, at)| now + LAST_CONTACT_AGE_MAX < *at + required_silence) {
             None => Ok(()),
             Some((node, at)) => broken(
                 Rule::Procedures,

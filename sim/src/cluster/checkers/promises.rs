@@ -29,9 +29,9 @@ struct Voter {
     read_context: Bytes,
     read_received_at: Duration,
     /// Time of the first vote request of each term.
-    requests: SortedMap<Term, Duration>,
+    vote_requested_at: SortedMap<Term, Duration>,
     /// Terms in which the candidate was chosen by a leadership transfer.
-    transfers: BTreeSet<Term>,
+    transfer_terms: BTreeSet<Term>,
 }
 
 impl Promises {
@@ -44,9 +44,9 @@ impl Promises {
     pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
         if let Body::Vote(ballot) | Body::PreVote(ballot) = &message.body {
             let voter = self.voters.entry(node).or_default();
-            voter.requests.entry(message.term).or_insert(now);
+            voter.vote_requested_at.entry(message.term).or_insert(now);
             if ballot.transfer {
-                voter.transfers.insert(message.term);
+                voter.transfer_terms.insert(message.term);
             }
         } else if let Body::Heartbeat { context, .. } = &message.body
             && !context.is_empty()
@@ -57,8 +57,14 @@ impl Promises {
         }
     }
 
-    /// Checks a message that `node` sends. A promise lasts for `length`.
-    pub fn on_send(&mut self, node: u64, message: &Message, now: Duration, length: Duration) -> Verdict {
+    /// Checks a message that `node` sends. A promise lasts for `promise_duration`.
+    pub fn on_send(
+        &mut self,
+        node: u64,
+        message: &Message,
+        now: Duration,
+        promise_duration: Duration,
+    ) -> Verdict {
         let voter = self.voters.entry(node).or_default();
         if let Body::HeartbeatResponse { context, .. } = &message.body
             && !context.is_empty()
@@ -69,12 +75,12 @@ impl Promises {
         let (Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict)) = &message.body else {
             return Ok(());
         };
-        if !verdict.granted || voter.transfers.contains(&message.term) {
+        if !verdict.granted || voter.transfer_terms.contains(&message.term) {
             return Ok(());
         }
         let Some(promised_at) = voter.promised_at else { return Ok(()) };
-        let Some(requested_at) = voter.requests.get(&message.term) else { return Ok(()) };
-        if promised_at < *requested_at && now + SLACK < promised_at + length {
+        let Some(requested_at) = voter.vote_requested_at.get(&message.term) else { return Ok(()) };
+        if promised_at < *requested_at && now + SLACK < promised_at + promise_duration {
             let description = format!(
                 "node {node} votes in term {} only {:?} after its promise",
                 message.term,

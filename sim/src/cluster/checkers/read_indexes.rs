@@ -24,19 +24,19 @@ impl ReadIndexes {
         self.reads.retain(|(owner, _), _| *owner != node);
     }
 
-    /// Records an input of `node`. `committed` is the highest commit index of any node.
-    pub fn on_input(&mut self, node: u64, input: &Input, committed: LogIndex) {
+    /// Records an input of `node`. `commit_index` is the highest commit index of any node.
+    pub fn on_input(&mut self, node: u64, input: &Input, commit_index: LogIndex) {
         if let Input::Request { id, request: Request::Query { .. } | Request::Metadata, .. } = input {
-            self.reads.insert((node, *id), committed);
+            self.reads.insert((node, *id), commit_index);
         }
     }
 
     /// Checks an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other output concerns reads")]
-    pub fn on_output(&mut self, node: u64, output: &Output, committed: LogIndex) -> Verdict {
-        let (expected, found, action) = match output {
+    pub fn on_output(&mut self, node: u64, output: &Output, commit_index: LogIndex) -> Verdict {
+        let (commit_at_start, served_index, action) = match output {
             Output::Send { message: message @ Message::ReadIndex(call), .. } if !message.is_probe() => {
-                self.calls.entry(*call).or_insert(committed);
+                self.calls.entry(*call).or_insert(commit_index);
                 return Ok(());
             }
             Output::Send { message: Message::ReadIndexAt { call, index }, .. } => {
@@ -47,13 +47,15 @@ impl ReadIndexes {
             }
             _ => return Ok(()),
         };
-        if let Some(expected) = expected
-            && let Some(found) = found
-            && found < expected
+        if let Some(commit_at_start) = commit_at_start
+            && let Some(served_index) = served_index
+            && served_index < commit_at_start
         {
             return broken(
                 Rule::ReadIndexes,
-                format!("node {node} {action} {found}, but {expected} was committed before the read began"),
+                format!(
+                    "node {node} {action} {served_index}, but {commit_at_start} was committed before the read began"
+                ),
             );
         }
         Ok(())

@@ -21,7 +21,7 @@ pub struct ReadLeases {
     /// Latest term in which each node has voted.
     voted_term: SortedMap<u64, Term>,
     /// Terms whose leaders have asked a successor to campaign.
-    transferred: BTreeSet<Term>,
+    transferred_terms: BTreeSet<Term>,
     /// Term and membership of each leader that held a lease at the end of its last step.
     leases: SortedMap<u64, (Term, Membership)>,
 }
@@ -42,22 +42,22 @@ impl ReadLeases {
             self.voted_term.insert(node, message.term);
         }
         if message.body == Body::TimeoutNow {
-            self.transferred.insert(message.term);
+            self.transferred_terms.insert(message.term);
         }
     }
 
     /// Checks whether the leader of a term has asked a successor to campaign.
     pub fn has_transferred(&self, term: Term) -> bool {
-        self.transferred.contains(&term)
+        self.transferred_terms.contains(&term)
     }
 
     /// Checks the lease that `leader` holds after a step, with its term and its members. Nodes that have not heard from it
-    /// `since` may vote for another node.
+    /// `heard_since` may vote for another node.
     pub fn check_lease(
         &mut self,
         leader: u64,
         lease: Option<(Term, &Membership)>,
-        since: Duration,
+        heard_since: Duration,
     ) -> Verdict {
         let Some((term, members)) = lease else {
             self.leases.remove(&leader);
@@ -65,31 +65,34 @@ impl ReadLeases {
         };
         let violation =
             |reason: &str| broken(Rule::ReadLeases, format!("node {leader} keeps its read lease {reason}"));
-        if self.transferred.contains(&term) {
+        if self.transferred_terms.contains(&term) {
             return violation("after a leadership transfer");
         }
-        let (held_term, held_members) = self.leases.entry(leader).or_insert_with(|| (term, members.clone()));
-        if *held_term != term || held_members != members {
-            let is_alone = members.is_quorum(&NodeId::new(leader).into_iter().collect());
-            let is_same_term = *held_term == term;
-            *held_term = term;
-            *held_members = members.clone();
-            if is_same_term && !is_alone {
+        let (previous_term, previous_members) =
+            self.leases.entry(leader).or_insert_with(|| (term, members.clone()));
+        if *previous_term != term || previous_members != members {
+            let is_sole_voter = members.is_quorum(&NodeId::new(leader).into_iter().collect());
+            let is_same_term = *previous_term == term;
+            *previous_term = term;
+            *previous_members = members.clone();
+            if is_same_term && !is_sole_voter {
                 return violation("across a membership change");
             }
         }
         let is_bound = |node: &NodeId| {
             let has_heard = node.value() == leader
-                || self.heard_at.get(&(node.value(), term)).is_some_and(|heard_at| *heard_at >= since);
-            has_heard && self.voted_term.get(&node.value()).is_none_or(|voted| *voted <= term)
+                || self.heard_at.get(&(node.value(), term)).is_some_and(|heard_at| *heard_at >= heard_since);
+            has_heard && self.voted_term.get(&node.value()).is_none_or(|voted_term| *voted_term <= term)
         };
-        let bound: BTreeSet<NodeId> = members.members().filter(is_bound).collect();
-        if members.is_quorum(&bound) {
+        let bound_voters: BTreeSet<NodeId> = members.members().filter(is_bound).collect();
+        if members.is_quorum(&bound_voters) {
             return Ok(());
         }
         broken(
             Rule::ReadLeases,
-            format!("node {leader} holds a read lease in term {term}, to which only {bound:?} are bound"),
+            format!(
+                "node {leader} holds a read lease in term {term}, to which only {bound_voters:?} are bound"
+            ),
         )
     }
 }

@@ -63,7 +63,7 @@ impl Readiness {
         if applied >= expected {
             return Ok(());
         }
-        unready(
+        readiness_violation(
             node,
             &format!("it has applied only {applied}, and {expected} was committed before its last check"),
         )
@@ -76,22 +76,29 @@ impl Readiness {
         metadata: &Metadata,
         predecessors: &[NodeId],
     ) -> Verdict {
-        let violation = |reason: String| unready(node, &reason);
-        if let Some(former) = predecessors.iter().find(|former| members.is_voter(**former)) {
-            return violation(format!("its predecessor {former} is a voter"));
+        let violation = |reason: String| readiness_violation(node, &reason);
+        if let Some(former_member) =
+            predecessors.iter().find(|former_member| members.is_voter(**former_member))
+        {
+            return violation(format!("its predecessor {former_member} is a voter"));
         }
-        let lacks = |record: &Partition| record.leader.is_some() && !record.in_sync.contains(&node);
-        let is_arriving = |record: &Partition| {
-            record.reassignment.as_ref().is_some_and(|moving| !moving.original.contains(&node))
+        let is_out_of_sync = |record: &Partition| record.leader.is_some() && !record.in_sync.contains(&node);
+        let is_being_added = |record: &Partition| {
+            record.reassignment.as_ref().is_some_and(|reassignment| !reassignment.original.contains(&node))
         };
-        if let Some(id) = find(metadata, node, |record| lacks(record) && !is_arriving(record)) {
+        if let Some(id) =
+            find_partition(metadata, node, |record| is_out_of_sync(record) && !is_being_added(record))
+        {
             return violation(format!("it is not in sync for {id}"));
         }
         let candidates =
             metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
         let is_newest_member = candidates.map(|(candidate, _)| candidate).max() == Some(node);
         if is_newest_member
-            && let Some(id) = members.removed().iter().find_map(|former| find(metadata, *former, lacks))
+            && let Some(id) = members
+                .removed()
+                .iter()
+                .find_map(|former_member| find_partition(metadata, *former_member, is_out_of_sync))
         {
             return violation(format!("a removed member still has a replica of {id}"));
         }
@@ -99,12 +106,16 @@ impl Readiness {
     }
 }
 
-fn unready(node: NodeId, reason: &str) -> Verdict {
+fn readiness_violation(node: NodeId, reason: &str) -> Verdict {
     broken(Rule::Readiness, format!("node {node} is ready, although {reason}"))
 }
 
 /// Finds a partition of a node, and describes it.
-fn find(metadata: &Metadata, node: NodeId, predicate: impl Fn(&Partition) -> bool) -> Option<String> {
+fn find_partition(
+    metadata: &Metadata,
+    node: NodeId,
+    predicate: impl Fn(&Partition) -> bool,
+) -> Option<String> {
     let mut partitions = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
     partitions.find(|(_, record)| predicate(record)).map(|(id, record)| format!("{id}: {record:?}"))
 }
@@ -115,8 +126,8 @@ mod tests {
 
     #[test]
     fn ready_node_has_applied_what_was_committed_before_its_start_and_has_replaced_its_predecessor() {
-        let [former, node] = [1, 2].map(|id| NodeId::new(id).unwrap());
-        let members = Membership::of_voters([former, node]);
+        let [former_member, node] = [1, 2].map(|id| NodeId::new(id).unwrap());
+        let members = Membership::of_voters([former_member, node]);
         let metadata = Metadata::default();
         let mut checker = Readiness::default();
         checker.on_commit(LogIndex::new(7), Duration::ZERO);
@@ -126,6 +137,9 @@ mod tests {
             let log = checker.check_log(node, LogIndex::new(applied), Duration::from_secs(seconds));
             log.and(Readiness::check_duties(node, &members, &metadata, predecessors)).is_ok()
         };
-        assert_eq!([passes(7, &[], 2), passes(6, &[], 2), passes(9, &[former], 2)], [true, false, false]);
+        assert_eq!(
+            [passes(7, &[], 2), passes(6, &[], 2), passes(9, &[former_member], 2)],
+            [true, false, false]
+        );
     }
 }

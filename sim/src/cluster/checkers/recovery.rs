@@ -12,16 +12,16 @@ use crate::cluster::scenario::shape::Shape;
 pub(crate) struct Recovery {
     /// End of the last disturbance.
     pub(crate) since: u64,
-    bound: u64,
+    bound_ms: u64,
 }
 
 impl Recovery {
     pub(super) fn of(shape: &Shape) -> Recovery {
-        Recovery { since: shape.faults_until, bound: shape.service_bound() }
+        Recovery { since: shape.faults_until, bound_ms: shape.service_bound() }
     }
 
     /// Returns the time from which the cluster must serve, or by which it must have settled.
     pub(crate) fn deadline(self) -> u64 {
-        self.since + self.bound
+        self.since + self.bound_ms
     }
 }

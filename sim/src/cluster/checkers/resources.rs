@@ -44,11 +44,11 @@ impl LogUsage {
 }
 
 /// Checks the number of outputs that `node` returned at once.
-pub(super) fn check_outputs(node: u64, outputs: u64) -> Verdict {
-    if outputs <= OUTPUTS_MAX {
+pub(super) fn check_outputs(node: u64, output_count: u64) -> Verdict {
+    if output_count <= OUTPUTS_MAX {
         return Ok(());
     }
-    broken(Rule::Resources, format!("node {node} gave {outputs} outputs at once"))
+    broken(Rule::Resources, format!("node {node} gave {output_count} outputs at once"))
 }
 
 /// Checks the work of one step of `node`.
@@ -63,27 +63,29 @@ pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
     )
 }
 
-/// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
+/// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent_bytes`, and
 /// the row after each chunk.
-pub(super) fn check_journal(node: u64, excess: u64, sent: u64) -> Verdict {
-    let limit = to_u64(Knob::ReaderBytes.or(READER_BYTES)) + 2 * sent;
-    if excess <= limit {
+pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Verdict {
+    let limit = to_u64(Knob::ReaderBytes.or(READER_BYTES)) + 2 * sent_bytes;
+    if excess_bytes <= limit {
         return Ok(());
     }
     broken(
         Rule::Resources,
-        format!("the journal of node {node} is {excess} bytes too long, but readers may retain only {limit}"),
+        format!(
+            "the journal of node {node} is {excess_bytes} bytes too long, but readers may retain only {limit}"
+        ),
     )
 }
 
 /// Checks a data directory against the bounds in the library's `storage/segments/reclamation.rs`.
 pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
-    let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
+    let entry_bytes = snapshot_bytes.max(2 * state).next_multiple_of(segment);
     // A simulated segment holds only a few writes, so up to half of it stays unused.
-    let written = 2 * records + 3 * segment + entries;
+    let live_bytes = 2 * records + 3 * segment + entry_bytes;
     let extra_segments = (segments_per_snapshot + 5).max(9);
-    let limit = 2 * written + extra_segments * segment + 2 * state;
+    let limit = 2 * live_bytes + extra_segments * segment + 2 * state;
     if used <= limit {
         return Ok(());
     }

@@ -26,28 +26,28 @@ pub(super) struct Retained {
     /// Version that each node knew before the check that followed its last batch.
     oldest_versions: SortedMap<(u64, TopicId), u32>,
     /// Nodes that have written a batch since their last check.
-    has_written: BTreeSet<u64>,
+    nodes_with_new_batch: BTreeSet<u64>,
     /// Topics that have changed on each node since its last check.
-    dirty: BTreeSet<(u64, TopicId)>,
+    unchecked_topics: BTreeSet<(u64, TopicId)>,
 }
 
 impl Retained {
     /// Records that a process of `node` started. It knows whatever versions its disk holds.
     pub(super) fn on_start(&mut self, node: u64) {
-        self.known_versions.retain(|(key, _), _| *key != node);
-        self.oldest_versions.retain(|(key, _), _| *key != node);
-        self.dirty.retain(|(key, _)| *key != node);
-        self.has_written.remove(&node);
+        self.known_versions.retain(|(owner, _), _| *owner != node);
+        self.oldest_versions.retain(|(owner, _), _| *owner != node);
+        self.unchecked_topics.retain(|(owner, _)| *owner != node);
+        self.nodes_with_new_batch.remove(&node);
     }
 
     /// Records that `node` writes a batch.
     pub(super) fn on_write(&mut self, node: u64) {
-        self.has_written.insert(node);
+        self.nodes_with_new_batch.insert(node);
     }
 
     /// Records that the metadata of a topic has changed on `node`.
     pub(super) fn on_topic_change(&mut self, node: u64, id: TopicId) {
-        self.dirty.insert((node, id));
+        self.unchecked_topics.insert((node, id));
     }
 
     /// Records the retentions that `node` knows, before its drops are checked.
@@ -66,12 +66,12 @@ impl Retained {
 
     /// Records the topic versions that `node` knows, after its drops were checked.
     pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
-        if self.has_written.remove(&node) {
+        if self.nodes_with_new_batch.remove(&node) {
             let known_versions = self.known_versions.range(every_topic(node));
             self.oldest_versions.extend(known_versions.map(|(key, version)| (*key, *version)));
         }
         for id in self.changed_topics(node) {
-            self.dirty.remove(&(node, id));
+            self.unchecked_topics.remove(&(node, id));
             if let Some(topic) = metadata.topic(id) {
                 self.known_versions.insert((node, id), topic.version);
             }
@@ -79,7 +79,7 @@ impl Retained {
     }
 
     fn changed_topics(&self, node: u64) -> Vec<TopicId> {
-        self.dirty.range(every_topic(node)).map(|(_, id)| *id).collect()
+        self.unchecked_topics.range(every_topic(node)).map(|(_, id)| *id).collect()
     }
 
     /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `remaining_bytes` bytes. `age`
@@ -92,13 +92,13 @@ impl Retained {
         remaining_bytes: u64,
         age: Option<Duration>,
     ) -> bool {
-        let since = self.oldest_versions.get(&(node, id)).copied().unwrap_or(0);
+        let oldest_version = self.oldest_versions.get(&(node, id)).copied().unwrap_or(0);
         let allows = |Retention { bytes, seconds }: &Retention| {
             let is_old = |limit: u32| age.is_none_or(|age| age + SLACK >= Duration::from_secs(limit.into()));
             seconds.is_some_and(is_old) || bytes.is_some_and(|limit| remaining_bytes >= limit)
         };
         self.retentions.get(&id).is_some_and(|retentions| {
-            retentions.range(since.min(version)..=version).any(|(_, retention)| allows(retention))
+            retentions.range(oldest_version.min(version)..=version).any(|(_, retention)| allows(retention))
         })
     }
 }

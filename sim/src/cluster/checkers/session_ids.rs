@@ -21,9 +21,10 @@ impl SessionIds {
             self.assigned.insert(session);
             return Ok(());
         }
-        let former = self.highest_before_recovery;
-        let description =
-            format!("node {node} opens session {session}, which was told before, or is not above {former}");
+        let highest_before_recovery = self.highest_before_recovery;
+        let description = format!(
+            "node {node} opens session {session}, which was told before, or is not above {highest_before_recovery}"
+        );
         broken(Rule::SessionIds, description)
     }
 

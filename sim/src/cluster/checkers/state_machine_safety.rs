@@ -27,10 +27,10 @@ pub struct StateMachineSafety {
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
     indexes: SortedMap<u128, LogIndex>,
     /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
-    installed: SortedMap<u64, LogIndex>,
+    installed_snapshots: SortedMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
-    lost: Option<IndexRange>,
-    pub(super) adopted: Option<AdoptedRows>,
+    lost_range: Option<IndexRange>,
+    pub(super) adopted_rows: Option<AdoptedRows>,
     /// Whether no command has a ticket, whatever its first bytes are.
     is_without_tickets: bool,
 }
@@ -45,17 +45,17 @@ struct IndexRange {
 /// The database of a survivor that was fetching its state, with which the cluster has continued.
 pub(super) struct AdoptedRows {
     /// Index up to which the rows and the survivor's log have the same commands.
-    shared: LogIndex,
+    common_prefix_end: LogIndex,
     /// Index at which the log continues.
-    pub(super) until: LogIndex,
+    pub(super) log_continues_at: LogIndex,
     /// The commands up to the last index of the rows that the log has lost.
-    pub(super) ahead: Vec<Executed>,
+    pub(super) ahead_of_log: Vec<Executed>,
 }
 
 impl AdoptedRows {
     /// Returns whether the command of the log at this index has not reached the rows.
     pub(super) fn lacks(&self, index: LogIndex) -> bool {
-        self.shared < index && index < self.until
+        self.common_prefix_end < index && index < self.log_continues_at
     }
 }
 
@@ -91,38 +91,39 @@ impl StateMachineSafety {
     /// Records that `node` started. Its state machine begins after its snapshot.
     pub fn on_start(&mut self, node: u64, snapshot: Option<LogIndex>) {
         let start = snapshot.unwrap_or_default();
-        self.installed.remove(&node);
+        self.installed_snapshots.remove(&node);
         self.applied_ranges.insert(node, IndexRange { after: start, last: start });
     }
 
-    /// Records that the cluster continues with one node, which has the committed log up to `shared`. The commands
+    /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`. The commands
     /// after that, up to `last`, are lost.
-    pub fn on_recovery(&mut self, shared: LogIndex, last: LogIndex) {
-        if let Some(rows) = &mut self.adopted
-            && rows.shared > shared
+    pub fn on_recovery(&mut self, common_prefix_end: LogIndex, last: LogIndex) {
+        if let Some(rows) = &mut self.adopted_rows
+            && rows.common_prefix_end > common_prefix_end
         {
-            rows.ahead = self
+            rows.ahead_of_log = self
                 .executed
-                .range(shared.next()..=rows.shared)
+                .range(common_prefix_end.next()..=rows.common_prefix_end)
                 .map(|(_, executed)| executed.clone())
                 .collect();
-            rows.shared = shared;
+            rows.common_prefix_end = common_prefix_end;
         }
-        for lost in self.executed.split_off(&shared.next()).into_values() {
+        for lost in self.executed.split_off(&common_prefix_end.next()).into_values() {
             self.indexes.remove(&xxh3_128(&lost.command));
         }
         self.applied_ranges.clear();
-        self.lost = Some(IndexRange { after: shared, last });
+        self.lost_range = Some(IndexRange { after: common_prefix_end, last });
     }
 
-    /// Records that the survivor's database ends at `last`, whatever its log has before `until`.
-    pub(super) fn adopt_rows(&mut self, last: LogIndex, until: LogIndex) {
-        self.adopted = Some(AdoptedRows { shared: last, until, ahead: Vec::new() });
+    /// Records that the survivor's database ends at `last`, whatever its log has before `log_continues_at`.
+    pub(super) fn adopt_rows(&mut self, last: LogIndex, log_continues_at: LogIndex) {
+        self.adopted_rows =
+            Some(AdoptedRows { common_prefix_end: last, log_continues_at, ahead_of_log: Vec::new() });
     }
 
     /// Checks whether the command at an index may have been lost after its client received the answer.
     pub fn may_be_lost(&self, index: LogIndex) -> bool {
-        self.lost.is_some_and(|lost| lost.after < index && index <= lost.last)
+        self.lost_range.is_some_and(|lost| lost.after < index && index <= lost.last)
     }
 
     /// Checks whether an operation is a command that was executed, and not lost since.
@@ -133,12 +134,12 @@ impl StateMachineSafety {
 
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
-        self.installed.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));
+        self.installed_snapshots.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));
     }
 
     /// Records that all commands of a step of `node` have been checked.
     pub fn on_drained(&mut self, node: u64) {
-        if let Some(snapshot) = self.installed.remove(&node) {
+        if let Some(snapshot) = self.installed_snapshots.remove(&node) {
             self.on_start(node, Some(snapshot));
         }
     }
@@ -148,29 +149,38 @@ impl StateMachineSafety {
         let Executed { index, command, .. } = executed;
         let index = *index;
         let violation = |description: String| broken(Rule::StateMachineSafety, description);
-        if self.installed.get(&node).is_some_and(|snapshot| *snapshot < index) {
+        if self.installed_snapshots.get(&node).is_some_and(|snapshot| *snapshot < index) {
             self.on_drained(node);
         }
         let last_applied = &mut self.applied_ranges.entry(node).or_default().last;
         if *last_applied >= index {
             return violation(format!("node {node} went back to index {index}"));
         }
-        let between = (Bound::Excluded(*last_applied), Bound::Excluded(index));
-        if let Some((skipped, _)) = self.executed.range(between).next() {
+        let gap = (Bound::Excluded(*last_applied), Bound::Excluded(index));
+        if let Some((skipped, _)) = self.executed.range(gap).next() {
             return violation(format!("node {node} left out the command at index {skipped}"));
         }
         *last_applied = index;
         let is_new = !self.executed.contains_key(&index);
         let has_passed = |range: &IndexRange| range.after < index && index < range.last;
-        if is_new && let Some((other, _)) = self.applied_ranges.iter().find(|(_, range)| has_passed(range)) {
-            return violation(format!("node {other} left out the command at index {index}"));
+        if is_new
+            && let Some((other_node, _)) = self.applied_ranges.iter().find(|(_, range)| has_passed(range))
+        {
+            return violation(format!("node {other_node} left out the command at index {index}"));
         }
-        let first = self.executed.entry(index).or_insert_with(|| executed.clone());
+        let first_execution = self.executed.entry(index).or_insert_with(|| executed.clone());
         // A survivor does not apply the commands that its adopted rows replace, so it has no answer to them.
-        let is_skipped =
-            self.adopted.as_ref().is_some_and(|rows| index < rows.until) && executed.answer.is_empty();
-        if first != executed && !is_skipped && !reject_alike(first, executed) {
-            return violation(difference(app, node, first, executed, self.is_without_tickets));
+        let is_skipped = self.adopted_rows.as_ref().is_some_and(|rows| index < rows.log_continues_at)
+            && executed.answer.is_empty();
+        if first_execution != executed && !is_skipped && !are_equivalent_rejections(first_execution, executed)
+        {
+            return violation(describe_difference(
+                app,
+                node,
+                first_execution,
+                executed,
+                self.is_without_tickets,
+            ));
         }
         if self.is_without_tickets || Ticket::unwrap(command).is_none() {
             // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
@@ -203,13 +213,13 @@ impl StateMachineSafety {
     /// Returns the first index that another node has applied and `node` has not.
     pub fn first_gap(&self, node: u64) -> Option<LogIndex> {
         let last_applied = self.applied_ranges.get(&node).copied().unwrap_or_default().last;
-        let beyond = (Bound::Excluded(last_applied), Bound::Unbounded);
-        self.executed.range(beyond).next().map(|(index, _)| *index)
+        let later_indexes = (Bound::Excluded(last_applied), Bound::Unbounded);
+        self.executed.range(later_indexes).next().map(|(index, _)| *index)
     }
 }
 
 /// Returns whether two nodes have rejected the same transaction, one for the feature level and one as unknown.
-fn reject_alike(one: &Executed, other: &Executed) -> bool {
+fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
     let are_alike = |earlier: &Executed, later: &Executed| {
         is_answer_of_first_release(&earlier.answer)
             && matches!(decode_answer::<Transacted>(&later.answer), Ok(Err(refusal)) if is_too_early(&refusal))
@@ -219,10 +229,10 @@ fn reject_alike(one: &Executed, other: &Executed) -> bool {
 }
 
 /// Describes what `node` executed differently than a node before it.
-fn difference(
+fn describe_difference(
     app: &impl Describe,
     node: u64,
-    first: &Executed,
+    first_execution: &Executed,
     current: &Executed,
     is_without_tickets: bool,
 ) -> String {
@@ -235,18 +245,18 @@ fn difference(
         let command = without_ticket(executed);
         app.command_text(&command).unwrap_or_else(|| brief(&command))
     };
-    if first.command != current.command {
+    if first_execution.command != current.command {
         return format!(
             "node {node} executed another command at index {index} than a node before it: {}, not {}",
             describe_command(current),
-            describe_command(first)
+            describe_command(first_execution)
         );
     }
-    if first.version != current.version {
+    if first_execution.version != current.version {
         return format!(
             "node {node} executed the command at index {index} by version {}, and a node before it by version {}: {}",
             current.version,
-            first.version,
+            first_execution.version,
             describe_command(current)
         );
     }
@@ -258,7 +268,7 @@ fn difference(
         "node {node} got another answer at index {index} than a node before it: to {}, {}, not {}",
         describe_command(current),
         describe_answer(current),
-        describe_answer(first)
+        describe_answer(first_execution)
     )
 }
 

@@ -33,7 +33,7 @@ const BATCHING_DELAY: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub struct Steps {
     /// Budget for the bytes of query results; `None` if it is not known.
-    answer_bytes: Option<usize>,
+    answer_bytes_max: Option<usize>,
     /// Whether an executor thread runs the state machine. The result of its task then comes on top of each budget.
     has_executor: bool,
     nodes: SortedMap<u64, Step>,
@@ -42,18 +42,18 @@ pub struct Steps {
 #[derive(Default)]
 struct Step {
     /// The log at the end of the previous step.
-    before: Option<LogState>,
+    previous_log: Option<LogState>,
     /// Number of inputs, and of those that are Raft messages.
-    inputs: usize,
-    raft_inputs: usize,
+    input_count: usize,
+    raft_input_count: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
     is_exempt: bool,
     /// Bytes of the query results.
     answers: BudgetUse,
     /// Entries that were sent to each follower.
-    sent: SortedMap<NodeId, BudgetUse>,
+    sent_entries: SortedMap<NodeId, BudgetUse>,
     /// The metadata changes that were applied, each with its index.
-    changes: Vec<(LogIndex, Vec<Delta>)>,
+    metadata_changes: Vec<(LogIndex, Vec<Delta>)>,
 }
 
 #[derive(Clone, Copy)]
@@ -83,7 +83,7 @@ impl BudgetUse {
 impl Steps {
     /// Creates the checker for nodes with this budget for the bytes of query results.
     pub fn new(answer_bytes: usize, has_executor: bool) -> Steps {
-        Steps { answer_bytes: Some(answer_bytes), has_executor, nodes: SortedMap::new() }
+        Steps { answer_bytes_max: Some(answer_bytes), has_executor, nodes: SortedMap::new() }
     }
 
     /// Records that a process of `node` started.
@@ -95,10 +95,10 @@ impl Steps {
     pub fn on_input(&mut self, node: u64, input: &Input) {
         let step = self.nodes.entry(node).or_default();
         if !matches!(input, Input::Unreachable(_)) {
-            step.inputs += 1;
+            step.input_count += 1;
         }
         if matches!(input, Input::Message { message: Message::Raft(_), .. }) {
-            step.raft_inputs += 1;
+            step.raft_input_count += 1;
         }
     }
 
@@ -115,8 +115,10 @@ impl Steps {
             Output::Send {
                 message: Message::Raft(raft::Message { to, body: Body::Append { entries, .. }, .. }),
                 ..
-            } => step.sent.entry(*to).or_default().add(entries.len()),
-            Output::Event(Event::Metadata { at, deltas }) => step.changes.push((*at, deltas.clone())),
+            } => step.sent_entries.entry(*to).or_default().add(entries.len()),
+            Output::Event(Event::Metadata { at, deltas }) => {
+                step.metadata_changes.push((*at, deltas.clone()))
+            }
             Output::Event(Event::Standing(_))
             | Output::Send {
                 message: Message::Transfer(SnapshotMessage::Received { is_done: true, .. }),
@@ -137,11 +139,12 @@ impl Steps {
     ) -> Verdict {
         let after =
             machine.indexes().map(|indexes| LogState { indexes, first_in_memory: machine.first_entry() });
-        let step = self.nodes.insert(node, Step { before: after, ..Step::default() }).unwrap_or_default();
+        let step =
+            self.nodes.insert(node, Step { previous_log: after, ..Step::default() }).unwrap_or_default();
         let violation =
             |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
-        let allowed = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
-        if self.answer_bytes.is_some_and(|limit| step.answers.counted() > allowed(limit)) {
+        let effective_budget = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
+        if self.answer_bytes_max.is_some_and(|limit| step.answers.counted() > effective_budget(limit)) {
             return violation(format!("returns {} bytes of query results", step.answers.sum));
         }
         // A new cluster holds its first commands until it has its feature level.
@@ -153,7 +156,7 @@ impl Steps {
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
-        let Some(before) = step.before else { return Ok(()) };
+        let Some(before) = step.previous_log else { return Ok(()) };
         let Some(after) = after else { return Ok(()) };
         // A node that changes its role or installs a snapshot also works while it handles the inputs.
         if step.is_exempt || before.first_in_memory != after.first_in_memory {
@@ -161,20 +164,23 @@ impl Steps {
         }
         let before = before.indexes;
         let after = after.indexes;
-        let applied = after.applied.value().saturating_sub(before.applied.value());
-        let examined = match &step.changes[..] {
+        let applied_count = after.applied.value().saturating_sub(before.applied.value());
+        let examined_count = match &step.metadata_changes[..] {
             [(at, deltas)] if *at < after.applied && !self.has_executor => {
-                examined(machine.metadata(), deltas)
+                examined_partitions(machine.metadata(), deltas)
             }
             _ => 0,
         };
-        if to_usize(applied) + examined > allowed(Knob::AppliedPerStep.or(APPLIED_MAX)) {
-            return violation(format!("applies {applied} entries, and examines {examined} partitions"));
+        if to_usize(applied_count) + examined_count > effective_budget(Knob::AppliedPerStep.or(APPLIED_MAX)) {
+            return violation(format!(
+                "applies {applied_count} entries, and examines {examined_count} partitions"
+            ));
         }
         // Each input and each proposal has a budget of its own.
         let limit = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_OVER_BUDGET);
-        let has_one_budget = step.inputs == 1 && step.raft_inputs == 1 && before.last == after.last;
-        if has_one_budget && let Some((to, sent)) = step.sent.iter().find(|(_, sent)| sent.counted() > limit)
+        let has_one_budget = step.input_count == 1 && step.raft_input_count == 1 && before.last == after.last;
+        if has_one_budget
+            && let Some((to, sent)) = step.sent_entries.iter().find(|(_, sent)| sent.counted() > limit)
         {
             return violation(format!("sends {} entries to node {to}", sent.sum));
         }
@@ -184,12 +190,12 @@ impl Steps {
 
 /// Returns the number of partitions that a command with these changes has examined.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others leave no partition to count")]
-fn examined(metadata: &Metadata, deltas: &[Delta]) -> usize {
-    let count = |delta: &Delta| match delta {
+fn examined_partitions(metadata: &Metadata, deltas: &[Delta]) -> usize {
+    let partition_count = |delta: &Delta| match delta {
         Delta::Partition(_) => 1,
         Delta::Node(node) => metadata.partitions_of(*node).count(),
         Delta::Topic(topic) => metadata.topic(*topic).map_or(0, |topic| topic.partitions.len()),
         _ => 0,
     };
-    deltas.iter().map(count).sum()
+    deltas.iter().map(partition_count).sum()
 }

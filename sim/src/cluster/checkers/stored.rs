@@ -35,7 +35,7 @@ struct Disk {
     /// Whether the disk was replaced by an older copy since its last start.
     is_replaced: bool,
     /// Number of damages since its last start.
-    damages: usize,
+    damage_count: usize,
 }
 
 /// Summary of a disk's state, used to compare states.
@@ -46,8 +46,8 @@ struct DiskSummary {
     hard_state: HardState,
     start: LogStart,
     /// Sum of the entry hashes up to each entry. `base` is the sum up to the start of the log.
-    sums: VecDeque<u64>,
-    base: u64,
+    hash_sums: VecDeque<u64>,
+    base_sum: u64,
 }
 
 /// Index at which a log begins, and the hash of the snapshot there.
@@ -61,11 +61,11 @@ impl Stored {
     /// Records the state that a batch of `node` leads to.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let disk = self.disks.entry(node).or_default();
-        let before = disk.newest.hash();
+        let previous_hash = disk.newest.hash();
         disk.newest.apply(batch);
-        let after = disk.newest.hash();
-        if after != before {
-            disk.predecessors.entry(after).or_insert(before);
+        let new_hash = disk.newest.hash();
+        if new_hash != previous_hash {
+            disk.predecessors.entry(new_hash).or_insert(previous_hash);
         }
     }
 
@@ -89,31 +89,32 @@ impl Stored {
 
     /// Records one more damage of the disk of `node`.
     pub fn on_damage(&mut self, node: u64) {
-        self.disks.entry(node).or_default().damages += 1;
+        self.disks.entry(node).or_default().damage_count += 1;
     }
 
-    /// Checks the state `found` that `node` started with. `is_whole` is set if it is the state that the disk had
+    /// Checks the state `durable` that `node` started with. `is_intact` is set if it is the state that the disk had
     /// reported as durable.
-    pub fn on_start(&mut self, node: u64, found: &Durable, is_whole: bool) -> Verdict {
+    pub fn on_start(&mut self, node: u64, durable: &Durable, is_intact: bool) -> Verdict {
         let disk = self.disks.entry(node).or_default();
-        disk.newest = DiskSummary::of(found);
+        disk.newest = DiskSummary::of(durable);
         let hash = disk.newest.hash();
         let is_known = disk.predecessors.contains_key(&hash) || hash == DiskSummary::default().hash();
-        let damages = core::mem::take(&mut disk.damages).max(1);
-        let earlier = |state: &u128| disk.predecessors.get(state).copied();
+        let damage_count = core::mem::take(&mut disk.damage_count).max(1);
+        let predecessor_of = |state: &u128| disk.predecessors.get(state).copied();
         // Each damage may cost one batch.
-        let mut recent_states = core::iter::successors(Some(disk.durable_hash), earlier).take(1 + damages);
+        let mut recent_states =
+            core::iter::successors(Some(disk.durable_hash), predecessor_of).take(1 + damage_count);
         let is_recent = recent_states.any(|state| state == hash);
         let is_replaced = core::mem::take(&mut disk.is_replaced);
         disk.durable_hash = hash;
-        if is_whole || is_recent || (is_replaced && is_known) {
+        if is_intact || is_recent || (is_replaced && is_known) {
             return Ok(());
         }
         let description = format!(
             "the damaged disk of node {node} was read as {} entries, boot {} and {:?}, which {}",
-            found.entries.len(),
-            found.boot,
-            found.hard_state,
+            durable.entries.len(),
+            durable.boot,
+            durable.hard_state,
             if is_known { "is more than one batch old" } else { "was never there" }
         );
         broken(Rule::Stored, description)
@@ -136,8 +137,8 @@ impl DiskSummary {
             hard_state: durable.hard_state,
             ..DiskSummary::default()
         };
-        summary.begin(durable.snapshot.as_ref());
-        summary.put(&durable.entries);
+        summary.restart_at(durable.snapshot.as_ref());
+        summary.append(&durable.entries);
         summary
     }
 
@@ -147,38 +148,38 @@ impl DiskSummary {
         if let Some(formation_state) = &batch.standing {
             self.standing = formation_state.clone();
         }
-        self.begin(batch.snapshot.as_ref());
+        self.restart_at(batch.snapshot.as_ref());
         if let Some(snapshot) = &batch.compact {
             while self.start.index < snapshot.at.index.value() {
                 self.start.index += 1;
-                self.base = self.sums.pop_front().unwrap_or(self.base);
+                self.base_sum = self.hash_sums.pop_front().unwrap_or(self.base_sum);
             }
             self.start = log_start(snapshot);
         }
-        self.put(&batch.entries);
+        self.append(&batch.entries);
     }
 
     /// Restarts the log at a snapshot, if there is one.
-    fn begin(&mut self, snapshot: Option<&Snapshot>) {
+    fn restart_at(&mut self, snapshot: Option<&Snapshot>) {
         let Some(snapshot) = snapshot else { return };
         self.start = log_start(snapshot);
-        self.sums = VecDeque::new();
-        self.base = 0;
+        self.hash_sums = VecDeque::new();
+        self.base_sum = 0;
     }
 
     /// Adds entries, each of which replaces those from its index on.
-    fn put(&mut self, entries: &[Entry]) {
+    fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
             let position = entry.at.index.value().saturating_sub(self.start.index + 1);
-            self.sums.truncate(to_usize(position));
-            let before = self.sums.back().copied().unwrap_or(self.base);
-            self.sums.push_back(before.wrapping_add(xxh3_64(&codec::encode(entry))));
+            self.hash_sums.truncate(to_usize(position));
+            let previous_sum = self.hash_sums.back().copied().unwrap_or(self.base_sum);
+            self.hash_sums.push_back(previous_sum.wrapping_add(xxh3_64(&codec::encode(entry))));
         }
     }
 
     fn hash(&self) -> u128 {
-        let sum = self.sums.back().map(|sum| sum.wrapping_sub(self.base));
-        let log = (self.start.index, self.start.snapshot_hash, self.sums.len(), sum);
+        let sum = self.hash_sums.back().map(|sum| sum.wrapping_sub(self.base_sum));
+        let log = (self.start.index, self.start.snapshot_hash, self.hash_sums.len(), sum);
         xxh3_128(&codec::encode(&(self.boot, &self.standing, self.hard_state, log)))
     }
 }

@@ -39,16 +39,16 @@ impl Survivor {
         if metadata.nodes().next().is_none() {
             return Ok(());
         }
-        let mut forced = None;
+        let mut uncleanly_elected = None;
         self.leaderless.retain(|id| {
             let Some(partition) = metadata.partition(*id) else { return false };
             let has_leader = partition.leader.is_some();
             if has_leader && partition.why == Why::Unclean {
-                forced.get_or_insert(*id);
+                uncleanly_elected.get_or_insert(*id);
             }
             !has_leader
         });
-        match forced {
+        match uncleanly_elected {
             None => Ok(()),
             Some(id) => {
                 let description =

@@ -58,8 +58,9 @@ impl Tally {
 
     /// Returns the rules that have checked a case in too few of these runs, each with the number of runs that it needs.
     pub fn idle_rules(&self, runs: u64, world: WorldKind) -> Vec<(Rule, u64)> {
-        let needed = Rule::ALL.iter().map(|rule| (*rule, runs * min_runs_per_thousand(*rule, world) / 1000));
-        needed.filter(|(rule, needed)| self.judged(*rule).runs < *needed).collect()
+        let required_runs =
+            Rule::ALL.iter().map(|rule| (*rule, runs * min_runs_per_thousand(*rule, world) / 1000));
+        required_runs.filter(|(rule, required_runs)| self.judged(*rule).runs < *required_runs).collect()
     }
 }
 

@@ -18,9 +18,9 @@ pub struct UnevenClocks(Vec<Range<Duration>>);
 impl UnevenClocks {
     pub(super) fn of(scenario: &Scenario) -> UnevenClocks {
         let period = |window: &Window| {
-            let ends =
+            let ends_ms =
                 if matches!(window.fault, Fault::ClockJump { .. }) { window.begins } else { window.ends };
-            Duration::from_millis(window.begins)..Duration::from_millis(ends + TICK_SLACK_MILLIS)
+            Duration::from_millis(window.begins)..Duration::from_millis(ends_ms + TICK_SLACK_MILLIS)
         };
         let is_uneven =
             |window: &&Window| matches!(window.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });

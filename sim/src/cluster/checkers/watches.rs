@@ -24,17 +24,17 @@ pub struct Watched {
 }
 
 /// Compares a change with the one in the log. An answer that reaches its size limit leaves earlier values out.
-fn is_same(found: &Change<Entry>, expected: &Change<Entry>) -> bool {
+fn is_same(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
     let may_omit = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
-    (found.at, &found.key, &found.after) == (expected.at, &expected.key, &expected.after)
-        && (found.before == expected.before || (may_omit && found.before.is_none()))
+    (delivered.at, &delivered.key, &delivered.after) == (expected.at, &expected.key, &expected.after)
+        && (delivered.before == expected.before || (may_omit && delivered.before.is_none()))
 }
 
 /// Remembers the changes that clients received of the keys that they watch.
 #[derive(Default)]
 pub struct Watches {
-    watched: Vec<Watched>,
-    compacted: Vec<RejectedWatch>,
+    responses: Vec<Watched>,
+    rejected_watches: Vec<RejectedWatch>,
 }
 
 /// A watch that could not continue after the index `after`, while the log ended at `until`.
@@ -47,12 +47,12 @@ struct RejectedWatch {
 impl Watches {
     /// Records an answer.
     pub fn record_response(&mut self, watched: Watched) {
-        self.watched.push(watched);
+        self.responses.push(watched);
     }
 
     /// Records that a watch could not continue after an index, while the log ended at `until`.
     pub fn record_rejection(&mut self, range: Range, after: LogIndex, until: LogIndex) {
-        self.compacted.push(RejectedWatch { range, after, until });
+        self.rejected_watches.push(RejectedWatch { range, after, until });
     }
 
     /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read_index`.
@@ -68,7 +68,7 @@ impl Watches {
             };
             *until > read_index || changes.iter().any(is_missed)
         };
-        match self.compacted.iter().find(|watch| !has_missed(watch)) {
+        match self.rejected_watches.iter().find(|watch| !has_missed(watch)) {
             None => Ok(()),
             Some(RejectedWatch { range, after, .. }) => broken(
                 Rule::Watches,
@@ -81,28 +81,32 @@ impl Watches {
 
     /// Returns the number of changes that clients received.
     pub fn changes(&self) -> usize {
-        self.watched.iter().map(|watched| watched.changes.changes.len()).sum()
+        self.responses.iter().map(|watched| watched.changes.changes.len()).sum()
     }
 
     /// Compares all answers with the changes of the log, which was read up to `read_index`.
     pub fn check(&self, changes: &[Change<Entry>], read_index: LogIndex) -> Verdict {
-        let mut reached: SortedMap<u64, LogIndex> = SortedMap::new();
-        for Watched { watch, range, after, changes: received } in &self.watched {
-            let before = reached.insert(*watch, received.until);
-            if received.until < *after || before.is_some_and(|before| before != *after) {
+        let mut watch_positions: SortedMap<u64, LogIndex> = SortedMap::new();
+        for Watched { watch, range, after, changes: received } in &self.responses {
+            let previous_position = watch_positions.insert(*watch, received.until);
+            if received.until < *after
+                || previous_position.is_some_and(|previous_position| previous_position != *after)
+            {
                 let description = format!(
-                    "watch {watch} goes on after {after:?}, up to {}, and was at {before:?}",
+                    "watch {watch} goes on after {after:?}, up to {}, and was at {previous_position:?}",
                     received.until
                 );
                 return broken(Rule::Watches, description);
             }
-            let first = changes.partition_point(|change| change.at <= *after);
+            let first_position = changes.partition_point(|change| change.at <= *after);
             let until = read_index.min(received.until);
-            let expected = changes[first..].iter().take_while(|change| change.at <= until);
+            let expected = changes[first_position..].iter().take_while(|change| change.at <= until);
             let expected = expected.filter(|change| range.contains(&change.key));
-            let found = || received.changes.iter().filter(|change| change.at <= read_index);
-            let is_as_expected = found().count() == expected.clone().count()
-                && found().zip(expected.clone()).all(|(found, expected)| is_same(found, expected));
+            let delivered = || received.changes.iter().filter(|change| change.at <= read_index);
+            let is_as_expected = delivered().count() == expected.clone().count()
+                && delivered()
+                    .zip(expected.clone())
+                    .all(|(delivered, expected)| is_same(delivered, expected));
             if !is_as_expected {
                 let expected: Vec<&Change<Entry>> = expected.collect();
                 let description = format!(

@@ -29,15 +29,15 @@ pub struct Permissions {
     /// The policy after each committed change.
     history: SortedMap<LogIndex, PolicyVersion>,
     /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
-    requested: Vec<Change>,
+    requested_changes: Vec<Change>,
     /// Last committed index.
     committed_index: LogIndex,
     /// Callers of the committed entries that have opened sessions.
-    owners: SortedMap<LogIndex, Principal>,
+    session_owners: SortedMap<LogIndex, Principal>,
     /// Callers of the other committed entries of tenants.
     callers: SortedMap<LogIndex, Principal>,
     /// Successes at indexes that are not known to be committed yet.
-    unconfirmed: SortedMap<LogIndex, Vec<PendingRequest>>,
+    unconfirmed_successes: SortedMap<LogIndex, Vec<PendingRequest>>,
     nodes: SortedMap<u64, Process>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
     pub(super) has_missed_entry: bool,
@@ -47,7 +47,7 @@ pub struct Permissions {
 struct PolicyVersion {
     model: PolicyModel,
     /// Number of the first requested changes that can no longer take effect after this version.
-    settled: usize,
+    settled_count: usize,
 }
 
 #[derive(Default)]
@@ -60,7 +60,7 @@ struct Process {
     removed: BTreeSet<NodeId>,
     pending: SortedMap<RequestId, PendingRequest>,
     /// Why the node had to refuse each open request of an exchange. A later exchange may bring its response.
-    forbidden: SortedMap<ExchangeRequestId, String>,
+    exchange_denials: SortedMap<ExchangeRequestId, String>,
 }
 
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
@@ -108,9 +108,12 @@ impl Permissions {
         }
         // A backup may be from before an earlier recovery, so the history stays.
         self.committed_index = self.committed_index.next();
-        self.history.insert(self.committed_index, PolicyVersion { model, settled: self.requested.len() });
-        self.owners = Default::default();
-        self.unconfirmed = Default::default();
+        self.history.insert(
+            self.committed_index,
+            PolicyVersion { model, settled_count: self.requested_changes.len() },
+        );
+        self.session_owners = Default::default();
+        self.unconfirmed_successes = Default::default();
     }
 
     fn policy_at(&self, index: LogIndex) -> PolicyVersion {
@@ -124,8 +127,8 @@ impl Permissions {
         sender: &Sender,
         needs: &[RequiredPermission],
     ) -> Option<String> {
-        let PolicyVersion { mut model, settled } = self.policy_at(commit.min(self.committed_index));
-        for change in self.requested[settled..].iter() {
+        let PolicyVersion { mut model, settled_count } = self.policy_at(commit.min(self.committed_index));
+        for change in self.requested_changes[settled_count..].iter() {
             model.apply_permissively(change);
         }
         model.denial_reason(sender, needs)
@@ -133,14 +136,14 @@ impl Permissions {
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
     fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
-        let PolicyVersion { mut model, settled } = self.policy_at(applied.min(self.committed_index));
-        let needed = grants_of_programs();
-        if model.suspends(programs, &needed) {
+        let PolicyVersion { mut model, settled_count } = self.policy_at(applied.min(self.committed_index));
+        let required_grants = grants_of_programs();
+        if model.suspends(programs, &required_grants) {
             return true;
         }
-        for change in &self.requested[settled..] {
+        for change in &self.requested_changes[settled_count..] {
             model.apply(change);
-            if model.suspends(programs, &needed) {
+            if model.suspends(programs, &required_grants) {
                 return true;
             }
         }
@@ -169,7 +172,7 @@ impl Permissions {
         let Some(caller) = caller_in(entry) else { return false };
         let Some((Some(ticket), _)) = command_in(entry) else { return false };
         caller.name() == Some(PROGRAMS)
-            && !self.owners.contains_key(&ticket.session)
+            && !self.session_owners.contains_key(&ticket.session)
             && self.policy_at(index).model.restricts(&caller)
     }
 
@@ -189,7 +192,7 @@ impl Permissions {
         let is_repeated = process.pending.contains_key(id);
         let is_removed =
             matches!(from, Caller::Node(other) if other.value() != node && process.removed.contains(other));
-        self.requested.extend(Change::in_request(request));
+        self.requested_changes.extend(Change::in_request(request));
         let is_checked = sender.principal.name().is_some() || is_removed;
         if is_repeated || !is_checked {
             return;
@@ -207,11 +210,11 @@ impl Permissions {
         if let Some(mailbox) = pending.mailbox {
             for ((tag, ..), need) in questions(request).into_iter().zip(&pending.needs) {
                 let denial_reason = self.denial_reason(commit, &sender, core::slice::from_ref(need));
-                let forbidden = &mut self.nodes.entry(node).or_default().forbidden;
+                let exchange_denials = &mut self.nodes.entry(node).or_default().exchange_denials;
                 let key = ExchangeRequestId { caller: sender.principal, mailbox, tag };
                 match denial_reason {
-                    Some(reason) => forbidden.insert(key, reason),
-                    None => forbidden.remove(&key),
+                    Some(reason) => exchange_denials.insert(key, reason),
+                    None => exchange_denials.remove(&key),
                 };
             }
         }
@@ -228,19 +231,19 @@ impl Permissions {
         let Output::Reply { id, reply } = output else { return Ok(()) };
         let commit = process.commit;
         let Some(pending) = process.pending.remove(id) else { return Ok(()) };
-        let mut exchange_objection = None;
+        let mut exchange_denial = None;
         if let Some(mailbox) = pending.mailbox
             && let Some(exchanged) = reply.exchanged()
         {
             for (tag, result) in &exchanged.answers {
                 let key = ExchangeRequestId { caller: pending.sender.principal, mailbox, tag: *tag };
-                let denial_reason = process.forbidden.remove(&key);
-                if exchange_objection.is_none() && is_permitted(result) {
-                    exchange_objection = denial_reason;
+                let denial_reason = process.exchange_denials.remove(&key);
+                if exchange_denial.is_none() && is_permitted(result) {
+                    exchange_denial = denial_reason;
                 }
             }
         }
-        let fail = |reason: String| {
+        let violation = |reason: String| {
             broken(Rule::Access, format!("node {node} answers {reply:?}, although {reason}"))
         };
         // The programs also send what is malformed, and what only a later release understands.
@@ -248,23 +251,23 @@ impl Permissions {
             matches!(reply, Reply::Rejected(Rejection::Denied(reason)) if !reason.contains("cannot decode"));
         let is_workload_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS);
         let ends_ownerless_session =
-            pending.ends_session && pending.session.is_some_and(|id| !self.owners.contains_key(&id));
+            pending.ends_session && pending.session.is_some_and(|id| !self.session_owners.contains_key(&id));
         if is_workload_denied
             && !ends_ownerless_session
             && !self.may_be_suspended(pending.applied, &pending.sender.principal)
         {
-            return fail("the client has the permission".to_owned());
+            return violation("the client has the permission".to_owned());
         }
         if self.has_missed_entry || !is_success(reply) {
             return Ok(());
         }
         if has_records(reply)
-            && let Some(reason) = self.denial_reason(commit, &pending.sender, &[READS])
+            && let Some(reason) = self.denial_reason(commit, &pending.sender, &[READ_TOPIC])
         {
-            return fail(reason);
+            return violation(reason);
         }
-        if let Some(reason) = exchange_objection.or_else(|| pending.denial_reason.clone()) {
-            return fail(reason);
+        if let Some(reason) = exchange_denial.or_else(|| pending.denial_reason.clone()) {
+            return violation(reason);
         }
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
@@ -275,8 +278,8 @@ impl Permissions {
         } else {
             return Ok(());
         };
-        self.unconfirmed.entry(index).or_default().push(pending);
-        self.check_claims()
+        self.unconfirmed_successes.entry(index).or_default().push(pending);
+        self.check_committed_successes()
     }
 
     /// Checks the next committed entry.
@@ -290,16 +293,19 @@ impl Permissions {
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
-            let PolicyVersion { mut model, settled } = self.policy_at(index);
-            let position = self.requested[settled..].iter().position(|requested| *requested == change);
+            let PolicyVersion { mut model, settled_count } = self.policy_at(index);
+            let position =
+                self.requested_changes[settled_count..].iter().position(|requested| *requested == change);
             model.apply(&change);
             // A later copy of the same request may still follow.
-            self.history
-                .insert(index, PolicyVersion { model, settled: settled + position.unwrap_or_default() });
+            self.history.insert(
+                index,
+                PolicyVersion { model, settled_count: settled_count + position.unwrap_or_default() },
+            );
         }
         match (caller_in(entry), command_in(entry)) {
             // An entry with a caller and without a command opens a session.
-            (Some(caller), None) => _ = self.owners.insert(index, caller),
+            (Some(caller), None) => _ = self.session_owners.insert(index, caller),
             (Some(caller), Some((_, command))) if caller.name().is_some_and(|name| name != PROGRAMS) => {
                 self.callers.insert(index, caller);
                 if let Some(reason) = self
@@ -315,17 +321,17 @@ impl Permissions {
             }
             (Some(_) | None, _) => {}
         }
-        self.check_claims()
+        self.check_committed_successes()
     }
 
     /// Checks the successful requests whose indexes are now known to be committed.
-    fn check_claims(&mut self) -> Verdict {
+    fn check_committed_successes(&mut self) -> Verdict {
         while let Some((index, requests)) =
-            self.unconfirmed.pop_first_if(|index, _| *index <= self.committed_index)
+            self.unconfirmed_successes.pop_first_if(|index, _| *index <= self.committed_index)
         {
             let model = self.policy_at(index).model;
             for PendingRequest { sender, needs, session, is_proposal, .. } in requests {
-                let owner = session.and_then(|session| self.owners.get(&session));
+                let owner = session.and_then(|session| self.session_owners.get(&session));
                 let caller = if is_proposal { self.callers.get(&index) } else { None };
                 let ownership_error = match owner.or(caller) {
                     Some(principal) if *principal != sender.principal => {
@@ -347,21 +353,21 @@ impl Permissions {
 }
 
 /// Tenants have their grants for all topics or for none, so one name stands for each.
-const READS: RequiredPermission = (Access::Read, Resource::Topic, TOPIC);
-const WRITES: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
-const APPENDS: RequiredPermission = (Access::Write, Resource::Produce, TOPIC);
+const READ_TOPIC: RequiredPermission = (Access::Read, Resource::Topic, TOPIC);
+const WRITE_TOPIC: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
+const PRODUCE_TO_TOPIC: RequiredPermission = (Access::Write, Resource::Produce, TOPIC);
 
 impl PendingRequest {
     fn of(sender: Sender, request: &Request) -> PendingRequest {
-        let need_of = |partition_request: &Question| {
+        let permission_for = |partition_request: &Question| {
             if matches!(partition_request, Question::Delete(_)) {
-                WRITES
+                WRITE_TOPIC
             } else if matches!(partition_request, Question::Admits(..))
                 || matches!(partition_request.plain(), PartitionRequest::Produce(_))
             {
-                APPENDS
+                PRODUCE_TO_TOPIC
             } else {
-                READS
+                READ_TOPIC
             }
         };
         let mut session = None;
@@ -370,22 +376,25 @@ impl PendingRequest {
             if let Proposal::Once { ticket, .. } = proposal {
                 session = Some(ticket.session);
             }
-            let is_of_topic = matches!(proposal, Proposal::Metadata(command) if matches!(**command, Command::ConfigureTopic { .. }));
+            let configures_topic = matches!(proposal, Proposal::Metadata(command) if matches!(**command, Command::ConfigureTopic { .. }));
             let needs = match proposal.command() {
                 Some(command) => needs_of_command(command),
-                None if is_of_topic => vec![WRITES],
+                None if configures_topic => vec![WRITE_TOPIC],
                 None => Vec::new(),
             };
             (needs, true)
         } else if request.is_of_records() {
             (
-                questions(request).iter().map(|(.., partition_request)| need_of(partition_request)).collect(),
+                questions(request)
+                    .iter()
+                    .map(|(.., partition_request)| permission_for(partition_request))
+                    .collect(),
                 false,
             )
         } else if let Request::Query { query } | Request::QueryStale { query } = request {
             let needs = needs_of_query(query);
-            let is_of_state = !needs.is_empty();
-            (needs, is_of_state)
+            let reads_state = !needs.is_empty();
+            (needs, reads_state)
         } else {
             (Vec::new(), false)
         };

@@ -54,12 +54,11 @@ impl PolicyModel {
     }
 
     /// Returns whether a client is revoked, or lacks one of these grants.
-    pub(super) fn suspends(&self, client: &Principal, needed: &[Grant]) -> bool {
+    pub(super) fn suspends(&self, client: &Principal, required_grants: &[Grant]) -> bool {
         self.revoked.contains(&Revocation::Name(*client))
-            || self
-                .grants
-                .get(client)
-                .is_some_and(|client_grants| needed.iter().any(|grant| !client_grants.contains(grant)))
+            || self.grants.get(client).is_some_and(|client_grants| {
+                required_grants.iter().any(|grant| !client_grants.contains(grant))
+            })
     }
 
     /// Returns why a sender may not make a request with these needs.
@@ -97,11 +96,12 @@ fn allows(grant: &Grant, permission: &RequiredPermission) -> bool {
 /// Returns a permission for each known key in a range.
 fn required_permissions(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
     // Only a range that begins among the system keys includes them. The empty key and `r` sort before their prefix.
-    let is_system = !range.contains(b"") && !range.contains(b"r");
-    let keys = KEYS.iter().filter(move |known| {
-        range.contains(known.key.as_bytes()) && (is_system || known.resource == Resource::Key)
+    let includes_system_keys = !range.contains(b"") && !range.contains(b"r");
+    let keys = KEYS.iter().filter(move |known_key| {
+        range.contains(known_key.key.as_bytes())
+            && (includes_system_keys || known_key.resource == Resource::Key)
     });
-    keys.map(move |known| (access, known.resource, known.name))
+    keys.map(move |known_key| (access, known_key.resource, known_key.name))
 }
 
 /// Returns the permissions that a command of the key-value store needs.

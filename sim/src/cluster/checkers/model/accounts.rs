@@ -18,7 +18,7 @@ use crate::cluster::scenario::conditions::Program;
 #[derive(Clone)]
 pub(crate) struct Accounts {
     /// First version of the application that has the ledger.
-    since: u16,
+    first_version: u16,
     pub(crate) ledger: Ledger<2>,
     /// The last command, with its index and its result.
     pub(crate) last: Option<(LogIndex, Command, u64)>,
@@ -28,16 +28,17 @@ pub(crate) struct Accounts {
 
 impl Accounts {
     pub(super) fn new(program: Program) -> Accounts {
-        let since = if program == Program::MapUpgrade { 2 } else { 1 };
-        Accounts { since, ledger: Ledger::default(), last: None, deadlines: BTreeSet::new() }
+        let first_version = if program == Program::MapUpgrade { 2 } else { 1 };
+        Accounts { first_version, ledger: Ledger::default(), last: None, deadlines: BTreeSet::new() }
     }
 
     /// Decodes a command, if it is for the ledger and the version in force has it.
     pub(super) fn command_in(&self, executed: &Executed) -> Option<Command> {
-        let bare = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, bare)| bare);
-        let (_, needs, command): (u8, u16, Command) =
-            codec::decode(bare.strip_prefix(&own_command(&[])[..])?).ok()?;
-        (needs.max(self.since) <= executed.version).then_some(command)
+        let command_bytes = Ticket::unwrap(&executed.command)
+            .map_or(&executed.command[..], |(_, command_bytes)| command_bytes);
+        let (_, required_version, command): (u8, u16, Command) =
+            codec::decode(command_bytes.strip_prefix(&own_command(&[])[..])?).ok()?;
+        (required_version.max(self.first_version) <= executed.version).then_some(command)
     }
 
     /// Applies a command. Its cluster time is unknown if the model lacks its state.

@@ -39,7 +39,7 @@ use crate::cluster::scenario::conditions::Program;
 pub(super) struct Model {
     program: Program,
     /// Index after which the branch begins. No earlier branch has reached it.
-    base: LogIndex,
+    base_index: LogIndex,
     /// Last index that was read.
     read_index: LogIndex,
     /// Cluster time at that index.
@@ -62,13 +62,13 @@ pub(super) struct Replayed<'a> {
 }
 
 impl Model {
-    /// Creates the model of a log that continues after `base`. No token survives a recovery or a restore.
-    pub(super) fn new(program: Program, base: LogIndex) -> Model {
+    /// Creates the model of a log that continues after `base_index`. No token survives a recovery or a restore.
+    pub(super) fn new(program: Program, base_index: LogIndex) -> Model {
         let tokens = Some(Arc::default());
         Model {
             program,
-            base,
-            read_index: base,
+            base_index,
+            read_index: base_index,
             time: Duration::ZERO,
             tokens,
             states: SortedMap::new(),
@@ -77,8 +77,8 @@ impl Model {
     }
 
     /// Begins the branch of a survivor.
-    pub(super) fn on_recovery(&mut self, base: LogIndex) {
-        *self = Model::new(self.program, base);
+    pub(super) fn on_recovery(&mut self, base_index: LogIndex) {
+        *self = Model::new(self.program, base_index);
     }
 
     /// Derives the state after an entry, and checks the library's result if that is a command about topics.
@@ -102,7 +102,7 @@ impl Model {
         let Some(cluster) = replayed.cluster else { return Ok(()) };
         let (mut state, verdict) = match self.states.last_key_value() {
             Some((previous_index, previous)) if previous_index.next() == index => {
-                previous.after(entry, cluster, replayed.ordered)
+                previous.successor(entry, cluster, replayed.ordered)
             }
             Some(_) | None => (State::first(entry, cluster, replayed.ordered), Ok(())),
         };
@@ -112,17 +112,17 @@ impl Model {
         verdict
     }
 
-    pub(super) fn claim(&mut self, claim: Claim, last: LogIndex) {
-        self.claims.push((claim, last));
+    pub(super) fn claim(&mut self, claim: Claim, last_index: LogIndex) {
+        self.claims.push((claim, last_index));
     }
 
     /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
     pub(super) fn check(&mut self, commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
         // The rows that a survivor has adopted do not follow from its log.
-        if commands.adopted.is_none() {
+        if commands.adopted_rows.is_none() {
             self.add_accounts(commands);
         }
-        self.claims.iter().map(|(claim, last)| self.check_claim(claim, *last)).collect()
+        self.claims.iter().map(|(claim, last_index)| self.check_claim(claim, *last_index)).collect()
     }
 
     /// Replays the commands for the ledger, and adds its state to the state at each index.
@@ -140,21 +140,25 @@ impl Model {
         }
     }
 
-    /// Checks a claim whose call returned when the longest log ended at `last`. Returns `None` if a state is missing.
-    fn check_claim(&self, Claim { when, description, holds }: &Claim, last: LogIndex) -> Option<Verdict> {
-        let since = |from: LogIndex| (from.max(BIRTH.index.next()).min(last), last);
+    /// Checks a claim whose call returned when the longest log ended at `last_index`. Returns `None` if a state is missing.
+    fn check_claim(
+        &self,
+        Claim { when, description, holds }: &Claim,
+        last_index: LogIndex,
+    ) -> Option<Verdict> {
+        let range_since = |from: LogIndex| (from.max(BIRTH.index.next()).min(last_index), last_index);
         let (from, until) = match *when {
-            When::At(index) if index > last => {
+            When::At(index) if index > last_index => {
                 return Some(broken(
                     Rule::Model,
-                    format!("{description} for index {index}, but all logs end at {last}"),
+                    format!("{description} for index {index}, but all logs end at {last_index}"),
                 ));
             }
             When::At(index) => (index, index),
-            When::Since(from) => since(from),
+            When::Since(from) => range_since(from),
             // The first entry of a branch is empty, so its state also stands for the one at the base.
-            When::InBranchOf(index) if index > self.base => since(self.base.next()),
-            When::InBranchOf(_) => since(BIRTH.index),
+            When::InBranchOf(index) if index > self.base_index => range_since(self.base_index.next()),
+            When::InBranchOf(_) => range_since(BIRTH.index),
             When::Never => {
                 let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
                 else {
@@ -167,16 +171,16 @@ impl Model {
                 ));
             }
         };
-        let mut refuted = 0;
+        let mut refuted_count = 0;
         for (_, state) in self.states.range(from..=until).rev() {
             match holds(state) {
                 Some(true) => return Some(Ok(())),
-                Some(false) => refuted += 1,
+                Some(false) => refuted_count += 1,
                 None => {}
             }
         }
         let index_count = until.value() - from.value() + 1;
-        if refuted < index_count {
+        if refuted_count < index_count {
             return None;
         }
         Some(broken(

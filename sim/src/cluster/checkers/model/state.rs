@@ -63,7 +63,7 @@ impl State {
     }
 
     /// Returns the next state, and whether the library agrees with its topics.
-    pub(super) fn after(
+    pub(super) fn successor(
         &self,
         entry: Entry,
         cluster: &ClusterState,
@@ -76,9 +76,9 @@ impl State {
         }
         let metadata = cluster.metadata();
         let verdict = if let Some(ordered) = ordered {
-            Arc::make_mut(&mut next.topics).follow(ordered, metadata)
+            Arc::make_mut(&mut next.topics).apply_command(ordered, metadata)
         } else if let Some((topic, replicas)) = next.topics.factor_change(metadata) {
-            Arc::make_mut(&mut next.topics).follow_factor(topic, replicas, metadata)
+            Arc::make_mut(&mut next.topics).apply_factor_change(topic, replicas, metadata)
         } else {
             return (next, Ok(()));
         };
@@ -100,8 +100,8 @@ impl State {
 
     /// Returns the entries in a range of keys. This method and the next two return `None` if the keys are unknown.
     pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
-        let found = self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key));
-        Some(found.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect())
+        let entries = self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key));
+        Some(entries.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect())
     }
 
     pub(crate) fn has_value(&self, key: &[u8], value: Option<&Bytes>) -> Option<bool> {

@@ -8,9 +8,9 @@ use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
 /// First byte of a control entry.
-const CONTROL: u8 = 6;
+const CONTROL_TAG: u8 = 6;
 /// Kind of a control entry about tokens.
-const ENROLL: u32 = 4;
+const ENROLL_KIND: u32 = 4;
 /// Maximum number of valid tokens, and of pending admissions.
 const OPEN_MAX: usize = 64;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -65,9 +65,9 @@ pub(crate) enum Change {
 
 /// Decodes the change in an entry, if that is about tokens.
 pub(super) fn change_in(entry: &[u8]) -> Option<Change> {
-    let control = entry.strip_prefix(&[CONTROL])?;
+    let control = entry.strip_prefix(&[CONTROL_TAG])?;
     let ((_time, kind), length) = codec::decode_prefix::<(ClusterTime, u32)>(control).ok()?;
-    if kind != ENROLL {
+    if kind != ENROLL_KIND {
         return None;
     }
     codec::decode_prefix(&control[length..]).ok().map(|(change, _)| change)
@@ -83,9 +83,9 @@ impl Enrollment {
         self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
         self.admissions.retain(|_, admission| now < admission.expires);
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
-        let valid = self.tokens.values().filter(|token| is_valid(token)).count();
+        let valid_count = self.tokens.values().filter(|token| is_valid(token)).count();
         match change {
-            Change::Create { .. } if valid == OPEN_MAX => return false,
+            Change::Create { .. } if valid_count == OPEN_MAX => return false,
             Change::Admit(..) if self.admissions.len() == OPEN_MAX => return false,
             Change::Create { key, authority, uses, lifetime } => {
                 let expires = now.saturating_add(lifetime);
@@ -93,19 +93,19 @@ impl Enrollment {
                     Token { authority, expires, uses_left: uses, admitted: Vec::new(), is_revoked: false };
                 self.tokens.entry(key).or_insert(token);
             }
-            Change::Admit(node, newcomer) => {
+            Change::Admit(node, joiner) => {
                 let is_new_id = self.last.is_none_or(|last_id| node > last_id);
                 let is_new_key =
-                    self.admissions.values().all(|admission| admission.newcomer.key != newcomer.key);
+                    self.admissions.values().all(|admission| admission.newcomer.key != joiner.key);
                 if is_new_id
                     && is_new_key
-                    && let Some(token) = self.tokens.get_mut(&newcomer.token)
+                    && let Some(token) = self.tokens.get_mut(&joiner.token)
                     && is_valid(token)
                 {
                     token.uses_left -= 1;
                     token.admitted.push(node);
                     let admission = Admission {
-                        newcomer,
+                        newcomer: joiner,
                         authority: token.authority,
                         certificate: None,
                         expires: now + DAY,
@@ -130,11 +130,11 @@ impl Enrollment {
                     admission.certificate.get_or_insert(certificate);
                 }
             }
-            Change::Amend(node, newcomer) => {
+            Change::Amend(node, joiner) => {
                 if let Some(admission) = self.admissions.get_mut(&node)
-                    && (admission.newcomer != newcomer || admission.expires - now < DAY / 2)
+                    && (admission.newcomer != joiner || admission.expires - now < DAY / 2)
                 {
-                    admission.newcomer = newcomer;
+                    admission.newcomer = joiner;
                     admission.expires = now + DAY;
                 }
             }

@@ -52,7 +52,7 @@ impl Topics {
 
     /// Applies a command, and compares the result and the topics with the library's.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
-    pub(super) fn follow(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+    pub(super) fn apply_command(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         let Ordered { at, command, answer, .. } = ordered;
         if let Err(refusal) = answer
             && !self.is_valid_refusal(command, refusal, metadata)
@@ -82,14 +82,14 @@ impl Topics {
             }
             _ => answer.clone().ok(),
         };
-        let found = Topics::of(metadata);
-        if answer.as_ref().ok() == expected.as_ref() && found == *self {
+        let library_topics = Topics::of(metadata);
+        if answer.as_ref().ok() == expected.as_ref() && library_topics == *self {
             return Ok(());
         }
         broken(
             Rule::Model,
             format!(
-                "{command:?} at {} gives {answer:?} and {found:?}, not {expected:?} and {self:?}",
+                "{command:?} at {} gives {answer:?} and {library_topics:?}, not {expected:?} and {self:?}",
                 at.index
             ),
         )
@@ -98,22 +98,29 @@ impl Topics {
     /// Returns the topic whose version has changed without a command, with its replication factor.
     pub(super) fn factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
         let mut topics = metadata.topics();
-        let (id, found) =
-            topics.find(|(id, record)| self.get(*id).is_some_and(|known| known.version != record.version))?;
-        Some((id, found.spec.replicas))
+        let (id, changed_topic) = topics.find(|(id, record)| {
+            self.get(*id).is_some_and(|model_topic| model_topic.version != record.version)
+        })?;
+        Some((id, changed_topic.spec.replicas))
     }
 
     /// Applies the change of a replication factor, and checks that it is valid, and that nothing else has changed.
-    pub(super) fn follow_factor(&mut self, id: TopicId, replicas: u16, metadata: &Metadata) -> Verdict {
+    pub(super) fn apply_factor_change(&mut self, id: TopicId, replicas: u16, metadata: &Metadata) -> Verdict {
         let outcome = self
             .0
             .get_mut(&id)
             .and_then(|topic| topic.configure(TopicSpec { replicas, ..topic.spec.clone() }));
-        let found = Topics::of(metadata);
-        if outcome == Some(Outcome::Changed) && metadata.feature_level() >= FACTOR_CHANGES && found == *self {
+        let library_topics = Topics::of(metadata);
+        if outcome == Some(Outcome::Changed)
+            && metadata.feature_level() >= FACTOR_CHANGES
+            && library_topics == *self
+        {
             return Ok(());
         }
-        broken(Rule::Model, format!("a change of a replication factor gives {found:?}, not {self:?}"))
+        broken(
+            Rule::Model,
+            format!("a change of a replication factor gives {library_topics:?}, not {self:?}"),
+        )
     }
 
     /// Checks that the reason of a refusal is true. If several are, the manual does not say which one is returned.
@@ -122,9 +129,11 @@ impl Topics {
         match command {
             Command::CreateTopic { spec, assignments } => match refusal {
                 Refusal::TopicName(name) => *name == spec.name && !is_valid_name(name),
-                Refusal::TopicExists(id) => self.named(&spec.name).is_some_and(|(known, _)| known == *id),
-                Refusal::MinInSync { .. } => is_wrong_minimum(refusal, spec.min_in_sync, spec),
-                _ => is_wrong_placement(refusal, spec, assignments, metadata),
+                Refusal::TopicExists(id) => {
+                    self.named(&spec.name).is_some_and(|(existing_id, _)| existing_id == *id)
+                }
+                Refusal::MinInSync { .. } => is_valid_min_in_sync_refusal(refusal, spec.min_in_sync, spec),
+                _ => is_valid_placement_refusal(refusal, spec, assignments, metadata),
             },
             Command::DeleteTopic { topic } => *refusal == Refusal::TopicUnknown(*topic),
             Command::AddPartitions { topic, from, assignments } => match (self.get(*topic), refusal) {
@@ -132,7 +141,7 @@ impl Topics {
                 (Some(topic), Refusal::PartitionCountStale { current }) => {
                     to_usize(*current) == topic.partitions && current != from
                 }
-                (Some(topic), _) => is_wrong_placement(refusal, &topic.spec, assignments, metadata),
+                (Some(topic), _) => is_valid_placement_refusal(refusal, &topic.spec, assignments, metadata),
             },
             Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
                 match (self.get(*topic), refusal) {
@@ -140,9 +149,8 @@ impl Topics {
                     (Some(topic), Refusal::TopicVersionStale { current }) => {
                         *current == topic.version && current != version
                     }
-                    (Some(topic), _) => {
-                        min_in_sync.is_some_and(|minimum| is_wrong_minimum(refusal, minimum, &topic.spec))
-                    }
+                    (Some(topic), _) => min_in_sync
+                        .is_some_and(|minimum| is_valid_min_in_sync_refusal(refusal, minimum, &topic.spec)),
                 }
             }
             _ => true,
@@ -157,22 +165,28 @@ impl Topics {
         assignments: &[Vec<NodeId>],
         metadata: &Metadata,
     ) -> Option<Outcome> {
-        let partitions = assignments.len();
+        let partition_count = assignments.len();
         if let Some((id, topic)) = self.named(&spec.name) {
-            return (topic.spec == *spec && topic.partitions == partitions).then_some(Outcome::Created(id));
+            return (topic.spec == *spec && topic.partitions == partition_count)
+                .then_some(Outcome::Created(id));
         }
         if !is_valid(spec) || !can_place(spec, assignments, metadata) {
             return None;
         }
-        self.0.insert(id, Topic { spec: spec.clone(), version: 1, partitions });
+        self.0.insert(id, Topic { spec: spec.clone(), version: 1, partitions: partition_count });
         Some(Outcome::Created(id))
     }
 }
 
 impl Topic {
-    /// Adds partitions to a topic that has `from` of them. Returns `None` if that must be refused.
-    fn extend(&mut self, from: u32, assignments: &[Vec<NodeId>], metadata: &Metadata) -> Option<Outcome> {
-        if self.partitions != to_usize(from) || !can_place(&self.spec, assignments, metadata) {
+    /// Adds partitions to a topic that has `previous_count` of them. Returns `None` if that must be refused.
+    fn extend(
+        &mut self,
+        previous_count: u32,
+        assignments: &[Vec<NodeId>],
+        metadata: &Metadata,
+    ) -> Option<Outcome> {
+        if self.partitions != to_usize(previous_count) || !can_place(&self.spec, assignments, metadata) {
             return None;
         }
         self.partitions += assignments.len();
@@ -217,25 +231,26 @@ fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata)
     let is_active =
         |node: &&NodeId| metadata.node(**node).is_some_and(|record| record.state == NodeState::Active);
     let fits = |nodes: &Vec<NodeId>| {
-        let staying = BTreeSet::from_iter(nodes.iter().filter(|node| accepts_replicas(metadata, **node)));
-        let needed =
+        let accepting_nodes =
+            BTreeSet::from_iter(nodes.iter().filter(|node| accepts_replicas(metadata, **node)));
+        let required_active_count =
             if metadata.feature_level() >= INACTIVE_REPLICAS { nodes.len() / 2 + 1 } else { nodes.len() };
         nodes.len() == usize::from(spec.replicas)
-            && staying.len() == nodes.len()
-            && nodes.iter().filter(is_active).count() >= needed
+            && accepting_nodes.len() == nodes.len()
+            && nodes.iter().filter(is_active).count() >= required_active_count
     };
     !assignments.is_empty() && assignments.iter().all(fits)
 }
 
 /// Checks that a refusal rightly objects to `min_in_sync`.
-fn is_wrong_minimum(refusal: &Refusal, min_in_sync: u16, spec: &TopicSpec) -> bool {
+fn is_valid_min_in_sync_refusal(refusal: &Refusal, min_in_sync: u16, spec: &TopicSpec) -> bool {
     *refusal == Refusal::MinInSync { min_in_sync, replicas: spec.replicas }
         && !(1..=spec.replicas).contains(&min_in_sync)
 }
 
 /// Checks that a refusal rightly objects to the assignments.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other refusal is about assignments")]
-fn is_wrong_placement(
+fn is_valid_placement_refusal(
     refusal: &Refusal,
     spec: &TopicSpec,
     assignments: &[Vec<NodeId>],

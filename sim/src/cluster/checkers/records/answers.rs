@@ -42,7 +42,7 @@ impl Records {
 
     /// Returns the epoch in which `node` leads a partition, if it does.
     pub(crate) fn leader_epoch(&self, node: u64, id: PartitionId) -> Option<LeaderEpoch> {
-        self.leads.get(&(node, id)).copied()
+        self.leader_epochs.get(&(node, id)).copied()
     }
 
     /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
@@ -55,10 +55,10 @@ impl Records {
         end: Offset,
         asked_in: Option<LeaderEpoch>,
     ) -> Verdict {
-        let Some(epoch) = self.leads.get(&(node, id)) else { return Ok(()) };
+        let Some(epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let epoch = asked_in.as_ref().unwrap_or(epoch);
-        match committed.batches.range(end..).find(|(_, (_, since))| since < epoch) {
+        match committed.batches.range(end..).find(|(_, (_, commit_epoch))| commit_epoch < epoch) {
             Some((first, _)) if !self.is_unchecked(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
             )),
@@ -70,9 +70,9 @@ impl Records {
     /// checked again at the end of the run.
     pub fn on_client_response(&mut self, response: ClientResponse) {
         if let ClientResponse::Unwritten(value) = response {
-            self.unwritten.insert(value);
+            self.unwritten_values.insert(value);
         } else if let ClientResponse::MayDelete { partition, before } = response {
-            let deletable = self.deletable.entry(partition).or_default();
+            let deletable = self.deletable_until.entry(partition).or_default();
             *deletable = before.max(*deletable);
         } else if self.check_response(UNKNOWN_NODE, &response).is_err() {
             self.unconfirmed_responses.push(response);
@@ -89,7 +89,7 @@ impl Records {
                 continue;
             }
             let has_missed_unclean_election =
-                self.baselines.contains_key(&id) && !self.checked_states.contains_key(&(node, id));
+                self.baseline_epochs.contains_key(&id) && !self.checked_states.contains_key(&(node, id));
             if has_missed_unclean_election {
                 continue;
             }
@@ -99,7 +99,7 @@ impl Records {
             }
             self.check_response(node, &response)?;
             if let ClientResponse::Deleted { start, .. } = response {
-                let starts = self.starts.entry(id).or_default();
+                let starts = self.start_bounds.entry(id).or_default();
                 starts.acknowledged = start.max(starts.acknowledged);
             }
         }
@@ -113,9 +113,9 @@ impl Records {
     pub(super) fn unconfirmed_response(
         &mut self,
         metadata: &Metadata,
-        members: &BTreeSet<u64>,
+        running: &BTreeSet<u64>,
     ) -> Option<String> {
-        let mut unconfirmed = None;
+        let mut first_violation = None;
         for response in core::mem::take(&mut self.unconfirmed_responses) {
             let Some(id) = response.partition() else { continue };
             if self.lost_in_recovery.contains(&id) {
@@ -124,23 +124,25 @@ impl Records {
             let Some(record) = metadata.partition(id) else { continue };
             let Err(violation) = self.check_response(UNKNOWN_NODE, &response) else { continue };
             if self
-                .baselines
+                .baseline_epochs
                 .get(&id)
                 .is_some_and(|epoch| self.end_if_written(id, &response, *epoch).is_some())
             {
                 // The answer may be older than an unclean election.
                 continue;
             }
-            let is_held = self.end_if_written(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
-                let lacks = |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
-                !record.in_sync.iter().chain(&record.eligible).any(lacks)
-            });
-            if !is_held || committing_leader(metadata, members, id, record).is_some() {
-                unconfirmed.get_or_insert(violation.to_string());
+            let is_on_all_candidates =
+                self.end_if_written(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
+                    let lacks_records =
+                        |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
+                    !record.in_sync.iter().chain(&record.eligible).any(lacks_records)
+                });
+            if !is_on_all_candidates || committing_leader(metadata, running, id, record).is_some() {
+                first_violation.get_or_insert(violation.to_string());
             }
             self.unconfirmed_responses.push(response);
         }
-        unconfirmed
+        first_violation
     }
 
     /// Returns the offset after the records of an answer, if a leader before this epoch has written them.
@@ -148,13 +150,14 @@ impl Records {
         &self,
         id: PartitionId,
         response: &ClientResponse,
-        before: LeaderEpoch,
+        epoch_bound: LeaderEpoch,
     ) -> Option<Offset> {
-        let earlier = self
-            .written
-            .range((id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), before));
-        let mut earlier =
-            earlier.filter(|((.., epoch), _)| *epoch < before).map(|((_, first, _), bytes)| (*first, bytes));
+        let earlier_batches = self.written_batches.range(
+            (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound),
+        );
+        let mut earlier_batches = earlier_batches
+            .filter(|((.., epoch), _)| *epoch < epoch_bound)
+            .map(|((_, first, _), bytes)| (*first, bytes));
         if let ClientResponse::Record { offset, value, .. } = response {
             let contains_record = |(first, bytes): (Offset, &Bytes)| {
                 let Some(position) = offset.value().checked_sub(first.value()) else { return false };
@@ -162,14 +165,14 @@ impl Records {
                 let Some(records) = records_in(bytes, record_count) else { return false };
                 records.last().is_some_and(|record| record.value == value)
             };
-            earlier.any(contains_record).then(|| offset.next())
+            earlier_batches.any(contains_record).then(|| offset.next())
         } else if let ClientResponse::Read { batches, .. } = response {
             let last_batch = batches.last()?;
-            let is_written =
-                earlier.any(|(first, bytes)| first == last_batch.first && *bytes == last_batch.records);
+            let is_written = earlier_batches
+                .any(|(first, bytes)| first == last_batch.first && *bytes == last_batch.records);
             is_written.then(|| last_batch.end())
         } else if let ClientResponse::Acknowledged { first, .. } = response {
-            let is_written = earlier.any(|(written_first, _)| written_first == *first);
+            let is_written = earlier_batches.any(|(written_first, _)| written_first == *first);
             is_written.then(|| first.next())
         } else {
             None
@@ -179,7 +182,7 @@ impl Records {
     /// Checks that no record is committed of which its producer has reported that it was not written.
     pub fn check_unwritten(&self) -> Verdict {
         for (id, committed) in &self.committed {
-            if let Some(offset) = self.unwritten.iter().find_map(|value| committed.values.get(value)) {
+            if let Some(offset) = self.unwritten_values.iter().find_map(|value| committed.values.get(value)) {
                 return violation(format!("the record at {offset} of {id} was reported as not written"));
             }
         }
@@ -212,8 +215,8 @@ impl Records {
             }
             ClientResponse::Skipped { offset, time, found, .. } => {
                 // If a deleted record had its timestamp from a fast clock, the remaining records can have earlier ones.
-                let mut skipped = committed.times.range(deleted_before.min(*found)..*found);
-                if *offset < deleted_before && skipped.all(|(_, written)| written < time) {
+                let mut skipped_timestamps = committed.timestamps.range(deleted_before.min(*found)..*found);
+                if *offset < deleted_before && skipped_timestamps.all(|(_, written)| written < time) {
                     return Ok(());
                 }
                 violation(format!("a search by time has skipped a record of {id} before {found}"))
@@ -242,7 +245,7 @@ impl Records {
             ClientResponse::Read { from, batches, .. } => {
                 check_contiguous(id, *from, batches)?;
                 let is_committed = |batch: &&Batch| {
-                    let written = self.written.get(&(id, batch.first, batch.epoch));
+                    let written = self.written_batches.get(&(id, batch.first, batch.epoch));
                     let meta = committed.batches.get(&batch.first);
                     let is_same = meta.is_some_and(|(meta, _)| {
                         (meta.epoch, meta.count, meta.stamp) == (batch.epoch, batch.count, batch.stamp)
@@ -264,23 +267,26 @@ impl Records {
     /// Returns the value of the committed record at an offset.
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
         let (first, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let written = self.written.get(&(id, *first, meta.epoch))?;
-        let records = records_in(written, meta.count)?;
-        let at = usize::try_from(offset.value() - first.value()).ok()?;
-        records.get(at).map(|record| record.value.clone())
+        let bytes = self.written_batches.get(&(id, *first, meta.epoch))?;
+        let records = records_in(bytes, meta.count)?;
+        let position = usize::try_from(offset.value() - first.value()).ok()?;
+        records.get(position).map(|record| record.value.clone())
     }
 }
 
 /// Checks that a consumer receives all records from the offset that it asked for, without a gap.
 fn check_contiguous(id: PartitionId, from: Offset, batches: &[Batch]) -> Verdict {
-    let mut next = from;
+    let mut next_offset = from;
     for batch in batches {
         // The first batch may begin before the requested offset.
-        let spans_start = next == from && batch.first < from && batch.end() > from;
-        if batch.first != next && !spans_start {
-            return violation(format!("a consumer of {id} has asked for {next}, and got {}", batch.first));
+        let spans_start = next_offset == from && batch.first < from && batch.end() > from;
+        if batch.first != next_offset && !spans_start {
+            return violation(format!(
+                "a consumer of {id} has asked for {next_offset}, and got {}",
+                batch.first
+            ));
         }
-        next = batch.end();
+        next_offset = batch.end();
     }
     Ok(())
 }

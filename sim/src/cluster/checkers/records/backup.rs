@@ -16,8 +16,8 @@ impl Records {
         };
     }
 
-    /// Checks the last backup. `newest` is the latest metadata of the cluster.
-    pub fn check_backup(&self, restored: &Restored, newest: Option<&Metadata>) -> Verdict {
+    /// Checks the last backup. `newest_metadata` is the latest metadata of the cluster.
+    pub fn check_backup(&self, restored: &Restored, newest_metadata: Option<&Metadata>) -> Verdict {
         let violation =
             |description: String| broken(Rule::Survivor, format!("a backup of the cluster {description}"));
         if restored.last < self.backup_baseline.index {
@@ -27,32 +27,33 @@ impl Records {
             ));
         }
         for (id, end) in &self.backup_baseline.ends {
-            if restored.gaps.contains(id) || self.unclean.contains(id) {
+            if restored.gaps.contains(id) || self.unclean_partitions.contains(id) {
                 continue;
             }
             let Some(partition) = restored.metadata.partition(*id) else {
-                if newest.is_some_and(|newest| newest.partition(*id).is_some()) {
+                if newest_metadata.is_some_and(|newest_metadata| newest_metadata.partition(*id).is_some()) {
                     return violation(format!("lacks partition {id}"));
                 }
                 continue;
             };
-            let trimmed = self.deleted_before(*id);
+            let deleted_before = self.deleted_before(*id);
             let is_complete = partition.holding(restored.node) == Holding::Complete;
             let log = match restored.logs.get(*id) {
-                Some(log) if is_complete && log.start() <= trimmed && *end <= log.end() => log,
+                Some(log) if is_complete && log.start() <= deleted_before && *end <= log.end() => log,
                 Some(_) | None => {
                     return violation(format!(
-                        "lacks some of the records of {id} from offset {trimmed} to {end}"
+                        "lacks some of the records of {id} from offset {deleted_before} to {end}"
                     ));
                 }
             };
-            let other = log.batches().find(|batch| {
-                let is_written = self.written.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
+            let differing_batch = log.batches().find(|batch| {
+                let is_written =
+                    self.written_batches.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
                 let committed =
                     self.committed.get(id).and_then(|committed| committed.batches.get(&batch.first));
                 !is_written || committed.is_some_and(|(meta, _)| meta.epoch != batch.epoch)
             });
-            if let Some(batch) = other {
+            if let Some(batch) = differing_batch {
                 return violation(format!("has other records at offset {} of {id}", batch.first));
             }
         }

@@ -15,17 +15,18 @@ impl Records {
         let record = &replica.view().partition;
         if let Some(epoch) = replica.leads()
             && record.is_recovering
-            && self.baselines.get(&id).is_none_or(|baseline| *baseline < epoch)
+            && self.baseline_epochs.get(&id).is_none_or(|baseline| *baseline < epoch)
         {
-            self.baselines.insert(id, epoch);
+            self.baseline_epochs.insert(id, epoch);
             self.rebase(node, id, replica);
         }
         let is_in_sync = record.in_sync.iter().any(|member| member.value() == node);
-        let follows = self.baselines.get(&id).is_none_or(|epoch| *epoch <= record.leader_epoch && is_in_sync);
-        if !follows {
+        let is_checked =
+            self.baseline_epochs.get(&id).is_none_or(|epoch| *epoch <= record.leader_epoch && is_in_sync);
+        if !is_checked {
             self.forget_checks(node, id);
         }
-        follows
+        is_checked
     }
 
     /// Discards the committed records that the winner of an unclean election lacks.
@@ -33,7 +34,7 @@ impl Records {
         let log = winner.log();
         let batches_in_log = self.log(node, id).map(batch_metadata);
         let committed = self.committed.entry(id).or_default();
-        let starts = self.starts.get(&id).copied().unwrap_or_default();
+        let starts = self.start_bounds.get(&id).copied().unwrap_or_default();
         self.superseded.push(Superseded {
             id,
             committed: committed.clone(),
@@ -41,11 +42,11 @@ impl Records {
         });
         let mut end = log.start;
         committed.batches.retain(|first, (meta, _)| {
-            let after = first.plus(meta.count.into());
+            let batch_end = first.plus(meta.count.into());
             let is_in_log = batches_in_log.as_ref().is_some_and(|batches| batches.get(first) == Some(meta));
-            let is_kept = *first <= end && after <= log.durable && is_in_log;
+            let is_kept = *first <= end && batch_end <= log.durable && is_in_log;
             if is_kept {
-                end = after;
+                end = batch_end;
             }
             is_kept
         });
@@ -54,9 +55,11 @@ impl Records {
         committed.last_record_numbers.clear();
         committed.end = end;
         // Other replicas may have deleted the records that they share with the winner.
-        let leader_start =
-            self.deleted_until.get(&id).map_or(log.start, |trimmed| end.min(*trimmed).max(log.start));
-        self.starts.insert(id, StartBounds { leader_start, ..StartBounds::default() });
+        let leader_start = self
+            .deleted_until
+            .get(&id)
+            .map_or(log.start, |deleted_before| end.min(*deleted_before).max(log.start));
+        self.start_bounds.insert(id, StartBounds { leader_start, ..StartBounds::default() });
         self.backup_baseline.ends.remove(&id);
         for node in Vec::from_iter(self.logs.keys().copied()) {
             self.forget_checks(node, id);
@@ -67,8 +70,8 @@ impl Records {
     fn forget_checks(&mut self, node: u64, id: PartitionId) {
         self.checked_until.remove(&(node, id));
         self.checked_states.remove(&(node, id));
-        self.dropped.remove(&(node, id));
-        self.leads.remove(&(node, id));
+        self.dropped_batches.remove(&(node, id));
+        self.leader_epochs.remove(&(node, id));
     }
 
     /// Records that the cluster continues with `node` alone. The committed records that it has must stay; the others
@@ -88,51 +91,55 @@ impl Records {
             }
         }
         // A partition that was added after the backup can be added again. It then starts at the first epoch again.
-        self.written.retain(|(id, _, _), _| logs.get(*id).is_some());
+        self.written_batches.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.appended_at.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.logs = SortedMap::from([(node, logs.clone().without_tombstones())]);
         self.sent_watermarks.clear();
         self.undo_unclean_elections(logs);
-        self.baselines.clear();
-        for starts in self.starts.values_mut() {
+        self.baseline_epochs.clear();
+        for starts in self.start_bounds.values_mut() {
             starts.acknowledged = Default::default();
         }
         self.checked_until.clear();
         self.checked_states.clear();
-        self.dropped.clear();
-        self.leads.clear();
+        self.dropped_batches.clear();
+        self.leader_epochs.clear();
         self.queued_responses.clear();
     }
 
     /// Brings back the committed records and the deletions that unclean elections gave up, if the survivor has them.
     fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
-        for Superseded { id, committed: mut earlier, leader_start } in core::mem::take(&mut self.superseded) {
+        for Superseded { id, committed: mut superseded, leader_start } in
+            core::mem::take(&mut self.superseded)
+        {
             let Some(log) = logs.get(id) else { continue };
-            let starts = self.starts.entry(id).or_default();
+            let starts = self.start_bounds.entry(id).or_default();
             starts.leader_start = log.start().min(leader_start).max(starts.leader_start);
-            let is_complete = earlier.truncate_to(log);
+            let is_complete = superseded.truncate_to(log);
             let committed = self.committed.entry(id).or_default();
-            if committed.end < earlier.end {
-                let is_replaced =
-                    committed.batches.iter().any(|(first, batch)| earlier.batches.get(first) != Some(batch));
+            if committed.end < superseded.end {
+                let is_replaced = committed
+                    .batches
+                    .iter()
+                    .any(|(first, batch)| superseded.batches.get(first) != Some(batch));
                 if is_replaced || !is_complete {
                     self.lost_in_recovery.insert(id);
                 }
-                *committed = earlier;
+                *committed = superseded;
             }
         }
     }
 
     /// Records that all replicas are in sync, so that the earlier losses of disks no longer count.
     pub fn forget_disk_losses(&mut self) {
-        self.lost_disks.clear();
+        self.partitions_with_lost_disk.clear();
     }
 
     /// Records that the disk of `node` was emptied.
     pub fn on_disk_wiped(&mut self, node: u64) {
         for (partition, _) in self.logs.remove(&node).unwrap_or_default().iter() {
             self.wiped_replicas.insert((partition, node));
-            self.lost_disks.insert(partition);
+            self.partitions_with_lost_disk.insert(partition);
         }
     }
 }

@@ -63,7 +63,7 @@ pub struct Records {
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
     logs: SortedMap<u64, Logs<()>>,
     /// Records that were written at each offset in each leader epoch.
-    written: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
+    written_batches: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
     /// Time at which each batch was appended, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
     appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
@@ -72,9 +72,9 @@ pub struct Records {
     /// Time at which each batch without a producer ID first reached a node, by its records.
     sent_at_by_records: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time of the latest write of each node.
-    wrote_at: SortedMap<u64, Duration>,
+    last_write_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
-    completed_at: Option<Duration>,
+    last_write_completed_at: Option<Duration>,
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
@@ -88,17 +88,17 @@ pub struct Records {
     /// Offset up to which each node's log was compared with `committed`.
     checked_until: SortedMap<(u64, PartitionId), Offset>,
     /// Batches that each node has dropped from the start of its logs since its last check.
-    dropped: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
+    dropped_batches: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
     /// Retention of the topics.
     retained: Retained,
     /// Leader epoch in which each node was the leader at its last check.
-    leads: SortedMap<(u64, PartitionId), LeaderEpoch>,
+    leader_epochs: SortedMap<(u64, PartitionId), LeaderEpoch>,
     /// State of each replica at its last check. An unchanged replica is not checked again.
     checked_states: SortedMap<(u64, PartitionId), ReplicaState>,
     /// Partitions of which the metadata has reported a possible loss.
-    unclean: BTreeSet<PartitionId>,
+    unclean_partitions: BTreeSet<PartitionId>,
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
-    baselines: SortedMap<PartitionId, LeaderEpoch>,
+    baseline_epochs: SortedMap<PartitionId, LeaderEpoch>,
     /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
     superseded: Vec<Superseded>,
     /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
@@ -107,7 +107,7 @@ pub struct Records {
     /// still report them.
     lost_in_recovery: BTreeSet<PartitionId>,
     /// Partitions that have lost a disk since all replicas were last in sync.
-    lost_disks: BTreeSet<PartitionId>,
+    partitions_with_lost_disk: BTreeSet<PartitionId>,
     /// Replicas that have ever lost their disks.
     wiped_replicas: BTreeSet<(PartitionId, u64)>,
     /// Lowest `min_in_sync` that each partition ever had.
@@ -117,15 +117,15 @@ pub struct Records {
     /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
     unconfirmed_responses: Vec<ClientResponse>,
     /// Values that producers have reported as not written.
-    unwritten: BTreeSet<Bytes>,
+    unwritten_values: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
     deleted_until: SortedMap<PartitionId, Offset>,
     /// Bounds for the log start of the replicas that may be elected.
-    starts: SortedMap<PartitionId, StartBounds>,
+    start_bounds: SortedMap<PartitionId, StartBounds>,
     /// Producer IDs whose batches fence earlier ones.
-    fencing: BTreeSet<ProducerId>,
+    fencing_producers: BTreeSet<ProducerId>,
     /// Highest offset up to which a client has read each partition, and then asked to delete it.
-    deletable: SortedMap<PartitionId, Offset>,
+    deletable_until: SortedMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
     move_targets: SortedMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
@@ -233,7 +233,7 @@ struct Committed {
     /// Batches by their first offset, with the leader epoch in which each was committed.
     batches: SortedMap<Offset, (BatchMeta, LeaderEpoch)>,
     /// Timestamp of each batch as a consumer sees it: zero if it has none.
-    times: SortedMap<Offset, WallSeconds>,
+    timestamps: SortedMap<Offset, WallSeconds>,
     /// First offset of each batch, by its producer and sequence number.
     sequences: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
@@ -305,9 +305,9 @@ impl Records {
         self.logs.insert(node, durable.logs.clone().without_tombstones());
         self.checked_until.retain(|(owner, _), _| *owner != node);
         self.checked_states.retain(|(owner, _), _| *owner != node);
-        self.leads.retain(|(owner, _), _| *owner != node);
+        self.leader_epochs.retain(|(owner, _), _| *owner != node);
         self.move_targets.retain(|(owner, _), _| *owner != node);
-        self.dropped.retain(|(owner, _), _| *owner != node);
+        self.dropped_batches.retain(|(owner, _), _| *owner != node);
         self.queued_responses.retain(|(owner, _)| *owner != node);
         self.retained.on_start(node);
         self.wall_clocks.remove(&node);
@@ -316,7 +316,7 @@ impl Records {
     /// Records an input of any node.
     pub fn on_input(&mut self, input: &Input) {
         if let Input::Written(_) = input {
-            self.completed_at = self.now;
+            self.last_write_completed_at = self.now;
         }
         let Input::Request { request, .. } = input else { return };
         for (_, partition, question) in questions(request) {
@@ -333,7 +333,7 @@ impl Records {
                 };
             }
             if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
-                self.fencing.insert(stamp.producer);
+                self.fencing_producers.insert(stamp.producer);
             }
         }
     }
@@ -358,7 +358,7 @@ impl Records {
     pub fn record_losses(&mut self, deltas: &[Delta]) {
         for delta in deltas {
             if let Delta::MayHaveLost(partition) = delta {
-                self.unclean.insert(*partition);
+                self.unclean_partitions.insert(*partition);
             }
         }
     }
@@ -379,7 +379,7 @@ impl Records {
         self.retained.on_write(node);
         for change in batch.logs.iter().filter(|change| change.partition.tombstones_of().is_none()) {
             verdict = verdict.and_then(|()| self.check_change(node, change));
-            self.keep_dropped(node, change);
+            self.record_dropped_batches(node, change);
             self.logs.entry(node).or_default().note(change);
             self.checked_states.remove(&(node, change.partition));
             let checked_until = self.checked_until.entry((node, change.partition)).or_default();
@@ -387,38 +387,38 @@ impl Records {
                 What::Truncate(to) | What::Restart(to) => *checked_until = (*checked_until).min(to),
                 What::Remove => *checked_until = Offset::default(),
                 What::Trim(start) => {
-                    let trimmed = self.deleted_until.entry(change.partition).or_default();
-                    *trimmed = start.max(*trimmed);
+                    let deleted_before = self.deleted_until.entry(change.partition).or_default();
+                    *deleted_before = start.max(*deleted_before);
                 }
                 What::Append(_) | What::Committed(_) => {}
             }
             let end = self.log_end(node, change.partition);
-            let reached = self.written_until.entry((change.partition, node)).or_default();
-            *reached = end.max(*reached);
+            let written_end = self.written_until.entry((change.partition, node)).or_default();
+            *written_end = end.max(*written_end);
         }
         if let Some(now) = self.now {
-            self.wrote_at.insert(node, now);
+            self.last_write_at.insert(node, now);
         }
         verdict
     }
 
     /// Keeps the batches that a trim drops, since a leader may commit and drop a batch before its next check.
-    fn keep_dropped(&mut self, node: u64, change: &Change) {
+    fn record_dropped_batches(&mut self, node: u64, change: &Change) {
         let id = change.partition;
         let log = self.logs.get(&node).and_then(|logs| logs.get(change.partition));
         if let What::Trim(start) = &change.what
             && let Some(log) = log
         {
             let dropped = log.batches().take_while(|batch| batch.end() <= *start).cloned();
-            self.dropped.entry((node, id)).or_default().extend(dropped);
+            self.dropped_batches.entry((node, id)).or_default().extend(dropped);
         }
     }
 
-    /// Returns whether `written` is far too early and the node has no later record: then a new node with a wrong clock
+    /// Returns whether `timestamp` is far too early and the node has no later record: then a new node with a wrong clock
     /// has written it. This is a known issue: see `docs/known-issues.md#topics`.
-    fn is_from_wrong_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
-        let is_early = u64::from(written.0) + CLOCK_TRUST_SECONDS < WALL_START_SECONDS + now.as_secs();
-        let is_later = |batch: &Entry<()>| batch.time > written && batch.time != WallSeconds::UNKNOWN;
+    fn is_from_wrong_clock(&self, node: u64, timestamp: WallSeconds, now: Duration) -> bool {
+        let is_early = u64::from(timestamp.0) + CLOCK_TRUST_SECONDS < WALL_START_SECONDS + now.as_secs();
+        let is_later = |batch: &Entry<()>| batch.time > timestamp && batch.time != WallSeconds::UNKNOWN;
         let has_later_batch = |logs: &Logs<()>| logs.iter().any(|(_, log)| log.batches().any(is_later));
         is_early && !self.logs.get(&node).is_some_and(has_later_batch)
     }
@@ -444,35 +444,36 @@ impl Records {
             if is_from_wrong_clock {
                 self.forget_untimed_appends(node, id);
             }
-            let leads = self.leads.get(&(node, id)) == Some(&batch.epoch);
-            let is_beyond =
-                |read: &WallSeconds| read.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time;
-            if leads
+            let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
+            let is_far_behind_batch = |wall_time: &WallSeconds| {
+                wall_time.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time
+            };
+            if is_leader
                 && batch.time != WallSeconds::UNKNOWN
-                && self.wall_clocks.get(&node).is_some_and(is_beyond)
+                && self.wall_clocks.get(&node).is_some_and(is_far_behind_batch)
             {
                 return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
             }
             // A batch that had to wait for the previous write is as old as its request, but no older than that write.
-            let sent = match batch.stamp {
+            let sent_at = match batch.stamp {
                 Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
                 None => self.sent_at_by_records.get(&(id, batch.records.clone())),
             };
-            let appended_at = match sent {
+            let appended_at = match sent_at {
                 _ if is_from_wrong_clock => None,
-                Some(sent) if self.completed_at == self.now => {
-                    let previous_write_at = self.wrote_at.get(&node).copied().unwrap_or_default();
-                    Some(previous_write_at.max(*sent))
+                Some(sent_at) if self.last_write_completed_at == self.now => {
+                    let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
+                    Some(previous_write_at.max(*sent_at))
                 }
                 Some(_) | None => Some(now),
             };
             let recorded = self.appended_at.entry((id, batch.first, batch.epoch)).or_insert(appended_at);
-            if leads && is_from_wrong_clock {
+            if is_leader && is_from_wrong_clock {
                 // A follower that has later records may write the batch before its leader.
                 *recorded = None;
             }
         }
-        let written = self.written.entry((id, batch.first, batch.epoch));
+        let written = self.written_batches.entry((id, batch.first, batch.epoch));
         if *written.or_insert_with(|| batch.records.clone()) != batch.records {
             let first = batch.first;
             let epoch = batch.epoch;
@@ -560,19 +561,19 @@ impl Records {
     /// Checks that a new leader has all records that were committed in earlier epochs, except those that were
     /// trimmed. Records of its own epoch or later ones are not required: a node may learn that it is the leader after
     /// it was replaced.
-    fn check_leader(&mut self, node: u64, id: PartitionId, leads: Option<LeaderEpoch>) -> Verdict {
-        let Some(epoch) = leads else { return Ok(()) };
-        if self.leads.get(&(node, id)) == Some(&epoch) {
+    fn check_leader(&mut self, node: u64, id: PartitionId, leader_epoch: Option<LeaderEpoch>) -> Verdict {
+        let Some(epoch) = leader_epoch else { return Ok(()) };
+        if self.leader_epochs.get(&(node, id)) == Some(&epoch) {
             return Ok(());
         }
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let (batches_in_log, start) =
             self.log(node, id).map(|log| (batch_metadata(log), log.start())).unwrap_or_default();
-        let lacks = |(first, (meta, since)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            let is_kept = first.plus(meta.count.into()) > start;
-            *since < epoch && is_kept && batches_in_log.get(first) != Some(meta)
+        let is_missing = |(first, (meta, commit_epoch)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
+            let is_untrimmed = first.plus(meta.count.into()) > start;
+            *commit_epoch < epoch && is_untrimmed && batches_in_log.get(first) != Some(meta)
         };
-        match committed.batches.iter().find(lacks) {
+        match committed.batches.iter().find(is_missing) {
             None => Ok(()),
             Some((first, (meta, _))) => violation(format!(
                 "node {node} leads {id} in epoch {epoch}, and has {:?} at {first}, where {meta:?} is committed",
@@ -585,12 +586,12 @@ impl Records {
     /// to be the leader in this step is not checked, since it may have dropped the records as a follower, on the order
     /// of its leader.
     fn check_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
-        let leads = replica.leads().is_some() && self.leads.contains_key(&(node, id));
-        if !leads {
+        let is_leader = replica.leads().is_some() && self.leader_epochs.contains_key(&(node, id));
+        if !is_leader {
             return Ok(());
         }
-        let Some(dropped) = self.dropped.get(&(node, id)) else { return Ok(()) };
-        let deletable = self.deletable.get(&id).copied().unwrap_or_default();
+        let Some(dropped) = self.dropped_batches.get(&(node, id)) else { return Ok(()) };
+        let deletable = self.deletable_until.get(&id).copied().unwrap_or_default();
         let dropped: Vec<&Entry<()>> = dropped.iter().filter(|batch| deletable < batch.end()).collect();
         if dropped.is_empty() {
             return Ok(());
@@ -608,32 +609,36 @@ impl Records {
             ));
         }
         let appended_at = |batch: &&Entry<()>| *self.appended_at.get(&(id, batch.first, batch.epoch))?;
-        let youngest = dropped.iter().filter_map(appended_at).max();
-        let age = self.now.zip(youngest).map(|(now, youngest)| now.saturating_sub(youngest));
+        let last_appended_at = dropped.iter().filter_map(appended_at).max();
+        let age = self
+            .now
+            .zip(last_appended_at)
+            .map(|(now, last_appended_at)| now.saturating_sub(last_appended_at));
         let Some(log) = self.log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
-        let left: u64 = log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
-        if self.retained.allows(node, id.topic, version, left, age) {
+        let remaining_bytes: u64 =
+            log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
+        if self.retained.allows(node, id.topic, version, remaining_bytes, age) {
             return Ok(());
         }
-        let wanted = replica.view().retention;
+        let retention = replica.view().retention;
         violation(format!(
-            "node {node} has dropped what was to be kept of {id}: {left} bytes are left, and some was written \
-             {age:?} ago, of {wanted:?}"
+            "node {node} has dropped what was to be kept of {id}: {remaining_bytes} bytes are left, and some was written \
+             {age:?} ago, of {retention:?}"
         ))
     }
 
     /// Checks the records below the high watermark of `node`. The leader's watermark defines what is committed, and
     /// all other replicas must agree.
     fn check_log(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> Verdict {
-        let before = match state.leads {
-            Some(epoch) => self.leads.insert((node, id), epoch),
-            None => self.leads.remove(&(node, id)),
+        let previous_epoch = match state.leads {
+            Some(epoch) => self.leader_epochs.insert((node, id), epoch),
+            None => self.leader_epochs.remove(&(node, id)),
         };
-        let dropped = self.dropped.remove(&(node, id)).unwrap_or_default();
+        let dropped = self.dropped_batches.remove(&(node, id)).unwrap_or_default();
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         // A former leader may have committed records before it learned that it was replaced.
-        let leads = state.leads.max(before);
+        let leader_epoch = state.leads.max(previous_epoch);
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
         let end = state.high_watermark.min(state.durable).min(log.end());
         let from = self.checked_until.get(&(node, id)).copied().unwrap_or_default();
@@ -641,7 +646,7 @@ impl Records {
             return Ok(());
         }
         // The log of a follower may restart beyond the records that its disk still holds.
-        let from = if leads.is_some() { from } else { from.max(state.start) };
+        let from = if leader_epoch.is_some() { from } else { from.max(state.start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
@@ -662,7 +667,7 @@ impl Records {
             let mut sent_watermarks = self.sent_watermarks.range(every_node(id)).map(|(_, sent)| sent);
             let covering_watermark =
                 sent_watermarks.find(|(epoch, watermark)| batch.epoch <= *epoch && batch.end() <= *watermark);
-            let Some(commit_epoch) = leads.or(covering_watermark.map(|(epoch, _)| *epoch)) else {
+            let Some(commit_epoch) = leader_epoch.or(covering_watermark.map(|(epoch, _)| *epoch)) else {
                 return violation(format!(
                     "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
                     batch.first
@@ -683,10 +688,11 @@ impl Records {
             committed.add(id, batch.first, meta, commit_epoch)?;
             let timestamp =
                 if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
-            committed.times.insert(batch.first, timestamp);
+            committed.timestamps.insert(batch.first, timestamp);
             if !self.has_equal_values {
-                let records = self.written.get(&(id, batch.first, batch.epoch));
-                let is_ordered = meta.stamp.is_some_and(|stamp| self.fencing.contains(&stamp.producer));
+                let records = self.written_batches.get(&(id, batch.first, batch.epoch));
+                let is_ordered =
+                    meta.stamp.is_some_and(|stamp| self.fencing_producers.contains(&stamp.producer));
                 committed.add_values(id, batch.first, meta.count, records, is_ordered)?;
             }
         }
@@ -696,23 +702,26 @@ impl Records {
 
     /// Returns a description of what is missing at the end of the run. Every replica in sync must have all records of
     /// its leader, and all of them must be committed.
-    pub fn unsettled(&mut self, metadata: &Metadata, members: &BTreeSet<u64>) -> Option<String> {
-        if let Some(unconfirmed) = self.unconfirmed_response(metadata, members) {
+    pub fn unsettled(&mut self, metadata: &Metadata, running: &BTreeSet<u64>) -> Option<String> {
+        if let Some(unconfirmed) = self.unconfirmed_response(metadata, running) {
             return Some(unconfirmed);
         }
         for (id, record) in metadata.all_partitions() {
-            let ends = |node: &NodeId| self.log_end(node.value(), id);
-            let Some(leader) = committing_leader(metadata, members, id, record) else { continue };
-            if let Some(node) = record.in_sync.iter().find(|node| ends(node) != ends(&leader)) {
-                let replica_end = ends(node);
-                let leader_end = ends(&leader);
+            let end_at = |node: &NodeId| self.log_end(node.value(), id);
+            let Some(leader) = committing_leader(metadata, running, id, record) else { continue };
+            if let Some(node) = record.in_sync.iter().find(|node| end_at(node) != end_at(&leader)) {
+                let replica_end = end_at(node);
+                let leader_end = end_at(&leader);
                 return Some(format!(
                     "node {node} has {id} up to {replica_end}, its leader {leader} up to {leader_end}"
                 ));
             }
             let checked_until = self.checked_until.get(&(leader.value(), id)).copied().unwrap_or_default();
-            if checked_until < ends(&leader) && !self.is_unchecked(id) {
-                return Some(format!("of {id} {checked_until} are committed, and {} written", ends(&leader)));
+            if checked_until < end_at(&leader) && !self.is_unchecked(id) {
+                return Some(format!(
+                    "of {id} {checked_until} are committed, and {} written",
+                    end_at(&leader)
+                ));
             }
         }
         None
@@ -732,33 +741,34 @@ impl Records {
 
     /// Returns the partitions of a topic to which any node has written.
     pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
-        self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
+        self.written_batches.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
 
     /// Returns an exemption for each partition whose baseline may have moved, and each replica that has lost its disk.
     pub fn exemptions(&self) -> Vec<Exemption> {
-        let lost = self.unclean.union(&self.lost_in_recovery).map(|_| Exemption::RecordsMayBeLost);
-        lost.chain(self.wiped_replicas.iter().map(|_| Exemption::UncheckedCopy)).collect()
+        let loss_exemptions =
+            self.unclean_partitions.union(&self.lost_in_recovery).map(|_| Exemption::RecordsMayBeLost);
+        loss_exemptions.chain(self.wiped_replicas.iter().map(|_| Exemption::UncheckedCopy)).collect()
     }
 
     /// Checks whether a partition may have lost committed records, as the manual allows.
     pub fn may_have_lost(&self, id: PartitionId) -> bool {
-        self.unclean.contains(&id) || self.lost_in_recovery.contains(&id)
+        self.unclean_partitions.contains(&id) || self.lost_in_recovery.contains(&id)
     }
 
     /// Checks whether the baseline of a partition is unknown, because an earlier release may have won an unclean election.
     fn is_unchecked(&self, id: PartitionId) -> bool {
-        self.has_old_release && self.unclean.contains(&id)
+        self.has_old_release && self.unclean_partitions.contains(&id)
     }
 
     /// Returns the offsets of the committed records that no node has deleted, unless the partition cannot serve them.
     pub fn readable(
         &self,
         metadata: &Metadata,
-        members: &BTreeSet<u64>,
+        running: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        let leader = committing_leader(metadata, members, id, metadata.partition(id)?);
+        let leader = committing_leader(metadata, running, id, metadata.partition(id)?);
         if leader.is_none() || self.may_have_lost(id) {
             return None;
         }
@@ -769,10 +779,10 @@ impl Records {
     pub fn records_after_loss(
         &self,
         metadata: &Metadata,
-        members: &BTreeSet<u64>,
+        running: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Vec<(Offset, Bytes)>> {
-        let leader = committing_leader(metadata, members, id, metadata.partition(id)?)?;
+        let leader = committing_leader(metadata, running, id, metadata.partition(id)?)?;
         if !self.may_have_lost(id) {
             return None;
         }
@@ -780,7 +790,7 @@ impl Records {
         let start = self.deleted_before(id);
         let mut values = Vec::new();
         for batch in log.batches().filter(|batch| start <= batch.first) {
-            let Some(bytes) = self.written.get(&(id, batch.first, batch.epoch)) else { continue };
+            let Some(bytes) = self.written_batches.get(&(id, batch.first, batch.epoch)) else { continue };
             let Some(records) = records_in(bytes, batch.count) else { continue };
             let offsets = (batch.first.value()..).map(Offset::new);
             values.extend(offsets.zip(records.into_iter().map(|record| record.value)));
@@ -794,12 +804,12 @@ impl Committed {
     /// is missing.
     fn truncate_to(&mut self, log: &Log<()>) -> bool {
         let batches_in_log = batch_metadata(log);
-        let lacks = |(first, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
+        let is_missing = |(first, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
             first.plus(meta.count.into()) > log.start() && batches_in_log.get(first) != Some(meta)
         };
-        let Some(end) = self.batches.iter().find(lacks).map(|(first, _)| *first) else { return true };
+        let Some(end) = self.batches.iter().find(is_missing).map(|(first, _)| *first) else { return true };
         self.batches.split_off(&end);
-        self.times.split_off(&end);
+        self.timestamps.split_off(&end);
         self.sequences.retain(|_, first| *first < end);
         self.values.retain(|_, offset| *offset < end);
         self.last_record_numbers.clear();
@@ -814,7 +824,9 @@ impl Committed {
         let Some(stamp) = meta.stamp else { return Ok(()) };
         match self.sequences.insert((stamp.producer, stamp.sequence), first) {
             None => Ok(()),
-            Some(before) => violation(format!("{stamp:?} is committed at {before} and at {first} of {id}")),
+            Some(previous_offset) => {
+                violation(format!("{stamp:?} is committed at {previous_offset} and at {first} of {id}"))
+            }
         }
     }
 
@@ -825,26 +837,28 @@ impl Committed {
         id: PartitionId,
         first: Offset,
         count: u32,
-        written: Option<&Bytes>,
+        bytes: Option<&Bytes>,
         is_ordered: bool,
     ) -> Verdict {
-        let records = written.and_then(|written| records_in(written, count)).unwrap_or_default();
+        let records = bytes.and_then(|bytes| records_in(bytes, count)).unwrap_or_default();
         for (record, position) in records.into_iter().zip(0..) {
             let value = record.value;
             let offset = first.plus(position);
-            if let Some(before) = self.values.insert(value.clone(), offset) {
-                return violation(format!("{value:?} is committed at {before} and at {offset} of {id}"));
+            if let Some(previous_offset) = self.values.insert(value.clone(), offset) {
+                return violation(format!(
+                    "{value:?} is committed at {previous_offset} and at {offset} of {id}"
+                ));
             }
             if !is_ordered {
                 continue;
             }
             let Some((producer, number)) = origin_of(&value) else { continue };
             let previous = self.last_record_numbers.insert(producer, number);
-            if let Some(later) = previous
-                && number < later
+            if let Some(previous_number) = previous
+                && number < previous_number
             {
                 return violation(format!(
-                    "record {number} of producer {producer} follows its record {later} in {id}"
+                    "record {number} of producer {producer} follows its record {previous_number} in {id}"
                 ));
             }
         }
@@ -855,12 +869,12 @@ impl Committed {
 /// Returns the leader of a partition if it can commit: all replicas in sync are running, and they are enough.
 fn committing_leader(
     metadata: &Metadata,
-    members: &BTreeSet<u64>,
+    running: &BTreeSet<u64>,
     id: PartitionId,
     record: &Partition,
 ) -> Option<NodeId> {
     let minimum = record.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
-    let is_running = |node: &NodeId| members.contains(&node.value());
+    let is_running = |node: &NodeId| running.contains(&node.value());
     let are_enough = record.in_sync.len() >= minimum && record.in_sync.iter().all(is_running);
     if are_enough { record.leader.filter(is_running) } else { None }
 }

@@ -17,7 +17,7 @@ impl Records {
                 continue;
             }
             // The winner of an unclean election may lead before the checker has seen that entry.
-            if self.baselines.get(id).is_some_and(|baseline| record.leader_epoch < *baseline) {
+            if self.baseline_epochs.get(id).is_some_and(|baseline| record.leader_epoch < *baseline) {
                 continue;
             }
             for node in record.in_sync.iter().chain(&record.eligible) {
@@ -29,7 +29,7 @@ impl Records {
                 let problem = if end < committed.end {
                     Some(format!("lacks records before {}", committed.end))
                 } else {
-                    self.wrong_start(*id, start)
+                    self.start_problem(*id, start)
                 };
                 if let Some(description) = problem {
                     return broken(
@@ -49,8 +49,8 @@ impl Records {
         for id in metadata.partitions_of(node_id) {
             let Some(record) = metadata.partition(id) else { continue };
             let Some(topic) = metadata.topic(id.topic) else { continue };
-            if let Some(moving) = &record.reassignment {
-                self.move_targets.entry((node, id)).or_default().clone_from(&moving.target);
+            if let Some(reassignment) = &record.reassignment {
+                self.move_targets.entry((node, id)).or_default().clone_from(&reassignment.target);
                 continue;
             }
             let last_target = self.move_targets.remove(&(node, id));
@@ -59,26 +59,30 @@ impl Records {
             if !has_arrived || !is_current() || record.leader != Some(node_id) {
                 continue;
             }
-            let may_lack_copies =
-                self.is_unchecked(id) || self.lost_in_recovery.contains(&id) || self.lost_disks.contains(&id);
+            let may_lack_copies = self.is_unchecked(id)
+                || self.lost_in_recovery.contains(&id)
+                || self.partitions_with_lost_disk.contains(&id);
             // The winner of an unclean election may lead before the checker has seen that entry.
             if record.is_recovering || may_lack_copies {
                 continue;
             }
             let Some(committed) = self.committed.get(&id) else { continue };
             // Later leaders may have committed more, on replicas that this node does not know yet.
-            let end = committed
+            let last_batch_offset = committed
                 .batches
                 .iter()
                 .rfind(|(_, (_, epoch))| *epoch <= record.leader_epoch)
                 .map(|(first, _)| *first);
-            let is_complete =
-                |replica: &&NodeId| end.is_none_or(|end| self.log_end(replica.value(), id) > end);
-            let lowest = self.lowest_min_in_sync.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
-            let complete = record.replicas.iter().filter(is_complete).count();
-            if complete < lowest.min(record.replicas.len()) {
+            let is_complete = |replica: &&NodeId| {
+                last_batch_offset
+                    .is_none_or(|last_batch_offset| self.log_end(replica.value(), id) > last_batch_offset)
+            };
+            let lowest_min_in_sync =
+                self.lowest_min_in_sync.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
+            let complete_count = record.replicas.iter().filter(is_complete).count();
+            if complete_count < lowest_min_in_sync.min(record.replicas.len()) {
                 let description =
-                    format!("the move of {id} has ended with {complete} complete copies: {record:?}");
+                    format!("the move of {id} has ended with {complete_count} complete copies: {record:?}");
                 return broken(Rule::CompleteCopies, description);
             }
         }

@@ -17,17 +17,19 @@ impl Records {
         epoch: LeaderEpoch,
         replicas: &Replicas,
     ) -> Verdict {
-        let is_new = self.leads.get(&(node, id)) != Some(&epoch);
-        if !is_new {
+        let is_new_leader = self.leader_epochs.get(&(node, id)) != Some(&epoch);
+        if !is_new_leader {
             return Ok(());
         }
         let Some(now) = self.now else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let may_be_retried = |stamp: &Stamp| {
-            let sent = self.sent_at.get(&(id, stamp.producer, stamp.sequence));
-            sent.is_some_and(|sent| now < *sent + self.retries_within)
+            let sent_at = self.sent_at.get(&(id, stamp.producer, stamp.sequence));
+            sent_at.is_some_and(|sent_at| now < *sent_at + self.retries_within)
         };
-        for (first, (batch, _)) in committed.batches.iter().filter(|(_, (_, since))| *since < epoch) {
+        for (first, (batch, _)) in
+            committed.batches.iter().filter(|(_, (_, commit_epoch))| *commit_epoch < epoch)
+        {
             if let Some(stamp) = batch.stamp
                 && may_be_retried(&stamp)
                 && !replicas.remembers(id, stamp)

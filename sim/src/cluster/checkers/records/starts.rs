@@ -17,20 +17,21 @@ impl Records {
     }
 
     pub(super) fn record_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
-        let previous_epoch = self.leads.get(&(node, id)).copied();
+        let previous_epoch = self.leader_epochs.get(&(node, id)).copied();
         let Some(leader_epoch) = replica.leads().or(previous_epoch) else { return };
         let start = replica.log().start;
-        let trimmed = self.deleted_until.entry(id).or_default();
-        *trimmed = start.max(*trimmed);
-        if self.baselines.get(&id).is_none_or(|baseline| leader_epoch >= *baseline) {
-            let starts = self.starts.entry(id).or_default();
+        let deleted_before = self.deleted_until.entry(id).or_default();
+        *deleted_before = start.max(*deleted_before);
+        if self.baseline_epochs.get(&id).is_none_or(|baseline| leader_epoch >= *baseline) {
+            let starts = self.start_bounds.entry(id).or_default();
             starts.leader_start = start.max(starts.leader_start);
         }
     }
 
     /// Describes what is wrong with the start of a replica that may be elected.
-    pub(super) fn wrong_start(&self, id: PartitionId, start: Offset) -> Option<String> {
-        let StartBounds { acknowledged, leader_start } = self.starts.get(&id).copied().unwrap_or_default();
+    pub(super) fn start_problem(&self, id: PartitionId, start: Offset) -> Option<String> {
+        let StartBounds { acknowledged, leader_start } =
+            self.start_bounds.get(&id).copied().unwrap_or_default();
         if self.has_old_release {
             None
         } else if start < acknowledged {

@@ -24,13 +24,13 @@ use crate::cluster::app::formats::is_account;
 pub struct Transactions {
     model: Model,
     /// Indexes of the transactions on accounts, by the unique value that each one writes.
-    executions: SortedMap<Bytes, Vec<LogIndex>>,
+    execution_indexes: SortedMap<Bytes, Vec<LogIndex>>,
     /// The model's answer to each transaction.
-    answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
+    model_answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
     machine_answers: SortedMap<LogIndex, Bytes>,
     /// Answers that clients have received.
-    transacted: Vec<Transacted>,
+    client_answers: Vec<Transacted>,
 }
 
 /// Checks that a page is the beginning of these entries, and names the next key unless it has all of them.
@@ -42,8 +42,8 @@ pub(crate) fn is_first_page_of(page: &Page, entries: &[(Bytes, Entry)]) -> bool 
 /// Checks that an answer equals that of the model, apart from paging.
 pub(crate) fn agrees(found: &Transacted, expected: &Transacted) -> bool {
     let is_same = |pair| match pair {
-        (Outcome::Scanned(found), Outcome::Scanned(all)) => {
-            found == all || (found.at == all.at && is_first_page_of(&found, &all.entries))
+        (Outcome::Scanned(found), Outcome::Scanned(full_page)) => {
+            found == full_page || (found.at == full_page.at && is_first_page_of(&found, &full_page.entries))
         }
         (found, expected) => found == expected,
     };
@@ -68,16 +68,16 @@ impl Transactions {
 
     /// Executes a transaction.
     pub fn execute(&mut self, applied: Applied, transaction: Transaction) {
-        let first = transaction.then.first().cloned();
+        let first_operation = transaction.then.first().cloned();
         let answer = self.model.transact(applied, transaction);
         // A client may repeat a transaction that was refused.
         if answer.is_ok()
-            && let Some(Operation::Put { key, value, .. }) = first
+            && let Some(Operation::Put { key, value, .. }) = first_operation
             && is_account(&key)
         {
-            self.executions.entry(value).or_default().push(applied.at);
+            self.execution_indexes.entry(value).or_default().push(applied.at);
         }
-        self.answers.insert(applied.at, answer);
+        self.model_answers.insert(applied.at, answer);
     }
 
     /// Executes a plain command.
@@ -92,7 +92,7 @@ impl Transactions {
 
     /// Keeps the keys, but expects no answer to the transactions so far.
     pub fn forget_answers(&mut self) {
-        self.answers.clear();
+        self.model_answers.clear();
     }
 
     /// Returns the first transaction, with which the history of the store begins.
@@ -106,8 +106,8 @@ impl Transactions {
     }
 
     /// Records the answer that a client got to a transaction.
-    pub fn record_client_answer(&mut self, done: Transacted) {
-        self.transacted.push(done);
+    pub fn record_client_answer(&mut self, transacted: Transacted) {
+        self.client_answers.push(transacted);
     }
 
     /// Returns all changes, in the order of the log.
@@ -117,13 +117,16 @@ impl Transactions {
 
     /// Returns the number of transactions whose conditions did not hold.
     pub fn unmet_count(&self) -> usize {
-        self.answers.values().filter(|answer| matches!(answer, Ok(transacted) if !transacted.is_met)).count()
+        self.model_answers
+            .values()
+            .filter(|answer| matches!(answer, Ok(transacted) if !transacted.is_met))
+            .count()
     }
 
     /// Checks all answers. The log was read up to `read_index`, and some state machine has applied it up to `applied`.
     pub fn check(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
         self.check_answers(read_index, applied)?;
-        if let Some(indexes) = self.executions.values().find(|indexes| indexes.len() > 1) {
+        if let Some(indexes) = self.execution_indexes.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
                 format!("one transaction was executed at the indexes {indexes:?}"),
@@ -134,11 +137,11 @@ impl Transactions {
 
     fn check_answers(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
         for (at, answer) in self.machine_answers.range(..=read_index) {
-            let is_unknown = is_answer_of_first_release(answer);
+            let is_reported_malformed = is_answer_of_first_release(answer);
             let answer = decode_answer::<Transacted>(answer).ok();
-            let expected = self.answers.get(at);
+            let expected = self.model_answers.get(at);
             let is_right = match (&answer, expected) {
-                (None, Some(Err(refusal))) => is_unknown && is_too_early(refusal),
+                (None, Some(Err(refusal))) => is_reported_malformed && is_too_early(refusal),
                 (Some(Ok(found)), Some(Ok(expected))) => agrees(found, expected),
                 (found, expected) => found.as_ref() == expected,
             };
@@ -149,15 +152,15 @@ impl Transactions {
                 return broken(Rule::Transactions, description);
             }
         }
-        let mut expected_answers = self.answers.range(..=read_index.min(applied));
+        let mut expected_answers = self.model_answers.range(..=read_index.min(applied));
         if let Some((at, _)) = expected_answers.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
             return broken(Rule::Transactions, format!("the transaction at index {at} was not executed"));
         }
-        for done in self.transacted.iter().filter(|done| done.at <= read_index) {
-            let expected = self.answers.get(&done.at);
-            let is_right = matches!(expected, Some(Ok(expected)) if agrees(done, expected));
+        for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= read_index) {
+            let expected = self.model_answers.get(&transacted.at);
+            let is_right = matches!(expected, Some(Ok(expected)) if agrees(transacted, expected));
             if !is_right {
-                let description = format!("a client was answered {done:?}, the log says {expected:?}");
+                let description = format!("a client was answered {transacted:?}, the log says {expected:?}");
                 return broken(Rule::Transactions, description);
             }
         }
@@ -224,7 +227,7 @@ mod tests {
     #[test]
     fn wrong_response_to_a_client_is_a_violation() {
         let mut checker = played(|_| {});
-        let done = checker.answers[&index(4)].clone().unwrap();
+        let done = checker.model_answers[&index(4)].clone().unwrap();
         checker.record_client_answer(done.clone());
         assert_eq!(checker.check(index(6), index(6)), Ok(()));
         checker.record_client_answer(Transacted { is_met: false, ..done });

@@ -70,14 +70,15 @@ impl Model {
         let operations = if is_met { transaction.then } else { transaction.otherwise };
         self.check_limits(applied.session, &operations)?;
         self.first.get_or_insert(applied);
-        let outcomes = operations.into_iter().map(|operation| self.operate(applied, operation)).collect();
+        let outcomes =
+            operations.into_iter().map(|operation| self.apply_operation(applied, operation)).collect();
         Ok(Transacted { is_met, at: applied.at, outcomes })
     }
 
     /// Deletes the keys of a session that ends at an index.
     pub(crate) fn on_session_end(&mut self, at: LogIndex, session: LogIndex) {
-        let held: Vec<Bytes> = self.held_by(session).cloned().collect();
-        for key in held {
+        let held_keys: Vec<Bytes> = self.held_by(session).cloned().collect();
+        for key in held_keys {
             self.set(at, key, None);
         }
     }
@@ -126,27 +127,29 @@ impl Model {
 
     /// Checks the number of keys that the operations would delete, and that their session would hold.
     fn check_limits(&self, session: Option<LogIndex>, operations: &[Operation]) -> Result<(), Refusal> {
-        let mut held = 0;
-        let mut deleted = 0;
+        let mut newly_held_count = 0;
+        let mut deleted_count = 0;
         for operation in operations {
             if let Operation::Put { key, is_held: true, .. } = operation {
                 let session = session.ok_or(Refusal::NoSession)?;
                 if self.entry(key).is_none_or(|entry| entry.session != Some(session)) {
-                    held += 1;
+                    newly_held_count += 1;
                 }
             } else if let Operation::Delete(range) = operation {
-                deleted += self.keys_in(range).count();
-                if deleted > Knob::DeletedKeys.or(DELETED_MAX) {
+                deleted_count += self.keys_in(range).count();
+                if deleted_count > Knob::DeletedKeys.or(DELETED_MAX) {
                     return Err(Refusal::TooManyKeys);
                 }
             }
         }
-        let is_full =
-            |session| held > 0 && self.held_by(session).count() + held > Knob::SessionKeys.or(HELD_MAX);
+        let is_full = |session| {
+            newly_held_count > 0
+                && self.held_by(session).count() + newly_held_count > Knob::SessionKeys.or(HELD_MAX)
+        };
         if session.is_some_and(is_full) { Err(Refusal::SessionFull) } else { Ok(()) }
     }
 
-    fn operate(&mut self, applied: Applied, operation: Operation) -> Outcome {
+    fn apply_operation(&mut self, applied: Applied, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, is_held } => Outcome::Put(self.put(applied, key, value, is_held)),
             Operation::Delete(range) => {

@@ -43,11 +43,11 @@ impl Checkers {
         history: &History,
         marks: &mut Coverage,
     ) -> Result<(), Undecided> {
-        let done = history.counts().done;
-        self.count_all(Rule::Acknowledged, done);
-        self.count_all(Rule::Oracle, done);
-        self.record_verdict(acknowledged::check(history, &self.commands));
-        self.record_verdict(oracle::check(app, history, &self.commands));
+        let completed_count = history.counts().done;
+        self.count_all(Rule::Acknowledged, completed_count);
+        self.count_all(Rule::Oracle, completed_count);
+        self.record_verdict(acknowledged::check(history, &self.applied_commands));
+        self.record_verdict(oracle::check(app, history, &self.applied_commands));
         self.check_liveness(shape, history);
         self.check_claims();
         self.count_at_end();
@@ -63,13 +63,13 @@ impl Checkers {
         if !seed.is_multiple_of(LINEARIZABILITY_SAMPLING) {
             return Ok(());
         }
-        let verdict = match self.lost_at.map(|at| saturating_u64(at.as_nanos())) {
+        let verdict = match self.forced_recovery_at.map(|at| saturating_u64(at.as_nanos())) {
             None => linearizable(app, history)?,
-            Some(loss) => {
-                linearizable_around(app, history, loss, |operation| self.commands.has_executed(operation))?
-            }
+            Some(recovery_at_ns) => linearizable_around(app, history, recovery_at_ns, |operation| {
+                self.applied_commands.has_executed(operation)
+            })?,
         };
-        self.count_all(Rule::Linearizability, done);
+        self.count_all(Rule::Linearizability, completed_count);
         self.record_verdict(verdict);
         Ok(())
     }
@@ -78,7 +78,7 @@ impl Checkers {
     fn check_coordination(&mut self, shape: &Shape) {
         let Some(coordination) = &self.coordination else { return };
         let mut try_excuse = |lifetime, ended_at| {
-            let is_distorted = self.clocks.may_distort(lifetime, ended_at);
+            let is_distorted = self.uneven_clocks.may_distort(lifetime, ended_at);
             if is_distorted {
                 self.tally.exempt(Exemption::UnevenClocks);
             }

@@ -11,43 +11,43 @@ impl Checkers {
     /// Records that the disk of `node` was emptied. The node starts again from nothing.
     pub fn on_disk_wiped(&mut self, node: u64) {
         self.databases.allow_missing_state(node);
-        self.wiped.insert(node);
-        self.last_index_at_wipe = self.last;
-        self.quarantined.remove(&node);
+        self.wiped_nodes.insert(node);
+        self.last_index_at_wipe = self.last_index;
+        self.quarantined_nodes.remove(&node);
         if !self.clusters.is_foreign(node) {
-            self.suspects.remove(&node);
+            self.damaged_nodes.remove(&node);
         }
         self.committed.on_disk_wiped(node);
-        self.promises.on_disk_wiped(node);
+        self.durable_promises.on_disk_wiped(node);
         self.stored.on_disk_wiped(node);
         self.records.on_disk_wiped(node);
     }
 
     /// Checks whether the disk of `node` was ever emptied.
     pub fn was_wiped(&self, node: u64) -> bool {
-        self.wiped.contains(&node)
+        self.wiped_nodes.contains(&node)
     }
 
     /// Checks whether an entry was committed that no log had when the last disk was emptied.
     pub fn has_committed_since_wipe(&self) -> bool {
-        self.commit > self.last_index_at_wipe
+        self.commit_index > self.last_index_at_wipe
     }
 
     /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
     /// happen on a sound disk.
     pub fn starts_after_quarantine(&mut self, node: u64) {
-        if !self.suspects.contains(&node) && !self.awaiting_first_write.contains(&node) {
-            let (rule, description) = if self.decayed.contains(&node) {
+        if !self.damaged_nodes.contains(&node) && !self.awaiting_first_write.contains(&node) {
+            let (rule, description) = if self.decayed_nodes.contains(&node) {
                 (Rule::Repair, "quarantines its store, although only records are damaged")
             } else {
                 (Rule::Invariant, "takes a sound disk for a damaged one")
             };
             self.broken(rule, format!("node {node} {description}"));
         }
-        self.decayed.remove(&node);
+        self.decayed_nodes.remove(&node);
         self.on_disk_wiped(node);
         self.awaiting_first_write.insert(node);
-        self.quarantined.insert(node);
+        self.quarantined_nodes.insert(node);
         self.started(node, &Durable::default());
     }
 
@@ -61,27 +61,27 @@ impl Checkers {
     /// Records that the disk of `node` may have lost or changed data without an error.
     pub fn suspect(&mut self, node: u64) {
         self.exempt(Exemption::DamagedNodeExcused);
-        self.suspects.insert(node);
+        self.damaged_nodes.insert(node);
     }
 
     /// Records that the disk of `node` is short of space.
     pub(crate) fn on_out_of_space(&mut self, node: u64) {
-        self.controller.unsuitable.insert(node);
+        self.controller.unsuitable_nodes.insert(node);
     }
 
     /// Records that records of `node` have decayed.
     pub fn has_decayed(&mut self, node: u64) {
-        self.decayed.insert(node);
+        self.decayed_nodes.insert(node);
     }
 
     /// Records damage that could be repaired and is still there, or that there is none. The run waits for the repair.
-    pub fn set_unrepaired(&mut self, unrepaired: Option<String>) {
-        self.unrepaired = if self.ignored.contains(&Rule::Repair) { None } else { unrepaired };
+    pub fn set_unrepaired(&mut self, damage: Option<String>) {
+        self.unrepaired_damage = if self.ignored_rules.contains(&Rule::Repair) { None } else { damage };
     }
 
     /// Describes damage that could be repaired, and is still there.
     pub fn unrepaired(&self) -> Option<String> {
-        self.unrepaired.clone()
+        self.unrepaired_damage.clone()
     }
 
     /// Records one more damage of the disk of `node`.
@@ -99,7 +99,7 @@ impl Checkers {
 
     /// Checks whether the disk of `node` may have lost or changed data without an error.
     pub fn suspects(&self, node: u64) -> bool {
-        self.suspects.contains(&node)
+        self.damaged_nodes.contains(&node)
     }
 
     /// Checks the size of the data directory of an idle node.
@@ -117,7 +117,7 @@ impl Checkers {
         }
         self.conservation.on_start(node);
         self.access.on_start(node);
-        self.tokens.on_start(node);
+        self.fencing_tokens.on_start(node);
         self.steps.on_start(node);
         self.machines.on_start(node);
         self.compaction.on_start(node);
@@ -131,13 +131,13 @@ impl Checkers {
         {
             self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
         }
-        self.copies.on_written(&durable.entries);
+        self.replayed_log.on_written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
-        let has_lost_everything = *durable == Durable::default() && self.promises.is_member(node);
-        let durability_verdict = self.promises.on_start(node, durable);
+        let has_lost_everything = *durable == Durable::default() && self.durable_promises.is_member(node);
+        let durability_verdict = self.durable_promises.on_start(node, durable);
         let stored_verdict = self.stored.on_start(node, durable, durability_verdict.is_ok());
         self.count_if(Rule::Stored, durable.snapshot.is_some());
-        if durability_verdict.is_err() && self.suspects.contains(&node) && !has_lost_everything {
+        if durability_verdict.is_err() && self.damaged_nodes.contains(&node) && !has_lost_everything {
             // The store could not detect this: its newest blocks were misdirected or damaged.
             self.record_verdict(stored_verdict);
             self.stop_checking(Exemption::RevertedDisk);
@@ -152,12 +152,12 @@ impl Checkers {
         self.gossip.on_start(node);
         self.metadata.on_start(node);
         self.records.on_start(node, durable);
-        self.commands.on_start(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
+        self.applied_commands.on_start(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
     }
 
     /// Checks that no fault has damaged the disk of `node` or its records.
     fn has_sound_disk(&self, node: u64) -> bool {
-        !self.suspects.contains(&node) && !self.decayed.contains(&node)
+        !self.damaged_nodes.contains(&node) && !self.decayed_nodes.contains(&node)
     }
 
     /// Checks that `node` repairs data only on a damaged disk.

@@ -23,13 +23,13 @@ impl Checkers {
             return;
         }
         for command in executed {
-            let verdict = self.commands.on_apply(app, node, command);
+            let verdict = self.applied_commands.on_apply(app, node, command);
             self.record_check(Rule::StateMachineSafety, verdict);
             if let Some(coordination) = &mut self.coordination {
                 coordination.on_execute(command);
             }
         }
-        self.commands.on_drained(node);
+        self.applied_commands.on_drained(node);
     }
 
     /// Checks the rules of the application on the state machine of `node`.
@@ -44,11 +44,11 @@ impl Checkers {
     }
 
     /// Checks the ended sessions that the state machine of `node` has learned of.
-    pub fn on_sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
+    pub fn on_sessions_ended(&mut self, node: u64, session_ends: &[SessionEnd]) {
         if !self.clusters.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
-            for end in ended.iter() {
+            for end in session_ends.iter() {
                 coordination.on_session_end(*end);
             }
         }
@@ -56,7 +56,7 @@ impl Checkers {
 
     /// Checks whether the command that makes state machines fail was appended at an index.
     pub fn is_poison(&self, index: LogIndex) -> bool {
-        self.poisoned.contains(&index)
+        self.poison_indexes.contains(&index)
     }
 
     /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
@@ -66,16 +66,16 @@ impl Checkers {
         if !is_checked {
             return;
         }
-        let Ok((cluster, state)) = ClusterState::restore(&snapshot.state) else { return };
-        if self.features.is_current(node) && cluster.snapshot(state) != snapshot.state {
+        let Ok((cluster_state, machine_state)) = ClusterState::restore(&snapshot.state) else { return };
+        if self.features.is_current(node) && cluster_state.snapshot(machine_state) != snapshot.state {
             self.broken(
                 Rule::Stored,
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
         }
-        let cluster_part = &snapshot.state[..snapshot.state.len() - state.len()];
-        if cluster.metadata().feature_level() < SYSTEM_KEYS
-            && !cluster_part.ends_with(&cluster.metadata_snapshot())
+        let cluster_part = &snapshot.state[..snapshot.state.len() - machine_state.len()];
+        if cluster_state.metadata().feature_level() < SYSTEM_KEYS
+            && !cluster_part.ends_with(&cluster_state.metadata_snapshot())
         {
             self.broken(
                 Rule::Features,
@@ -86,11 +86,11 @@ impl Checkers {
             return;
         }
         // A cluster that has recorded no rules runs the first version.
-        let version = cluster.rules().map_or(1, |rules| rules.version);
+        let version = cluster_state.rules().map_or(1, |rules| rules.version);
         let mut machine = app.machine_of(app.releases());
         // A state on disk restores a snapshot only after a node has asked for it.
         let _ = machine.stored();
-        if let Err(error) = machine.restore_as(version, state) {
+        if let Err(error) = machine.restore_as(version, machine_state) {
             self.broken(
                 Rule::Stored,
                 format!("node {node} saves a snapshot that cannot be restored: {error}"),
@@ -115,19 +115,19 @@ impl Checkers {
     }
 
     /// Records the calls that a node has made to a state machine on disk.
-    pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
-        let changes = machine.state_machine().take_changes();
+    pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
+        let changes = process.state_machine().take_changes();
         if !self.clusters.is_foreign(node) {
             self.databases.record_calls(node, &changes);
         }
     }
 
     /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
-    pub(crate) fn on_restore<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
-        let recorded = machine.state_machine();
-        if recorded.stored().is_some() && machine.pending_task().is_none() && recorded.take_restored() {
+    pub(crate) fn on_restore<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
+        let recorded = process.state_machine();
+        if recorded.stored().is_some() && process.pending_task().is_none() && recorded.take_restored() {
             self.databases.allow_missing_state(node);
-            self.commands.on_start(node, Some(machine.machine_status().applied));
+            self.applied_commands.on_start(node, Some(process.machine_status().applied));
         }
     }
 
@@ -139,28 +139,28 @@ impl Checkers {
     /// Records the rows of a survivor whose database does not match its log. [`Self::on_recovery`] follows.
     pub(crate) fn adopt_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
         let Some(rows) = rows else { return };
-        let Some(until) = durable.continues_at() else { return };
-        self.databases.adopt(app, &rows, until);
-        self.commands.adopt_rows(rows.index, until);
+        let Some(log_continues_at) = durable.continues_at() else { return };
+        self.databases.adopt(app, &rows, log_continues_at);
+        self.applied_commands.adopt_rows(rows.index, log_continues_at);
     }
 
     /// Checks that the journal of a node is no longer than its size and its readers allow.
-    pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, machine: &Node<M>) {
-        if let Some(stored) = machine.state_machine().stored()
-            && !machine.lacks_state()
-            && let Some(excess) = stored.excess_journal_bytes()
+    pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, process: &Node<M>) {
+        if let Some(stored) = process.state_machine().stored()
+            && !process.lacks_state()
+            && let Some(excess_bytes) = stored.excess_journal_bytes()
         {
-            let verdict = resources::check_journal(node, excess, machine.health().state_bytes_sent);
+            let verdict = resources::check_journal(node, excess_bytes, process.health().state_bytes_sent);
             self.record_check(Rule::Resources, verdict);
         }
     }
 
     /// Checks what a node has found in its database when it started.
-    pub fn check_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
+    pub fn check_database(&mut self, app: &impl Application, node: u64, contents: &Contents) {
         if self.divergence != InjectedDivergence::None {
             self.exempt(Exemption::UncheckedCopy);
         } else if !self.has_stopped_checking && !self.clusters.is_foreign(node) {
-            let verdict = self.databases.check(app, node, found);
+            let verdict = self.databases.check(app, node, contents);
             self.record_check(Rule::Database, verdict);
         }
     }

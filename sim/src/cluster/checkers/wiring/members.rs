@@ -22,7 +22,7 @@ impl Checkers {
 
     /// Checks whether the disk of `node` belongs to a cluster.
     pub fn is_member(&self, node: u64) -> bool {
-        self.promises.is_member(node)
+        self.durable_promises.is_member(node)
     }
 
     /// Returns the membership after the last committed change.
@@ -37,8 +37,8 @@ impl Checkers {
 
     /// Checks the ID that a joining node is given.
     pub fn on_enroll(&mut self, node: NodeId) {
-        let is_first_enrollment = self.enrolled.insert(node);
-        let verdict = if is_first_enrollment && !self.promises.is_member(node.value()) {
+        let is_first_enrollment = self.enrolled_ids.insert(node);
+        let verdict = if is_first_enrollment && !self.durable_promises.is_member(node.value()) {
             Ok(())
         } else {
             broken(Rule::Survivor, format!("the ID {node} is given to a second node"))
@@ -48,15 +48,15 @@ impl Checkers {
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
     pub fn on_removal_request(&mut self, nodes: &[u64]) {
-        self.to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
+        self.nodes_to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
     }
 
     /// Records that a second cluster may arise. Both may acknowledge writes until this time, and nothing else is checked.
     pub fn on_split_brain(&mut self, until: Duration) {
-        let is_checked = !self.ignored.contains(&Rule::OneCluster);
+        let is_checked = !self.ignored_rules.contains(&Rule::OneCluster);
         self.stop_checking(Exemption::SplitBrain);
         if is_checked {
-            self.ignored.remove(&Rule::OneCluster);
+            self.ignored_rules.remove(&Rule::OneCluster);
         }
         self.clusters.excuse(until);
     }
@@ -73,7 +73,7 @@ impl Checkers {
 
     /// Returns whether the cluster has continued with one node.
     pub fn has_recovered_by_force(&self) -> bool {
-        self.lost_at.is_some()
+        self.forced_recovery_at.is_some()
     }
 
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `survivor` is what the
@@ -88,40 +88,40 @@ impl Checkers {
         }
         self.exempt(Exemption::LostWrites);
         self.count(Rule::Survivor);
-        self.health.members_changed = self.now;
-        self.record_verdict(self.tokens.check_recovery_term(
+        self.health.members_changed_at = self.now;
+        self.record_verdict(self.fencing_tokens.check_recovery_term(
             node,
             durable.hard_state.term,
             self.latest_leader.term,
         ));
         self.controller = Controller::default();
-        let shared = self.committed.common_prefix_end(&self.logs.prefixes_of(&survivor.durable));
-        self.commands.on_recovery(shared, self.last);
-        self.metadata.on_recovery(shared);
+        let common_prefix_end = self.committed.common_prefix_end(&self.logs.prefixes_of(&survivor.durable));
+        self.applied_commands.on_recovery(common_prefix_end, self.last_index);
+        self.metadata.on_recovery(common_prefix_end);
         self.records.on_recovery(node, &durable.logs);
         self.committed.on_recovery(durable);
-        self.promises.on_recovery(node, durable);
+        self.durable_promises.on_recovery(node, durable);
         self.stored.on_disk_wiped(node);
-        self.sessions.on_recovery();
-        self.tokens.on_recovery();
-        self.copies.on_recovery();
+        self.session_ids.on_recovery();
+        self.fencing_tokens.on_recovery();
+        self.replayed_log.on_recovery();
         self.access.on_recovery(&survivor.durable);
         self.survivor.on_recovery(node, &survivor.holdings);
         if let Some(coordination) = &mut self.coordination {
             coordination.on_recovery(
                 &survivor.durable,
-                self.last,
+                self.last_index,
                 durable.continues_at().unwrap_or_default(),
             );
         }
-        self.lost_at = Some(self.now);
+        self.forced_recovery_at = Some(self.now);
         self.links.has_lost_nodes = true;
-        self.after_loss.on_recovery(self.last);
+        self.after_loss.on_recovery(self.last_index);
         self.groups.on_recovery();
         self.cluster_time = self.cluster_time.cleared();
         self.read_indexes = Default::default();
         self.readiness = Default::default();
-        self.commit = Default::default();
+        self.commit_index = Default::default();
         self.latest_leader = Default::default();
         self.logs = LogMatching::default();
         self.elections = ElectionSafety::default();
@@ -141,8 +141,8 @@ impl Checkers {
 
     /// Records that `node` halts or refuses to start because its program does not support the rules in force. Only a program
     /// that was rolled back may do so.
-    pub fn on_unsupported_rules(&mut self, node: u64, went_back: bool, error: &str) {
-        if !went_back {
+    pub fn on_unsupported_rules(&mut self, node: u64, was_rolled_back: bool, error: &str) {
+        if !was_rolled_back {
             self.broken(
                 Rule::Features,
                 format!("the version was raised over the head of node {node}: {error}"),
@@ -152,6 +152,6 @@ impl Checkers {
 
     /// Returns the feature level of the cluster.
     pub fn feature_level(&self) -> u16 {
-        self.copies.feature_level()
+        self.replayed_log.feature_level()
     }
 }

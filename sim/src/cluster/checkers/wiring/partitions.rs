@@ -17,16 +17,16 @@ impl Checkers {
         }
         let verdict = self.survivor.on_drained(node, metadata);
         self.record_verdict(verdict);
-        let (verdict, is_new) = self.metadata.on_drained(node, metadata);
+        let (verdict, has_changed) = self.metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
-        self.count_if(Rule::Metadata, is_new);
-        if is_new
-            && !self.ignored.contains(&Rule::Records)
-            && let Some(newest) = newest_metadata(&self.copies, &self.metadata)
+        self.count_if(Rule::Metadata, has_changed);
+        if has_changed
+            && !self.ignored_rules.contains(&Rule::Records)
+            && let Some(latest_metadata) = newest_metadata(&self.replayed_log, &self.metadata)
         {
-            self.record_verdict(self.records.check_candidates(newest));
+            self.record_verdict(self.records.check_candidates(latest_metadata));
         }
-        is_new
+        has_changed
     }
 
     /// Returns the epoch in which `node` leads a partition, if it does.
@@ -78,7 +78,7 @@ impl Checkers {
         self.claim_backup(restored);
         self.record_check(
             Rule::Survivor,
-            self.records.check_backup(restored, newest_metadata(&self.copies, &self.metadata)),
+            self.records.check_backup(restored, newest_metadata(&self.replayed_log, &self.metadata)),
         );
     }
 
@@ -89,8 +89,8 @@ impl Checkers {
         {
             let verdict = self.records.on_drained(node, replicas, metadata);
             self.record_verdict(verdict);
-            let newest = newest_metadata(&self.copies, &self.metadata).unwrap_or(metadata);
-            let verdict = self.records.check_moves(node, metadata, newest);
+            let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata).unwrap_or(metadata);
+            let verdict = self.records.check_moves(node, metadata, latest_metadata);
             self.record_verdict(verdict);
         }
     }

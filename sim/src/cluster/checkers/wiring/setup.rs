@@ -26,21 +26,21 @@ use crate::kit::faults::Fault;
 use crate::kit::rule::Rule;
 
 impl Checkers {
-    /// Creates the checkers for a cluster with this number of initial members. They check all rules except `ignored`.
-    pub fn new(founders: u64, ignored: BTreeSet<Rule>) -> Checkers {
-        Checkers { ignored, committed: Committed::new(founders), ..Checkers::default() }
+    /// Creates the checkers for a cluster with this number of initial members. They check all rules except `ignored_rules`.
+    pub fn new(initial_member_count: u64, ignored_rules: BTreeSet<Rule>) -> Checkers {
+        Checkers { ignored_rules, committed: Committed::new(initial_member_count), ..Checkers::default() }
     }
 
     /// Creates the checkers for a scenario and an application.
-    pub fn of(scenario: &Scenario, app: &impl Application, mut ignored: BTreeSet<Rule>) -> Checkers {
+    pub fn of(scenario: &Scenario, app: &impl Application, mut ignored_rules: BTreeSet<Rule>) -> Checkers {
         let shape = &scenario.shape;
         if shape.has_many_partitions() {
             // Checking thousands of replicas after each step would take hours.
-            ignored.insert(Rule::Records);
+            ignored_rules.insert(Rule::Records);
         }
-        let mut checkers = Checkers::new(shape.initial_members(), ignored);
-        checkers.vote_promise = vote_promise_of(shape);
-        checkers.clocks = UnevenClocks::of(scenario);
+        let mut checkers = Checkers::new(shape.initial_members(), ignored_rules);
+        checkers.vote_promise_duration = vote_promise_of(shape);
+        checkers.uneven_clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
         checkers.recovery = Recovery::of(shape);
         checkers.records.retries_within = shape.retries_within();
@@ -79,8 +79,8 @@ impl Checkers {
     /// Such a run has no clock faults. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so they are off.
     pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
         let mut checkers = Checkers {
-            commands: StateMachineSafety::without_tickets(),
-            vote_promise: vote_promise_of(shape),
+            applied_commands: StateMachineSafety::without_tickets(),
+            vote_promise_duration: vote_promise_of(shape),
             disruption: Disruption::new(shape),
             ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
         };

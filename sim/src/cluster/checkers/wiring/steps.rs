@@ -18,9 +18,9 @@ impl Checkers {
         let Some(indexes) = indexes else { return };
         self.count(Rule::Invariant);
         self.health.on_step(node, self.now);
-        self.last = self.last.max(indexes.last);
-        if indexes.commit > self.commit {
-            self.commit = indexes.commit;
+        self.last_index = self.last_index.max(indexes.last);
+        if indexes.commit > self.commit_index {
+            self.commit_index = indexes.commit;
             self.readiness.on_commit(indexes.commit, self.now);
         }
         if soft_state.role == Role::Leader {
@@ -38,14 +38,14 @@ impl Checkers {
     pub fn settled(
         &mut self,
         node: u64,
-        outputs: u64,
+        output_count: u64,
         soft_state: Option<SoftState>,
         indexes: Option<Indexes>,
     ) {
         if let Some(description) = self.pending_divergence.take() {
             self.broken(Rule::StateMachineSafety, description);
         }
-        self.record_check(Rule::Resources, resources::check_outputs(node, outputs));
+        self.record_check(Rule::Resources, resources::check_outputs(node, output_count));
         let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
         if self.clusters.is_foreign(node) {
@@ -54,8 +54,9 @@ impl Checkers {
         let verdict = self.monotone.on_drained(node, soft_state.term, indexes);
         self.record_check(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
-        let settled = indexes.commit.min(indexes.persisted);
-        let verdict = self.committed.advance(node, settled, soft_state.term, &self.logs, &self.promises);
+        let durable_commit = indexes.commit.min(indexes.persisted);
+        let verdict =
+            self.committed.advance(node, durable_commit, soft_state.term, &self.logs, &self.durable_promises);
         self.record_verdict(verdict);
         self.access.on_drained(node, indexes.commit, indexes.applied);
         for at in self.committed.take_new_commits() {
@@ -66,46 +67,47 @@ impl Checkers {
     /// Passes an entry to the checkers when the first node has committed it.
     fn on_commit(&mut self, at: Position) {
         self.count(Rule::Committed);
-        if matches!(self.copies.content(at), Some(Content::Change(_))) {
-            self.health.members_changed = self.now;
+        if matches!(self.replayed_log.content(at), Some(Content::Change(_))) {
+            self.health.members_changed_at = self.now;
         }
-        if self.access.refuses_old_session(at.index, self.copies.content(at), self.feature_level()) {
-            self.service.old_session_refused = Some(self.now);
+        if self.access.refuses_old_session(at.index, self.replayed_log.content(at), self.feature_level()) {
+            self.service.old_session_refused_at = Some(self.now);
         }
-        let verdict = self.access.on_commit(at.index, self.copies.content(at));
+        let verdict = self.access.on_commit(at.index, self.replayed_log.content(at));
         self.record_verdict(verdict);
         if let Some(coordination) = &mut self.coordination {
-            let content = self.copies.content(at);
-            let level = self.copies.feature_level();
+            let content = self.replayed_log.content(at);
+            let level = self.replayed_log.feature_level();
             coordination.on_commit(at.index, content, level);
         }
-        let verdict = self.cluster_time.on_commit(at, self.copies.content(at), self.copies.feature_level());
+        let verdict =
+            self.cluster_time.on_commit(at, self.replayed_log.content(at), self.replayed_log.feature_level());
         let measured_duration = self.now - self.cluster_time.measured_since;
-        let is_distorted = self.clocks.may_distort(measured_duration, self.now);
+        let is_distorted = self.uneven_clocks.may_distort(measured_duration, self.now);
         self.record_unless_excused(is_distorted, Exemption::UnevenClocks, verdict);
         self.record_verdict(self.features.on_commit(
-            self.copies.content(at),
-            self.copies.feature_level(),
-            self.copies.version(),
+            self.replayed_log.content(at),
+            self.replayed_log.feature_level(),
+            self.replayed_log.version(),
             self.now,
         ));
-        self.compaction.on_commit(at.index, self.copies.content(at));
-        let content = self.copies.content(at).cloned();
-        let verdict = self.copies.on_commit(at);
+        self.compaction.on_commit(at.index, self.replayed_log.content(at));
+        let content = self.replayed_log.content(at).cloned();
+        let verdict = self.replayed_log.on_commit(at);
         self.record_verdict(verdict);
         if let Some(content) = content {
             self.advance_model(Entry { at, content });
         }
-        if let Some((ordered, state)) = self.copies.take_ordered() {
+        if let Some((ordered, state)) = self.replayed_log.take_ordered() {
             self.records.record_losses(&ordered.deltas);
             let members = self.committed.members();
-            self.controller.unsuitable.extend(members.removed().iter().map(|node| node.value()));
+            self.controller.unsuitable_nodes.extend(members.removed().iter().map(|node| node.value()));
             self.controller.suspended = members.suspended().keys().copied().collect();
             let verdict = self.controller.on_command(&ordered, state);
             self.record_check(Rule::Efficiency, verdict);
             self.on_metadata_change(&ordered.deltas);
         }
-        if let Some(metadata) = self.copies.metadata() {
+        if let Some(metadata) = self.replayed_log.metadata() {
             self.health.record_factors(metadata, self.now);
         }
         let verdict = self.procedures.check_members(self.committed.members(), self.now);
@@ -116,7 +118,7 @@ impl Checkers {
     fn on_metadata_change(&mut self, deltas: &[Delta]) {
         if !deltas.is_empty() {
             self.health.placement_changed_at = self.now;
-            self.service.on_placement(self.copies.metadata(), self.now);
+            self.service.on_placement(self.replayed_log.metadata(), self.now);
         }
         let changes_partition = deltas.iter().any(|delta| matches!(delta, Delta::Partition(_)));
         self.count_if(Rule::CompleteCopies, changes_partition);
@@ -130,8 +132,11 @@ impl Checkers {
     /// Checks the fencing token of a leader.
     pub fn check_token(&mut self, node: u64, token: Term) {
         if !self.clusters.is_foreign(node) {
-            let verdict = self.tokens.check_token(node, token);
-            self.record_check(Rule::FencingTokens, verdict.and(self.promises.check_token(node, token)));
+            let verdict = self.fencing_tokens.check_token(node, token);
+            self.record_check(
+                Rule::FencingTokens,
+                verdict.and(self.durable_promises.check_token(node, token)),
+            );
         }
     }
 
@@ -139,9 +144,9 @@ impl Checkers {
     /// and the terms of these leases.
     pub fn check_election_against_leases(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
         if !self.clusters.is_foreign(node) {
-            let of_this_cluster =
+            let cluster_leases =
                 leases.iter().copied().filter(|(holder, _)| !self.clusters.is_foreign(*holder));
-            let verdict = read_leases::check(node, term, &of_this_cluster.collect::<Vec<_>>());
+            let verdict = read_leases::check(node, term, &cluster_leases.collect::<Vec<_>>());
             self.record_verdict(verdict);
         }
     }
@@ -156,11 +161,11 @@ impl Checkers {
 
     /// Returns the highest commit index of any node so far.
     pub fn commit_index(&self) -> LogIndex {
-        self.commit
+        self.commit_index
     }
 
     /// Returns the last index of the longest log so far.
     pub fn last_index(&self) -> LogIndex {
-        self.last
+        self.last_index
     }
 }

@@ -15,16 +15,16 @@ use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Sets the simulated time, in nanoseconds since the run began.
-    pub fn set_time(&mut self, now: u64) {
-        self.records.set_time(Duration::from_nanos(now));
-        self.set_time_without_ages(now);
+    pub fn set_time(&mut self, now_ns: u64) {
+        self.records.set_time(Duration::from_nanos(now_ns));
+        self.set_time_without_ages(now_ns);
     }
 
     /// Sets the simulated time for all rules but the one about the ages of records, which not every world can check.
-    pub fn set_time_without_ages(&mut self, now: u64) {
-        self.now = Duration::from_nanos(now);
+    pub fn set_time_without_ages(&mut self, now_ns: u64) {
+        self.now = Duration::from_nanos(now_ns);
         if let Some(coordination) = &mut self.coordination {
-            coordination.set_time(now);
+            coordination.set_time(now_ns);
         }
     }
 
@@ -52,32 +52,33 @@ impl Checkers {
         if let Input::Request { id, request, .. } = input {
             self.conservation.on_request(node, *id, request, self.now);
         }
-        self.read_indexes.on_input(node, input, self.commit);
+        self.read_indexes.on_input(node, input, self.commit_index);
         // Earlier releases have no access control, and serve removed nodes.
         if self.features.supports(node, ACCESS_CONTROL) {
             self.access.on_input(node, input);
-            let is_named = input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
-            self.count_if(Rule::Access, is_named);
+            let has_named_sender =
+                input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
+            self.count_if(Rule::Access, has_named_sender);
         }
         self.steps.on_input(node, input);
         self.compaction.on_input(node, input, self.now);
         self.records.on_input(input);
         if self.features.is_current(node) {
-            let verdict = self.links.on_input(node, input, || self.promises.is_member(node));
+            let verdict = self.links.on_input(node, input, || self.durable_promises.is_member(node));
             self.record_verdict(verdict);
         }
-        if let Input::WallClock(wall) = input {
-            self.records.record_wall_clock(node, *wall);
+        if let Input::WallClock(wall_time) = input {
+            self.records.record_wall_clock(node, *wall_time);
         }
         if matches!(input, Input::SnapshotSaved) {
-            self.promises.on_snapshot_saved(node);
+            self.durable_promises.on_snapshot_saved(node);
         }
         let Input::Written(id) = input else { return };
         self.gossip.on_written(node);
         self.stored.on_written(node);
         self.clusters.on_written(node);
         self.awaiting_first_write.remove(&node);
-        if let Some(batch) = self.promises.on_written(node, *id) {
+        if let Some(batch) = self.durable_promises.on_written(node, *id) {
             self.on_batch_durable(node, &batch);
         }
     }
@@ -89,9 +90,9 @@ impl Checkers {
         }
         let verdict = self.logs.on_written(node, batch);
         self.record_check(Rule::LogMatching, verdict);
-        self.copies.on_written(&batch.entries);
+        self.replayed_log.on_written(&batch.entries);
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
-            self.copies.on_snapshot_saved(snapshot);
+            self.replayed_log.on_snapshot_saved(snapshot);
         }
         if let Some(snapshot) = &batch.snapshot {
             let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.logs);
@@ -135,18 +136,18 @@ impl Checkers {
         if self.clusters.is_foreign(node) {
             return;
         }
-        let verdict = self.read_indexes.on_output(node, output, self.commit);
+        let verdict = self.read_indexes.on_output(node, output, self.commit_index);
         self.record_verdict(verdict);
         self.check_conduct(node, output);
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {
-                let verdict = self.sessions.on_open(node, *session);
+                let verdict = self.session_ids.on_open(node, *session);
                 self.record_check(Rule::SessionIds, verdict);
             }
             Output::Write(batch) => self.on_write(node, batch),
             Output::Send { message: Message::Raft(message), .. } => {
                 self.read_leases.on_send(node, message);
-                let verdict = self.promises.on_send(node, message.to.value(), message);
+                let verdict = self.durable_promises.on_send(node, message.to.value(), message);
                 self.record_check(Rule::DurablePromise, verdict);
             }
             Output::Send { message: Message::Records(io::Message::Fetched(deliveries)), .. } => {
@@ -157,7 +158,7 @@ impl Checkers {
                 self.record_verdict(verdict);
             }
             Output::Event(event) => self.on_event(node, event),
-            Output::SaveSnapshot(snapshot) => self.promises.on_snapshot_save(node, snapshot.at),
+            Output::SaveSnapshot(snapshot) => self.durable_promises.on_snapshot_save(node, snapshot.at),
             Output::BuildSnapshot
             | Output::Read { .. }
             | Output::Send { .. }
@@ -175,13 +176,13 @@ impl Checkers {
         self.record_verdict(verdict);
         self.record_verdict(resources::check_batch(node, batch));
         self.stored.on_write(node, batch);
-        self.poisoned
+        self.poison_indexes
             .extend(batch.entries.iter().filter(|entry| is_poison(entry)).map(|entry| entry.at.index));
         let verdict = self.formation.on_write(node, batch);
         self.record_verdict(verdict);
-        let verdict = self.promises.on_write(node, batch);
+        let verdict = self.durable_promises.on_write(node, batch);
         self.record_verdict(verdict);
-        self.commands.on_write(node, batch);
+        self.applied_commands.on_write(node, batch);
         let verdict = self.records.on_write(node, batch);
         self.record_verdict(verdict);
     }
