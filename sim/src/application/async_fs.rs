@@ -197,7 +197,7 @@ pub async fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
 }
 
 /// Defines functions that wait for the disk, and then call their synchronous counterparts.
-macro_rules! functions {
+macro_rules! delayed_functions {
     ($($name:ident = $sync_name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
         #[doc = concat!("See [`fs::", stringify!($sync_name), "()`].")]
         pub async fn $name($($argument: impl AsRef<$type>),*) -> io::Result<$result> {
@@ -207,7 +207,7 @@ macro_rules! functions {
     )*};
 }
 
-functions! {
+delayed_functions! {
     copy = copy(from: Path, to: Path) -> u64;
     create_dir = create_dir(path: Path) -> ();
     create_dir_all = create_dir_all(path: Path) -> ();

@@ -14,18 +14,18 @@ use crate::kit::faults::Window;
 use crate::kit::report::Lane;
 
 /// Time in milliseconds after which one call draws no more faults: a week.
-const PERIOD_MAX: u64 = 7 * 24 * 3_600_000;
+const PERIOD_MAX_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(super) struct Chaos {
     context: Arc<Context>,
     /// Whether the faults are drawn, and not taken from a given plan.
     generates_faults: bool,
     /// Limit of the time with random faults in one run, in milliseconds.
-    fault_time_max: u64,
+    fault_time_max_ms: u64,
     /// Time in the plan at which the next call begins.
     planned_until: u64,
-    calls: u64,
-    active: Vec<Period>,
+    period_count: u64,
+    active_periods: Vec<Period>,
 }
 
 /// A call in progress. Times are in milliseconds.
@@ -34,94 +34,111 @@ struct Period {
     /// Time of the run at which it has begun.
     started_at: u64,
     /// Its part of the plan.
-    planned: Range<u64>,
+    plan_range: Range<u64>,
     generator: Option<FaultGenerator>,
     /// IDs of its faults.
-    faults: BTreeSet<u64>,
+    fault_ids: BTreeSet<u64>,
 }
 
 impl Chaos {
-    pub(super) fn new(context: Arc<Context>, generates_faults: bool, fault_time_max: u64) -> Chaos {
-        Chaos { context, generates_faults, fault_time_max, planned_until: 0, calls: 0, active: Vec::new() }
+    pub(super) fn new(context: Arc<Context>, generates_faults: bool, fault_time_max_ms: u64) -> Chaos {
+        Chaos {
+            context,
+            generates_faults,
+            fault_time_max_ms,
+            planned_until: 0,
+            period_count: 0,
+            active_periods: Vec::new(),
+        }
     }
 
     /// Returns the time of the run at which the last call in progress ends, if there is one.
     pub(super) fn ends_at(&self) -> Option<u64> {
-        self.active.iter().map(|period| period.to_run_time(period.planned.end)).max()
+        self.active_periods.iter().map(|period| period.to_run_time(period.plan_range.end)).max()
     }
 
-    /// Begins a call for the next `length` milliseconds of the plan, and returns its number.
-    pub(super) fn begin(&mut self, length: u64, schedule: &mut Schedule) -> u64 {
+    /// Begins a call for the next `length_ms` milliseconds of the plan, and returns its number.
+    pub(super) fn begin(&mut self, length_ms: u64, schedule: &mut Schedule) -> u64 {
         let Context { site, journal, limits, .. } = &*self.context;
-        let planned =
-            self.planned_until..self.planned_until + length.min(self.fault_time_max).min(PERIOD_MAX);
-        self.planned_until = planned.end;
-        self.calls += 1;
+        let plan_range =
+            self.planned_until..self.planned_until + length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
+        self.planned_until = plan_range.end;
+        self.period_count += 1;
         let generator = self
             .generates_faults
-            .then(|| FaultGenerator::new(site.seed.stream("faults", planned.start), &planned));
+            .then(|| FaultGenerator::new(site.seed.stream("faults", plan_range.start), &plan_range));
         let mut period = Period {
-            number: self.calls,
+            number: self.period_count,
             started_at: journal.now(),
-            planned,
+            plan_range,
             generator,
-            faults: BTreeSet::new(),
+            fault_ids: BTreeSet::new(),
         };
-        let history = journal.with_plan(|plan| {
+        let history_limit = journal.with_plan(|plan| {
             match &mut period.generator {
-                Some(generator) if self.calls == 1 && site.shape.nodes > 0 => {
+                Some(generator) if self.period_count == 1 && site.shape.nodes > 0 => {
                     plan.history = generator.random_history_limit()
                 }
                 Some(_) => {}
-                None => period.schedule(&plan.faults, schedule),
+                None => period.schedule_faults(&plan.faults, schedule),
             }
             plan.history
         });
         if let Some(text) = journal.with_plan(|plan| plan.describe_history()) {
             journal.log_event(Lane::World, format!("begins: {text}"));
         }
-        lock(limits).change(history.map(|changes| (Knob::HistoryChanges, changes)).into_iter().collect());
+        lock(limits).change(
+            history_limit.map(|change_count| (Knob::HistoryChanges, change_count)).into_iter().collect(),
+        );
         self.context.messages.set_backoff(true);
-        self.active.push(period);
-        self.calls
+        self.active_periods.push(period);
+        self.period_count
     }
 
     /// Draws the faults that begin at `now`.
-    pub(super) fn generate_due(&mut self, now: u64, schedule: &mut Schedule) {
+    pub(super) fn generate_due_faults(&mut self, now: u64, schedule: &mut Schedule) {
         let context = &self.context;
-        for period in &mut self.active {
-            let time = period.planned.start + (now - period.started_at);
+        for period in &mut self.active_periods {
+            let plan_time = period.plan_range.start + (now - period.started_at);
             let Some(generator) = &mut period.generator else { continue };
-            if !generator.is_due(time) {
+            if !generator.is_due(plan_time) {
                 continue;
             }
-            let hosts = context.host_count();
-            if hosts == 0 {
+            let host_count = context.host_count();
+            if host_count == 0 {
                 continue;
             }
-            let busy = (1..=hosts).filter(|host| context.kernel(*host).is_busy(now)).collect();
-            let callers = (1..=hosts).filter(|host| context.kernel(*host).has_just_called(now)).collect();
-            let has_files = (1..=hosts).any(|host| context.kernel(host).has_changed_files());
-            let targets = Targets { hosts, nodes: context.site.shape.nodes, busy, callers, has_files };
-            let shortened = context.journal.with_plan(|plan| generator.end_at_takeover(time, &targets, plan));
-            if let Some(ShortenedFault { ids, ends }) = shortened {
-                schedule.end(now + (ends - time), |window| ids.contains(&window.id));
+            let busy_hosts = (1..=host_count).filter(|host| context.kernel(*host).is_busy(now)).collect();
+            let calling_hosts =
+                (1..=host_count).filter(|host| context.kernel(*host).has_recent_call(now)).collect();
+            let has_files = (1..=host_count).any(|host| context.kernel(host).has_changed_files());
+            let targets = Targets {
+                host_count,
+                node_count: context.site.shape.nodes,
+                busy_hosts,
+                calling_hosts,
+                has_files,
+            };
+            let shortened =
+                context.journal.with_plan(|plan| generator.shorten_at_takeover(plan_time, &targets, plan));
+            if let Some(ShortenedFault { window_ids, ends }) = shortened {
+                schedule.end(now + (ends - plan_time), |window| window_ids.contains(&window.id));
             }
             let new_faults = context.journal.with_plan(|plan| {
                 let previous_count = plan.faults.len();
-                generator.add_due(time, &targets, plan);
+                generator.add_due_faults(plan_time, &targets, plan);
                 plan.faults[previous_count..].to_vec()
             });
-            period.schedule(&new_faults, schedule);
+            period.schedule_faults(&new_faults, schedule);
         }
     }
 
     /// Ends a call and its faults.
-    pub(super) fn end(&mut self, number: u64, schedule: &mut Schedule) {
-        for period in self.active.extract_if(.., |period| period.number == number) {
-            schedule.end(self.context.journal.now(), |window| period.faults.contains(&window.id));
+    pub(super) fn end(&mut self, period_number: u64, schedule: &mut Schedule) {
+        for period in self.active_periods.extract_if(.., |period| period.number == period_number) {
+            schedule.end(self.context.journal.now(), |window| period.fault_ids.contains(&window.id));
         }
-        if self.active.is_empty() {
+        if self.active_periods.is_empty() {
             lock(&self.context.limits).change(Knobs::default());
             self.context.messages.set_backoff(false);
         }
@@ -130,19 +147,19 @@ impl Chaos {
 
 impl Period {
     /// Schedules those of the faults that begin in this period.
-    fn schedule(&mut self, faults: &[Window], schedule: &mut Schedule) {
-        for window in faults.iter().filter(|window| self.planned.contains(&window.begins)) {
+    fn schedule_faults(&mut self, faults: &[Window], schedule: &mut Schedule) {
+        for window in faults.iter().filter(|window| self.plan_range.contains(&window.begins)) {
             schedule.add(Window {
                 begins: self.to_run_time(window.begins),
                 ends: self.to_run_time(window.ends),
                 ..window.clone()
             });
-            self.faults.insert(window.id);
+            self.fault_ids.insert(window.id);
         }
     }
 
     /// Converts a time of the plan into one of the run.
-    fn to_run_time(&self, time: u64) -> u64 {
-        self.started_at + time.min(self.planned.end) - self.planned.start
+    fn to_run_time(&self, plan_time: u64) -> u64 {
+        self.started_at + plan_time.min(self.plan_range.end) - self.plan_range.start
     }
 }

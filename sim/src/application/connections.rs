@@ -35,10 +35,10 @@ const WINDOW_BYTES: usize = 256 * 1024;
 /// Maximum length of a segment, in bytes.
 const SEGMENT_BYTES_MAX: usize = 8 * 1024;
 /// Bytes of a segment that the timeline shows.
-const SHOWN_BYTES: usize = 60;
+const PREVIEW_BYTES: usize = 60;
 /// Times after which Linux gives up an attempt to connect, and a segment, in milliseconds.
-const CONNECT_TIMEOUT: u64 = 127_000;
-const SEND_TIMEOUT: u64 = 900_000;
+const CONNECT_TIMEOUT_MS: u64 = 127_000;
+const SEND_TIMEOUT_MS: u64 = 900_000;
 /// The ports of sockets that do not choose one.
 const EPHEMERAL_PORTS: core::ops::Range<u16> = 32_768..61_000;
 
@@ -68,7 +68,7 @@ struct Table {
     sockets: SortedMap<SocketId, Socket>,
     last_socket_number: u64,
     /// For each host, the number of the last socket before its latest power loss.
-    last_before_power_loss: SortedMap<u64, u64>,
+    last_socket_before_power_loss: SortedMap<u64, u64>,
     last_port: u16,
     rng: Stream,
 }
@@ -86,26 +86,26 @@ struct Socket {
     /// Number of segments that it has sent.
     next_send_sequence: u64,
     /// Bytes that it has sent, and that its peer has not read.
-    unread_bytes: usize,
+    bytes_unread_by_peer: usize,
     /// Number of segments that it has received in order.
     next_receive_sequence: u64,
     /// Segments that have overtaken others.
     out_of_order: SortedMap<u64, Segment>,
-    readable: VecDeque<Bytes>,
-    has_sent_end: bool,
-    has_received_end: bool,
+    receive_buffer: VecDeque<Bytes>,
+    has_sent_fin: bool,
+    has_received_fin: bool,
     /// Whether its process no longer has it.
     is_closed: bool,
     error: Option<ErrorKind>,
-    reader: Option<Waker>,
-    writer: Option<Waker>,
+    read_waker: Option<Waker>,
+    write_waker: Option<Waker>,
 }
 
 enum Segment {
     /// The listener has accepted the connection.
     Accept,
     Data(Bytes),
-    End,
+    Fin,
     Reset,
 }
 
@@ -139,7 +139,7 @@ impl Connections {
             listeners: SortedMap::new(),
             sockets: SortedMap::new(),
             last_socket_number: 0,
-            last_before_power_loss: SortedMap::new(),
+            last_socket_before_power_loss: SortedMap::new(),
             last_port: EPHEMERAL_PORTS.start,
             rng,
         };
@@ -150,12 +150,12 @@ impl Connections {
     pub(super) fn listen(&self, host: u64, mut address: SocketAddr) -> io::Result<(SocketId, SocketAddr)> {
         let mut table = lock(&self.table);
         if address.port() == 0 {
-            address.set_port(table.free_port(host));
+            address.set_port(table.allocate_port(host));
         }
         if table.listener_at(host, address.port()).is_some() {
             return Err(ErrorKind::AddrInUse.into());
         }
-        let id = table.next_id(host);
+        let id = table.allocate_id(host);
         table.listeners.insert(id, Listener { address, backlog: VecDeque::new(), wakers: Vec::new() });
         Ok((id, address))
     }
@@ -172,27 +172,27 @@ impl Connections {
         Poll::Pending
     }
 
-    /// Begins to connect `host` to an address of the host `target`.
-    pub(super) fn connect(&self, host: u64, target: u64, peer: SocketAddr) -> Endpoint {
+    /// Begins to connect `host` to an address of the host `target_host`.
+    pub(super) fn connect(&self, host: u64, target_host: u64, peer: SocketAddr) -> Endpoint {
         let mut table = lock(&self.table);
-        let id = table.next_id(host);
+        let id = table.allocate_id(host);
         let ip = if peer.ip().is_loopback() { peer.ip() } else { ip_address(host) };
-        let local = SocketAddr::new(ip, table.free_port(host));
+        let local = SocketAddr::new(ip, table.allocate_port(host));
         table.sockets.insert(id, Socket::default());
-        self.send(id, Content::Connect { host: target, source: local, destination: peer });
+        self.send(id, Content::Connect { host: target_host, source: local, destination: peer });
         Endpoint { id, local, peer }
     }
 
     pub(super) fn poll_connected(&self, id: SocketId, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut table = lock(&self.table);
-        let socket = table.open_socket(id)?;
+        let socket = table.live_socket_mut(id)?;
         if socket.peer.is_some() {
             return Poll::Ready(Ok(()));
         }
         if let Some(error) = socket.error {
             return Poll::Ready(Err(error.into()));
         }
-        socket.writer = Some(cx.waker().clone());
+        socket.write_waker = Some(cx.waker().clone());
         Poll::Pending
     }
 
@@ -203,26 +203,26 @@ impl Connections {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut table = lock(&self.table);
-        let socket = table.open_socket(id)?;
-        if socket.readable.is_empty() && !socket.has_received_end && buffer.remaining() > 0 {
+        let socket = table.live_socket_mut(id)?;
+        if socket.receive_buffer.is_empty() && !socket.has_received_fin && buffer.remaining() > 0 {
             if let Some(error) = socket.error {
                 return Poll::Ready(Err(error.into()));
             }
-            socket.reader = Some(cx.waker().clone());
+            socket.read_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let mut read = 0;
+        let mut read_bytes = 0;
         while buffer.remaining() > 0
-            && let Some(first) = socket.readable.front_mut()
+            && let Some(front_chunk) = socket.receive_buffer.front_mut()
         {
-            let chunk = first.split_to(first.len().min(buffer.remaining()));
+            let chunk = front_chunk.split_to(front_chunk.len().min(buffer.remaining()));
             buffer.put_slice(&chunk);
-            read += chunk.len();
-            socket.readable.pop_front_if(|first| first.is_empty());
+            read_bytes += chunk.len();
+            socket.receive_buffer.pop_front_if(|front_chunk| front_chunk.is_empty());
         }
         if let Some(peer) = socket.peer.and_then(|peer| table.sockets.get_mut(&peer)) {
-            peer.unread_bytes -= read;
-            wake(&mut peer.writer);
+            peer.bytes_unread_by_peer -= read_bytes;
+            wake(&mut peer.write_waker);
         }
         Poll::Ready(Ok(()))
     }
@@ -231,22 +231,22 @@ impl Connections {
         let mut table = lock(&self.table);
         // TCP keeps no boundaries between writes, so even a short one may arrive in two chunks.
         let is_split = table.rng.chance(1, 16);
-        let boundary = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
-        let socket = table.open_socket(id)?;
+        let split_at = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
+        let socket = table.live_socket_mut(id)?;
         if let Some(error) = socket.error {
             return Poll::Ready(Err(error.into()));
         }
-        if socket.has_sent_end {
+        if socket.has_sent_fin {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
-        let length = bytes.len().min(WINDOW_BYTES - socket.unread_bytes);
+        let length = bytes.len().min(WINDOW_BYTES - socket.bytes_unread_by_peer);
         if length == 0 && !bytes.is_empty() {
-            socket.writer = Some(cx.waker().clone());
+            socket.write_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        socket.unread_bytes += length;
-        let (first, second) = bytes[..length].split_at(boundary.min(length));
-        for chunk in first.chunks(SEGMENT_BYTES_MAX).chain(second.chunks(SEGMENT_BYTES_MAX)) {
+        socket.bytes_unread_by_peer += length;
+        let (head, tail) = bytes[..length].split_at(split_at.min(length));
+        for chunk in head.chunks(SEGMENT_BYTES_MAX).chain(tail.chunks(SEGMENT_BYTES_MAX)) {
             self.send_segment(id, socket, Segment::Data(Bytes::copy_from_slice(chunk)));
         }
         Poll::Ready(Ok(length))
@@ -254,14 +254,14 @@ impl Connections {
 
     /// Ends the stream that a socket sends.
     pub(super) fn shut_down(&self, id: SocketId) {
-        if let Ok(socket) = lock(&self.table).open_socket(id) {
-            self.send_end(id, socket);
+        if let Ok(socket) = lock(&self.table).live_socket_mut(id) {
+            self.send_fin(id, socket);
         }
     }
 
     /// Closes a socket or a listener.
     pub(super) fn close(&self, id: SocketId) {
-        self.close_in(&mut lock(&self.table), id);
+        self.close_in_table(&mut lock(&self.table), id);
     }
 
     /// Closes all sockets of a host in the order of their creation, which tokio does not keep when it drops tasks.
@@ -270,30 +270,30 @@ impl Connections {
         if cut == Cut::Killed {
             let ids = table.listeners.keys().chain(table.sockets.keys()).filter(|id| id.host == host);
             for id in Vec::from_iter(ids.copied()) {
-                self.close_in(&mut table, id);
+                self.close_in_table(&mut table, id);
             }
         } else {
             table.listeners.retain(|id, _| id.host != host);
             table.sockets.retain(|id, _| id.host != host);
-            let last = table.last_socket_number;
-            table.last_before_power_loss.insert(host, last);
+            let last_socket_number = table.last_socket_number;
+            table.last_socket_before_power_loss.insert(host, last_socket_number);
         }
     }
 
-    fn close_in(&self, table: &mut Table, id: SocketId) {
+    fn close_in_table(&self, table: &mut Table, id: SocketId) {
         if let Some(listener) = table.listeners.remove(&id) {
             for endpoint in listener.backlog {
-                if let Ok(socket) = table.open_socket(endpoint.id) {
+                if let Ok(socket) = table.live_socket_mut(endpoint.id) {
                     self.reset(endpoint.id, socket, ErrorKind::ConnectionAborted);
                 }
-                self.close_in(table, endpoint.id);
+                self.close_in_table(table, endpoint.id);
             }
         }
-        let Ok(socket) = table.open_socket(id) else { return };
+        let Ok(socket) = table.live_socket_mut(id) else { return };
         socket.is_closed = true;
-        let unread = core::mem::take(&mut socket.readable);
-        if unread.is_empty() {
-            self.send_end(id, socket);
+        let unread_chunks = core::mem::take(&mut socket.receive_buffer);
+        if unread_chunks.is_empty() {
+            self.send_fin(id, socket);
         } else {
             self.reset(id, socket, ErrorKind::ConnectionAborted);
         }
@@ -307,10 +307,10 @@ impl Connections {
         }
     }
 
-    fn send_end(&self, id: SocketId, socket: &mut Socket) {
-        if socket.error.is_none() && !socket.has_sent_end {
-            socket.has_sent_end = true;
-            self.send_segment(id, socket, Segment::End);
+    fn send_fin(&self, id: SocketId, socket: &mut Socket) {
+        if socket.error.is_none() && !socket.has_sent_fin {
+            socket.has_sent_fin = true;
+            self.send_segment(id, socket, Segment::Fin);
         }
     }
 
@@ -328,21 +328,26 @@ impl Connections {
     }
 
     fn send(&self, from: SocketId, content: Content) {
-        let (host, retransmit_for) = match &content {
-            Content::Connect { host, .. } => (*host, CONNECT_TIMEOUT),
-            Content::Segment { to, .. } | Content::Refusal { to } => (to.host, SEND_TIMEOUT),
+        let (host, retransmit_for_ms) = match &content {
+            Content::Connect { host, .. } => (*host, CONNECT_TIMEOUT_MS),
+            Content::Segment { to, .. } | Content::Refusal { to } => (to.host, SEND_TIMEOUT_MS),
         };
         let is_from_process =
             matches!(content, Content::Connect { .. } | Content::Segment { segment: Segment::Data(_), .. });
         let text = content.describe();
-        let envelope =
-            Envelope { from: lane_of(from.host), to: lane_of(host), is_from_process, retransmit_for, text };
+        let envelope = Envelope {
+            from: lane_of(from.host),
+            to: lane_of(host),
+            is_from_process,
+            retransmit_for_ms,
+            text,
+        };
         self.messages.send(envelope, Box::new(Packet { connections: self.clone(), from, content }));
     }
 
     fn on_connect(&self, from: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
         let mut table = lock(&self.table);
-        let id = table.next_id(host);
+        let id = table.allocate_id(host);
         let listener =
             table.listener_at(host, destination.port()).filter(|listener| listener.accepts(destination));
         let Some(listener) = listener else { return self.send(id, Content::Refusal { to: from }) };
@@ -372,14 +377,14 @@ impl Connections {
             match segment {
                 Segment::Accept => {
                     socket.peer = Some(from);
-                    wake(&mut socket.writer);
+                    wake(&mut socket.write_waker);
                 }
                 Segment::Data(_) if socket.is_closed => self.reset(to, socket, ErrorKind::ConnectionAborted),
-                Segment::Data(bytes) => socket.readable.push_back(bytes),
-                Segment::End => socket.has_received_end = true,
+                Segment::Data(bytes) => socket.receive_buffer.push_back(bytes),
+                Segment::Fin => socket.has_received_fin = true,
                 Segment::Reset => socket.handle_reset(),
             }
-            wake(&mut socket.reader);
+            wake(&mut socket.read_waker);
         }
     }
 }
@@ -430,10 +435,10 @@ impl Content {
             Content::Connect { destination, .. } => format!("TCP: connect to {destination}"),
             Content::Segment { segment: Segment::Accept, .. } => "TCP: accepted".to_owned(),
             Content::Segment { segment: Segment::Data(bytes), .. } => {
-                let shown = bytes[..bytes.len().min(SHOWN_BYTES)].escape_ascii();
-                format!("TCP: {} bytes with the hash {:016x}: {shown}", bytes.len(), xxh3_64(bytes))
+                let preview = bytes[..bytes.len().min(PREVIEW_BYTES)].escape_ascii();
+                format!("TCP: {} bytes with the hash {:016x}: {preview}", bytes.len(), xxh3_64(bytes))
             }
-            Content::Segment { segment: Segment::End, .. } => "TCP: end of the stream".to_owned(),
+            Content::Segment { segment: Segment::Fin, .. } => "TCP: end of the stream".to_owned(),
             Content::Segment { segment: Segment::Reset, .. } | Content::Refusal { .. } => {
                 "TCP: reset".to_owned()
             }
@@ -442,15 +447,16 @@ impl Content {
 }
 
 impl Table {
-    fn next_id(&mut self, host: u64) -> SocketId {
+    fn allocate_id(&mut self, host: u64) -> SocketId {
         self.last_socket_number += 1;
         SocketId { host, number: self.last_socket_number }
     }
 
-    fn free_port(&mut self, host: u64) -> u16 {
+    fn allocate_port(&mut self, host: u64) -> u16 {
         loop {
-            let next = self.last_port + 1;
-            self.last_port = if EPHEMERAL_PORTS.contains(&next) { next } else { EPHEMERAL_PORTS.start };
+            let next_port = self.last_port + 1;
+            self.last_port =
+                if EPHEMERAL_PORTS.contains(&next_port) { next_port } else { EPHEMERAL_PORTS.start };
             if self.listener_at(host, self.last_port).is_none() {
                 return self.last_port;
             }
@@ -465,13 +471,15 @@ impl Table {
         self.listeners.get_mut(&id)
     }
 
-    fn open_socket(&mut self, id: SocketId) -> io::Result<&mut Socket> {
+    fn live_socket_mut(&mut self, id: SocketId) -> io::Result<&mut Socket> {
         self.sockets.get_mut(&id).filter(|socket| !socket.is_closed).ok_or_else(process_has_ended)
     }
 
     /// Checks whether the host of a socket has lost power since its creation.
     fn predates_power_loss(&self, id: SocketId) -> bool {
-        self.last_before_power_loss.get(&id.host).is_some_and(|last| id.number <= *last)
+        self.last_socket_before_power_loss
+            .get(&id.host)
+            .is_some_and(|last_socket_number| id.number <= *last_socket_number)
     }
 }
 
@@ -487,7 +495,7 @@ impl Socket {
     fn handle_reset(&mut self) {
         self.fail(if self.peer.is_none() {
             ErrorKind::ConnectionRefused
-        } else if self.has_received_end {
+        } else if self.has_received_fin {
             ErrorKind::BrokenPipe
         } else {
             ErrorKind::ConnectionReset
@@ -496,13 +504,13 @@ impl Socket {
 
     fn fail(&mut self, error: ErrorKind) {
         self.error.get_or_insert(error);
-        wake(&mut self.reader);
-        wake(&mut self.writer);
+        wake(&mut self.read_waker);
+        wake(&mut self.write_waker);
     }
 }
 
-fn wake(waiting: &mut Option<Waker>) {
-    if let Some(waker) = waiting.take() {
+fn wake(waker_slot: &mut Option<Waker>) {
+    if let Some(waker) = waker_slot.take() {
         waker.wake();
     }
 }

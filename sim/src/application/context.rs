@@ -43,7 +43,7 @@ pub(super) struct Context {
     /// The hosts by number. Host 0 runs the test.
     kernels: Mutex<Vec<Arc<Kernel>>>,
     /// Number of clients and gossip members so far. Each has its own random numbers.
-    endpoints: AtomicU64,
+    endpoint_count: AtomicU64,
     system: System,
     install_system: Option<InstallSystem>,
 }
@@ -61,7 +61,7 @@ impl Context {
             limits: Arc::default(),
             replicas: Replicas::default(),
             kernels: Mutex::default(),
-            endpoints: AtomicU64::new(0),
+            endpoint_count: AtomicU64::new(0),
             install_system,
         };
         context.add_host("test".to_owned());
@@ -116,10 +116,10 @@ impl Context {
             .map(|kernel| kernel.id)
     }
 
-    /// Returns the host that a process on `caller` reaches at an address.
-    pub(super) fn host_at(&self, caller: u64, ip: IpAddr) -> Option<u64> {
+    /// Returns the host that a process on `caller_host` reaches at an address.
+    pub(super) fn host_at(&self, caller_host: u64, ip: IpAddr) -> Option<u64> {
         if ip.is_loopback() || ip.is_unspecified() {
-            return Some(caller);
+            return Some(caller_host);
         }
         (0..=self.host_count()).find(|host| ip_address(*host) == ip)
     }
@@ -141,19 +141,22 @@ impl Context {
 
     /// Opens the socket of a QUIC endpoint on a host. Port 0 selects a free port.
     pub(super) fn environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
-        let seed = self.site.seed.child("client", self.endpoints.fetch_add(1, Ordering::Relaxed) + 1);
+        let seed = self.site.seed.child("client", self.endpoint_count.fetch_add(1, Ordering::Relaxed) + 1);
         let environment = self.site.network.environment(Host(host), port, seed, PauseGate::default())?;
-        Ok(Environment { resolver: Arc::new(HostNames(Arc::clone(self))), ..environment })
+        Ok(Environment { resolver: Arc::new(HostResolver(Arc::clone(self))), ..environment })
     }
 
     /// Opens a client of the cluster on the host whose code is running.
     #[track_caller]
     pub(super) fn open_client(self: &Arc<Context>, caller: Caller) -> Client {
-        let nodes = self.site.shape.nodes;
-        assert!(nodes > 0, "a client needs a cluster: pass the number of its nodes to `Simulation::new`");
+        let node_count = self.site.shape.nodes;
+        assert!(
+            node_count > 0,
+            "a client needs a cluster: pass the number of its nodes to `Simulation::new`"
+        );
         let host = self.journal.host();
         let environment = self.environment(host, 0).expect("a host has a free port");
-        let addresses = (1..=nodes).map(|node| Names::default().own(node).name()).collect();
+        let addresses = (1..=node_count).map(|node| Names::default().own(node).name()).collect();
         let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
         Client::open(&environment, &credentials(caller), config).expect("the credentials are valid")
     }
@@ -169,9 +172,9 @@ pub(super) fn credentials(caller: Caller) -> Credentials {
 }
 
 /// Resolves the names of all hosts for a QUIC endpoint.
-struct HostNames(Arc<Context>);
+struct HostResolver(Arc<Context>);
 
-impl Resolver for HostNames {
+impl Resolver for HostResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let address = self.0.resolve(name.host()).map(|ip| vec![SocketAddr::new(ip, name.port())]);
         Box::pin(core::future::ready(address))

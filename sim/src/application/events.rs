@@ -53,8 +53,8 @@ impl Source {
 
 #[derive(Default)]
 struct Spans {
-    created: u64,
-    open: SortedMap<u64, Span>,
+    last_id: u64,
+    open_by_id: SortedMap<u64, Span>,
     /// The spans that the running code has entered, from the outermost one.
     entered: Vec<u64>,
 }
@@ -64,14 +64,15 @@ struct Span {
     /// The description of its ancestors, when it was created.
     ancestors: String,
     fields: String,
-    handles: usize,
+    handle_count: usize,
 }
 
 impl Spans {
     /// Describes a span and its ancestors. Without `id`, that is the current one if `is_contextual`.
     fn describe(&self, id: Option<&span::Id>, is_contextual: bool) -> String {
         let id = if is_contextual { self.entered.last().copied() } else { id.map(span::Id::into_u64) };
-        let Some(Span { metadata, ancestors, fields, .. }) = id.and_then(|id| self.open.get(&id)) else {
+        let Some(Span { metadata, ancestors, fields, .. }) = id.and_then(|id| self.open_by_id.get(&id))
+        else {
             return String::new();
         };
         if fields.is_empty() {
@@ -110,42 +111,42 @@ impl Subscriber for Collector {
         if journal.is_quiet() {
             return;
         }
-        let mut text = Text::default();
-        event.record(&mut text);
-        let text = format!("{}{}", text.message, text.fields);
+        let mut event_text = EventText::default();
+        event.record(&mut event_text);
+        let event_text = format!("{}{}", event_text.message, event_text.fields);
         let level = event.metadata().level();
         if Source::of(event.metadata()) == Source::Node {
             let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
-            return journal.node_event(lane, &format!("{level:<5} {}", text.trim_start()));
+            return journal.record_node_event(lane, &format!("{level:<5} {}", event_text.trim_start()));
         }
-        let spans = with_spans(|spans| spans.describe(event.parent(), event.is_contextual()));
-        journal.application_event(
+        let span_prefix = with_spans(|spans| spans.describe(event.parent(), event.is_contextual()));
+        journal.record_application_event(
             actor,
-            &format!("{level:<5} {}", spans.unwrap_or_default()),
-            text.trim_start(),
+            &format!("{level:<5} {}", span_prefix.unwrap_or_default()),
+            event_text.trim_start(),
         );
     }
 
     fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
-        let mut text = Text::default();
+        let mut text = EventText::default();
         span.record(&mut text);
         let id = with_spans(|spans| {
             let ancestors = spans.describe(span.parent(), span.is_contextual());
-            spans.created += 1;
-            spans.open.insert(
-                spans.created,
-                Span { metadata: span.metadata(), ancestors, fields: text.fields, handles: 1 },
+            spans.last_id += 1;
+            spans.open_by_id.insert(
+                spans.last_id,
+                Span { metadata: span.metadata(), ancestors, fields: text.fields, handle_count: 1 },
             );
-            spans.created
+            spans.last_id
         });
         span::Id::from_u64(id.unwrap_or(u64::MAX))
     }
 
     fn record(&self, id: &span::Id, values: &span::Record<'_>) {
-        let mut text = Text::default();
+        let mut text = EventText::default();
         values.record(&mut text);
         with_spans(|spans| {
-            if let Some(span) = spans.open.get_mut(&id.into_u64()) {
+            if let Some(span) = spans.open_by_id.get_mut(&id.into_u64()) {
                 span.fields.push_str(&text.fields);
             }
         });
@@ -168,37 +169,37 @@ impl Subscriber for Collector {
     fn current_span(&self) -> Current {
         let current = with_spans(|spans| {
             let id = *spans.entered.last()?;
-            Some(Current::new(span::Id::from_u64(id), spans.open.get(&id)?.metadata))
+            Some(Current::new(span::Id::from_u64(id), spans.open_by_id.get(&id)?.metadata))
         });
         current.flatten().unwrap_or_else(Current::none)
     }
 
     fn clone_span(&self, id: &span::Id) -> span::Id {
         with_spans(|spans| {
-            if let Some(span) = spans.open.get_mut(&id.into_u64()) {
-                span.handles += 1;
+            if let Some(span) = spans.open_by_id.get_mut(&id.into_u64()) {
+                span.handle_count += 1;
             }
         });
         id.clone()
     }
 
     fn try_close(&self, id: span::Id) -> bool {
-        let closed = with_spans(|spans| {
-            let span = spans.open.get_mut(&id.into_u64())?;
-            span.handles -= 1;
-            if span.handles == 0 { spans.open.remove(&id.into_u64()) } else { None }
+        let closed_span = with_spans(|spans| {
+            let span = spans.open_by_id.get_mut(&id.into_u64())?;
+            span.handle_count -= 1;
+            if span.handle_count == 0 { spans.open_by_id.remove(&id.into_u64()) } else { None }
         });
-        closed.flatten().is_some()
+        closed_span.flatten().is_some()
     }
 }
 
 #[derive(Default)]
-struct Text {
+struct EventText {
     message: String,
     fields: String,
 }
 
-impl Visit for Text {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         // A value that fails to format itself leaves the rest of the event.
         let _ = match field.name() {

@@ -12,13 +12,13 @@ use crate::kit::search::shrink::shrink_any;
 /// Number of runs that measure how often a nondeterministic failure repeats, including the first.
 pub(super) const REPETITIONS: u64 = 10;
 /// Number of runs of each smaller plan, if the failure is nondeterministic.
-const ATTEMPTS: u64 = 3;
+const ATTEMPTS_PER_PLAN: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
-const SHRINKING_TIME: u64 = 1_000_000;
+const SHRINKING_BUDGET_MS: u64 = 1_000_000;
 /// Factor by which it may take longer without nodes, which cost most of the real time.
 const SHRINKING_FACTOR_WITHOUT_NODES: u64 = 5;
 /// Time for which a smaller plan may run beyond the original failure, in milliseconds.
-const OVERTIME: u64 = 5000;
+const OVERTIME_MS: u64 = 5000;
 /// Limits of the number of plans that it tries.
 const PLANS_MIN: u64 = 8;
 const PLANS_MAX: u64 = 100;
@@ -34,7 +34,7 @@ pub(super) struct Explanation {
 pub(super) struct Nondeterminism {
     pub(super) difference: String,
     /// Number of runs among [`REPETITIONS`] that have failed in the same way.
-    pub(super) failures: u64,
+    pub(super) failure_count: u64,
 }
 
 impl Explanation {
@@ -50,29 +50,29 @@ impl Explanation {
             return Explanation::without_reruns(original);
         }
         let seed = original.plan.seed;
-        let original = runner.warmed_up(original, || runner.run_seed(seed));
+        let original = runner.after_warm_up(original, || runner.run_seed(seed));
         let nondeterminism = detect_nondeterminism(runner, &original);
-        let shrunk = match nondeterminism.as_ref().map(|found| found.failures) {
+        let shrunk = match nondeterminism.as_ref().map(|nondeterminism| nondeterminism.failure_count) {
             None => shrink(runner, &original, 1),
             Some(1) => None,
-            Some(_) => shrink(runner, &original, ATTEMPTS),
+            Some(_) => shrink(runner, &original, ATTEMPTS_PER_PLAN),
         };
         Explanation { original, shrunk, nondeterminism }
     }
 }
 
 fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
-    let second = runner.run_seed(original.plan.seed);
-    let difference = difference::describe(original, &second, runner.settings.seeds_std())?;
+    let second_run = runner.run_seed(original.plan.seed);
+    let difference = difference::describe(original, &second_run, runner.settings.has_seeded_std())?;
     let reruns = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
     // The original run is the first failure.
-    let mut failures = 1;
-    for run in core::iter::once(second).chain(reruns) {
+    let mut failure_count = 1;
+    for run in core::iter::once(second_run).chain(reruns) {
         if run.cause() == original.cause() {
-            failures += 1;
+            failure_count += 1;
         }
     }
-    Some(Nondeterminism { difference, failures })
+    Some(Nondeterminism { difference, failure_count })
 }
 
 /// Returns the run of the smallest plan that fails like `original` in one of `attempts` runs.
@@ -80,27 +80,27 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
     if original.plan.faults.is_empty() && original.plan.history.is_none() {
         return None;
     }
-    let smallest = RefCell::new(None);
-    let until = original.ended_at + OVERTIME;
+    let smallest_failing_run = RefCell::new(None);
+    let until_ms = original.ended_at + OVERTIME_MS;
     let fails = |plan: &Plan| {
         if *plan == original.plan {
             return Some(((), last_fault_start(original)));
         }
         let outcome = (0..attempts)
-            .map(|_| runner.run_plan(plan, until))
+            .map(|_| runner.run_plan(plan, until_ms))
             .find(|run| run.cause() == original.cause())?;
-        let reached = last_fault_start(&outcome);
-        smallest.replace(Some(outcome));
-        Some(((), reached))
+        let last_fault_at = last_fault_start(&outcome);
+        smallest_failing_run.replace(Some(outcome));
+        Some(((), last_fault_at))
     };
-    let time = if runner.settings.hosts == 0 {
-        SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_TIME
+    let budget_ms = if runner.settings.hosts == 0 {
+        SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_BUDGET_MS
     } else {
-        SHRINKING_TIME
+        SHRINKING_BUDGET_MS
     };
-    let plans = (time / attempts / until).clamp(PLANS_MIN, PLANS_MAX);
-    shrink_any(&original.plan, (), plans, &fails);
-    smallest.take()
+    let plans_max = (budget_ms / attempts / until_ms).clamp(PLANS_MIN, PLANS_MAX);
+    shrink_any(&original.plan, (), plans_max, &fails);
+    smallest_failing_run.take()
 }
 
 /// Returns the time in the plan at which the last fault of a run has begun.

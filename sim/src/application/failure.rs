@@ -38,60 +38,72 @@ impl Failure {
     /// Formats an explanation, and writes its plan, its timeline and its log.
     pub(super) fn new(explanation: &Explanation, source: &Source, invocation: &Invocation) -> Failure {
         let Explanation { original, shrunk, nondeterminism } = explanation;
-        let shown = shrunk.as_ref().unwrap_or(original);
+        let shown_run = shrunk.as_ref().unwrap_or(original);
         let seed = original.plan.seed;
-        let mut parts = vec![format!("seed {seed} fails {}", describe(defect_of(original)))];
-        if let Some(Nondeterminism { failures, difference }) = nondeterminism {
-            parts.push(format!("The application is not deterministic: this failure occurs in {failures} of {REPETITIONS} runs.\n{difference}"));
+        let mut sections = vec![format!("seed {seed} fails {}", describe(defect_of(original)))];
+        if let Some(Nondeterminism { failure_count, difference }) = nondeterminism {
+            sections.push(format!("The application is not deterministic: this failure occurs in {failure_count} of {REPETITIONS} runs.\n{difference}"));
         }
         if let Some(shrunk) = shrunk {
-            let remaining = shrunk.plan.faults.len();
-            let total = original.plan.faults.len();
-            parts.push(format!(
-                "With {remaining} of its {total} random faults, it fails {}",
+            let remaining_count = shrunk.plan.faults.len();
+            let total_count = original.plan.faults.len();
+            sections.push(format!(
+                "With {remaining_count} of its {total_count} random faults, it fails {}",
                 describe(defect_of(shrunk))
             ));
         }
-        let faults = shown.faults.iter().map(|window| describe_fault(&shown.plan, window));
-        let history = shown.plan.describe_history().map(|text| format!("  {text}"));
-        parts.push(list("Faults", faults.chain(history)));
-        parts.push(list("Last events", shown.log.last_events(|lane| shown.plan.label(lane)).into_iter()));
-        if let Some(backtrace) = &defect_of(shown).backtrace {
-            parts.push(format!("Backtrace:\n{backtrace}"));
+        let fault_lines = shown_run.faults.iter().map(|window| describe_fault(&shown_run.plan, window));
+        let history_line = shown_run.plan.describe_history().map(|text| format!("  {text}"));
+        sections.push(format_section("Faults", fault_lines.chain(history_line)));
+        sections.push(format_section(
+            "Last events",
+            shown_run.log.last_events(|lane| shown_run.plan.label(lane)).into_iter(),
+        ));
+        if let Some(backtrace) = &defect_of(shown_run).backtrace {
+            sections.push(format!("Backtrace:\n{backtrace}"));
         }
 
-        let with_plan = |path: &Path| {
+        let command_with_plan = |path: &Path| {
             format!("{PLAN_VARIABLE}={} {}", quote(&path.to_string_lossy()), invocation.command)
         };
-        let (name, repeat) = match source {
+        let (file_stem, repeat_command) = match source {
             Source::Seed => {
                 (format!("seed-{seed}"), format!("{SEED_VARIABLE}={seed} {}", invocation.command))
             }
-            Source::File(path) => (format!("seed-{seed}-replay"), with_plan(path)),
+            Source::File(path) => (format!("seed-{seed}-replay"), command_with_plan(path)),
             Source::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
         };
-        let plan = shown.plan.to_text();
+        let plan_text = shown_run.plan.to_text();
         let trace_hash = original.hash();
-        let mut lines = vec![format!("Repeat:     {repeat}")];
+        let mut footer_lines = vec![format!("Repeat:     {repeat_command}")];
         if matches!(source, Source::Seed) {
-            let saved = invocation.save(&format!("{name}.json"), &plan);
-            lines.push(format!(
+            let plan_file = invocation.save(&format!("{file_stem}.json"), &plan_text);
+            footer_lines.push(format!(
                 "Run once:   {}",
-                saved.map_or_else(|error| error.to_string(), |path| with_plan(&path))
+                plan_file.map_or_else(|error| error.to_string(), |path| command_with_plan(&path))
             ));
         }
-        let timeline = invocation
-            .save(&format!("{name}.html"), &html(&shown.picture, &caption(shown, invocation, repeat)));
-        let log = invocation.save(&format!("{name}.log"), &shown.log_text());
-        lines.push(format!("Timeline:   {}", describe_file(&timeline)));
-        lines.push(format!("Log:        {}", describe_file(&log)));
-        lines.push(format!("Trace hash: {trace_hash:016x}"));
-        parts.push(lines.join("\n"));
-        Failure { seed, trace_hash, plan, timeline: timeline.ok(), log: log.ok(), text: parts.join("\n\n") }
+        let timeline_file = invocation.save(
+            &format!("{file_stem}.html"),
+            &html(&shown_run.picture, &caption(shown_run, invocation, repeat_command)),
+        );
+        let log_file = invocation.save(&format!("{file_stem}.log"), &shown_run.log_text());
+        footer_lines.push(format!("Timeline:   {}", describe_file(&timeline_file)));
+        footer_lines.push(format!("Log:        {}", describe_file(&log_file)));
+        footer_lines.push(format!("Trace hash: {trace_hash:016x}"));
+        sections.push(footer_lines.join("\n"));
+        Failure {
+            seed,
+            trace_hash,
+            plan: plan_text,
+            timeline: timeline_file.ok(),
+            log: log_file.ok(),
+            text: sections.join("\n\n"),
+        }
     }
 
     /// Explains that no seed has reached some situations. `plan` has the first seed.
-    pub(super) fn of_unreached(summary: &Summary, plan: &Plan) -> Option<Failure> {
+    pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
         let unreached = summary.tally.situations.iter().filter(|situation| situation.seeds == 0);
         let texts = Vec::from_iter(unreached.map(|situation| format!("{:?}", situation.text)));
         if texts.is_empty() {
@@ -172,7 +184,7 @@ fn describe_fault(plan: &Plan, window: &Window) -> String {
     format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), plan.describe(&window.fault))
 }
 
-fn list(title: &str, lines: impl Iterator<Item = String>) -> String {
+fn format_section(title: &str, lines: impl Iterator<Item = String>) -> String {
     let lines = Vec::from_iter(lines);
     if lines.is_empty() { format!("{title}: none") } else { format!("{title}:\n{}", lines.join("\n")) }
 }

@@ -26,7 +26,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 
 use super::plan::{OTHER_KINDS, PROCESS_KINDS, Plan};
-use super::schedule::PAUSE_DELAY_MAX;
+use super::schedule::PAUSE_DELAY_MAX_MS;
 use crate::kit::faults::bursts::{self, collide};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
 use crate::kit::runtime::choice::pick;
@@ -34,15 +34,15 @@ use crate::kit::runtime::choice::pick;
 /// The lengths of short faults.
 const SHORT_LENGTHS: [Range<u64>; 4] = [5..150, 150..2000, 2000..6000, 4000..10_000];
 /// A length that outlasts a lease or a request of 10 s, and the failover after it.
-const OUTLASTS_LEASE: u64 = 14_000;
+const LEASE_OUTLASTING_LENGTH: u64 = 14_000;
 /// A length that outlasts the 30 s for which a producer retries.
-const OUTLASTS_RETRIES: u64 = 36_000;
+const RETRY_OUTLASTING_LENGTH: u64 = 36_000;
 /// Time in which a cluster forms and its application begins to work.
 const STARTUP_TIME: u64 = 2500;
 /// Longest time for which a long fault waits until a host is busy. A lease of 10 s expires within it.
 const BUSY_HOST_TIMEOUT: u64 = 12_000;
 /// Shortest fault that a takeover ends. A pause of this length takes effect at the same time as a longer one.
-const TAKEOVER_MIN: u64 = 4 * PAUSE_DELAY_MAX;
+const TAKEOVER_LENGTH_MIN: u64 = 4 * PAUSE_DELAY_MAX_MS;
 /// The kinds of long faults other than pauses.
 const LONG_KINDS: [FaultKind; 9] = {
     use FaultKind::{DiskFills, Isolation, Partition, PowerLoss, Restart, Unreachable};
@@ -63,13 +63,13 @@ const OUTAGE_KINDS: [FaultKind; 5] = {
 /// The hosts that a fault can hit.
 pub(super) struct Targets {
     /// Number of all hosts.
-    pub(super) hosts: u64,
+    pub(super) host_count: u64,
     /// Number of the first hosts, which have nodes.
-    pub(super) nodes: u64,
+    pub(super) node_count: u64,
     /// The hosts whose programs have just sent or stored something.
-    pub(super) busy: Vec<u64>,
+    pub(super) busy_hosts: Vec<u64>,
     /// Those of them that have called a resource.
-    pub(super) callers: Vec<u64>,
+    pub(super) calling_hosts: Vec<u64>,
     /// Whether any program has changed a file.
     pub(super) has_files: bool,
 }
@@ -85,16 +85,16 @@ enum CrashScope {
 
 /// A long fault that ends when another host takes over.
 struct Takeover {
-    ids: Range<u64>,
+    window_ids: Range<u64>,
     during: Range<u64>,
     /// The hosts that have not been busy since it began.
-    idle: Vec<u64>,
+    idle_hosts: Vec<u64>,
 }
 
 /// A long fault that a takeover has ended early.
 pub(super) struct ShortenedFault {
     /// The IDs of its windows, one for each host.
-    pub(super) ids: Range<u64>,
+    pub(super) window_ids: Range<u64>,
     pub(super) ends: u64,
 }
 
@@ -102,7 +102,7 @@ pub(super) struct FaultGenerator {
     rng: Stream,
     ends: u64,
     /// Longest time between the starts of two short faults.
-    gap_max: u64,
+    short_gap_max: u64,
     /// Shortest length of a long fault.
     long_length_min: u64,
     /// Whether short faults leave a quorum, without which no other host can take over.
@@ -115,23 +115,24 @@ pub(super) struct FaultGenerator {
     /// Whether any host has been busy. Some programs never are.
     has_seen_work: bool,
     /// The faults that a new one can collide with.
-    recent: Vec<Window>,
+    recent_faults: Vec<Window>,
 }
 
 impl FaultGenerator {
     pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
         let length = period.end - period.start;
-        let startup = period.start + STARTUP_TIME.min(length / 4);
+        let startup_ends_at = period.start + STARTUP_TIME.min(length / 4);
         // A quarter of the seeds have only short faults, an eighth begin with short ones, and the rest with a long one.
         let (next_short_at, next_long_at) = match rng.below(8) {
             0 | 1 => (period.start, period.end),
-            2 => (period.start, startup + rng.below(length / 2 + 1)),
-            _ => (period.end, startup + rng.below(length / 10 + 1)),
+            2 => (period.start, startup_ends_at + rng.below(length / 2 + 1)),
+            _ => (period.end, startup_ends_at + rng.below(length / 10 + 1)),
         };
-        let long_length_min = if rng.chance(1, 2) { OUTLASTS_LEASE } else { OUTLASTS_RETRIES };
+        let long_length_min =
+            if rng.chance(1, 2) { LEASE_OUTLASTING_LENGTH } else { RETRY_OUTLASTING_LENGTH };
         FaultGenerator {
             ends: period.end,
-            gap_max: *pick(&mut rng, &[500, 1500, 3000]),
+            short_gap_max: *pick(&mut rng, &[500, 1500, 3000]),
             // A long period is for an application with long timeouts.
             long_length_min: if rng.chance(1, 2) { long_length_min.max(length / 4) } else { long_length_min },
             spares_quorum: rng.chance(2, 3),
@@ -143,7 +144,7 @@ impl FaultGenerator {
             next_short_at,
             next_long_at,
             has_seen_work: false,
-            recent: Vec::new(),
+            recent_faults: Vec::new(),
             rng,
         }
     }
@@ -158,74 +159,78 @@ impl FaultGenerator {
     }
 
     /// Shortens the long fault in the plan if another host has just taken over.
-    pub(super) fn end_at_takeover(
+    pub(super) fn shorten_at_takeover(
         &mut self,
         now: u64,
         targets: &Targets,
         plan: &mut Plan,
     ) -> Option<ShortenedFault> {
-        let Takeover { ids, during, mut idle } = self.takeover.take()?;
+        let Takeover { window_ids, during, mut idle_hosts } = self.takeover.take()?;
         if now >= during.end {
             return None;
         }
-        let has_taken_over = idle.extract_if(.., |host| targets.busy.contains(host)).count() > 0;
-        if !has_taken_over || now < during.start + TAKEOVER_MIN {
-            self.takeover = Some(Takeover { ids, during, idle });
+        let has_taken_over = idle_hosts.extract_if(.., |host| targets.busy_hosts.contains(host)).count() > 0;
+        if !has_taken_over || now < during.start + TAKEOVER_LENGTH_MIN {
+            self.takeover = Some(Takeover { window_ids, during, idle_hosts });
             return None;
         }
         // The first request of the successor takes a few milliseconds.
         let ends = during.end.min(now + self.rng.between(1, 4));
-        for window in plan.faults.iter_mut().chain(&mut self.recent).filter(|window| ids.contains(&window.id))
+        for window in plan
+            .faults
+            .iter_mut()
+            .chain(&mut self.recent_faults)
+            .filter(|window| window_ids.contains(&window.id))
         {
             window.ends = ends;
         }
         self.next_short_at = self.next_short_at.min(ends);
-        self.plan_next_long(ends);
-        Some(ShortenedFault { ids, ends })
+        self.schedule_next_long_fault(ends);
+        Some(ShortenedFault { window_ids, ends })
     }
 
     /// Adds the faults that begin at `now` to the plan.
-    pub(super) fn add_due(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.recent.retain(|window| window.ends + 1000 > now);
-        self.has_seen_work |= !targets.busy.is_empty();
+    pub(super) fn add_due_faults(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
+        self.recent_faults.retain(|window| window.ends + 1000 > now);
+        self.has_seen_work |= !targets.busy_hosts.is_empty();
         if now < self.next_long_at {
             if self.next_short_at <= now {
-                self.add_short(now, targets, plan);
+                self.add_short_fault(now, targets, plan);
             }
             return;
         }
         let timeout = if self.has_seen_work { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
-        let has_time = now < self.next_long_at + timeout && now + OUTLASTS_LEASE < self.ends;
-        let waits_for_busy_host = targets.busy.is_empty() && has_time;
+        let can_wait = now < self.next_long_at + timeout && now + LEASE_OUTLASTING_LENGTH < self.ends;
+        let waits_for_busy_host = targets.busy_hosts.is_empty() && can_wait;
         if !waits_for_busy_host {
-            self.add_long(now, targets, plan);
+            self.add_long_fault(now, targets, plan);
         }
     }
 
-    fn add_long(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
+    fn add_long_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         let length = self.long_length_min + self.rng.below(self.long_length_min / 3);
         // Whatever the fault has held back must arrive before the test checks its results.
         let ends = (now + length).min(self.ends - (self.ends - now) / 50);
         // Only after a pause does a process act on what it knew before. Only an outage exhausts the retries of a call.
-        let is_outage = ends - now >= OUTLASTS_RETRIES && self.rng.chance(2, 3);
+        let is_outage = ends - now >= RETRY_OUTLASTING_LENGTH && self.rng.chance(2, 3);
         let is_pause = !is_outage && self.rng.chance(5, 8);
         let kinds = if is_outage { &OUTAGE_KINDS[..] } else { &LONG_KINDS };
         let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
         let kind = self.permitted_kind(kind);
-        let first = self.choose_host(kind, targets, 7);
-        let hosts = if self.is_confined_to_one_host(kind) {
-            hosts_from(first, 1, targets.hosts)
+        let first_victim = self.random_victim(kind, targets, 7);
+        let victims = if self.is_confined_to_one_host(kind) {
+            consecutive_hosts(first_victim, 1, targets.host_count)
         } else if kind == FaultKind::DiskFills {
             // Clients do not notice one full disk.
-            hosts_from(first, targets.voters(), targets.voters())
+            consecutive_hosts(first_victim, targets.voter_count(), targets.voter_count())
         } else if is_outage || (!is_pause && self.rng.chance(1, 4)) {
-            hosts_from(first, targets.voters() / 2 + 1, targets.voters())
+            consecutive_hosts(first_victim, targets.voter_count() / 2 + 1, targets.voter_count())
         } else {
-            hosts_from(first, 1, targets.hosts)
+            consecutive_hosts(first_victim, 1, targets.host_count)
         };
         let first_id = to_u64(plan.faults.len()) + 1;
         let mut is_added = false;
-        for host in hosts {
+        for host in victims {
             let fault = if kind == FaultKind::Partition {
                 Fault::Partition { island: vec![host] }
             } else {
@@ -238,33 +243,39 @@ impl FaultGenerator {
         }
         self.next_short_at =
             if !is_outage && self.rng.chance(1, 2) { self.rng.between(now, ends) } else { ends };
-        self.plan_next_long(ends);
+        self.schedule_next_long_fault(ends);
         if !is_outage && !ends_process(kind) && self.rng.chance(1, 2) {
-            let idle = (1..=targets.hosts).filter(|host| !targets.busy.contains(host)).collect();
-            self.takeover =
-                Some(Takeover { ids: first_id..to_u64(plan.faults.len()) + 1, during: now..ends, idle });
+            let idle_hosts =
+                (1..=targets.host_count).filter(|host| !targets.busy_hosts.contains(host)).collect();
+            self.takeover = Some(Takeover {
+                window_ids: first_id..to_u64(plan.faults.len()) + 1,
+                during: now..ends,
+                idle_hosts,
+            });
         }
     }
 
-    fn plan_next_long(&mut self, previous_ends: u64) {
-        let next = previous_ends + self.rng.between(4000, 12_000);
-        self.next_long_at = if next + OUTLASTS_LEASE < self.ends { next } else { self.ends };
+    fn schedule_next_long_fault(&mut self, previous_ends: u64) {
+        let next_at = previous_ends + self.rng.between(4000, 12_000);
+        self.next_long_at = if next_at + LEASE_OUTLASTING_LENGTH < self.ends { next_at } else { self.ends };
     }
 
-    fn add_short(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.next_short_at = now + self.rng.between(50, self.gap_max);
-        let others = parameter_source(targets).kinds(|kind| OTHER_KINDS.contains(&kind));
-        let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &others };
+    fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
+        self.next_short_at = now + self.rng.between(50, self.short_gap_max);
+        let other_kinds = fault_sampler(targets).kinds(|kind| OTHER_KINDS.contains(&kind));
+        let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &other_kinds };
         // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief ones leave time for the next.
-        let tests_files =
+        let targets_files =
             targets.has_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
-        let kind = *pick(&mut self.rng, if tests_files { &FILE_KINDS } else { kinds });
+        let kind = *pick(&mut self.rng, if targets_files { &FILE_KINDS } else { kinds });
         let kind = self.permitted_kind(kind);
-        let lengths = if tests_files { &SHORT_LENGTHS[0] } else { pick(&mut self.rng, &SHORT_LENGTHS) };
-        let ends = (now + self.rng.between(lengths.start, lengths.end)).min(self.ends);
-        let hits_several = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
-        let count = if hits_several { self.rng.between(1, targets.hosts + 1) } else { 1 };
-        for host in hosts_from(self.choose_host(kind, targets, 4), count, targets.hosts) {
+        let length_range =
+            if targets_files { &SHORT_LENGTHS[0] } else { pick(&mut self.rng, &SHORT_LENGTHS) };
+        let ends = (now + self.rng.between(length_range.start, length_range.end)).min(self.ends);
+        let hits_several_hosts = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
+        let victim_count = if hits_several_hosts { self.rng.between(1, targets.host_count + 1) } else { 1 };
+        for host in consecutive_hosts(self.random_victim(kind, targets, 4), victim_count, targets.host_count)
+        {
             let fault = self.random_fault(kind, host, targets);
             if !self.spares_quorum || self.leaves_quorum(now, &fault, targets) {
                 self.try_add(plan, now..ends, fault);
@@ -287,19 +298,19 @@ impl FaultGenerator {
     }
 
     /// Chooses the host of a fault. It is a busy one with a probability of `busy_eighths` / 8.
-    fn choose_host(&mut self, kind: FaultKind, targets: &Targets, busy_eighths: u64) -> u64 {
+    fn random_victim(&mut self, kind: FaultKind, targets: &Targets, busy_eighths: u64) -> u64 {
         if let CrashScope::OneHost(Some(host)) = self.crash_scope
             && ends_process(kind)
         {
             return host;
         }
         let prefers_caller = kind == FaultKind::Unreachable || (!ends_process(kind) && self.rng.chance(1, 2));
-        let host = if prefers_caller && !targets.callers.is_empty() {
-            *pick(&mut self.rng, &targets.callers)
-        } else if !targets.busy.is_empty() && self.rng.chance(busy_eighths, 8) {
-            *pick(&mut self.rng, &targets.busy)
+        let host = if prefers_caller && !targets.calling_hosts.is_empty() {
+            *pick(&mut self.rng, &targets.calling_hosts)
+        } else if !targets.busy_hosts.is_empty() && self.rng.chance(busy_eighths, 8) {
+            *pick(&mut self.rng, &targets.busy_hosts)
         } else {
-            self.rng.between(1, targets.hosts + 1)
+            self.rng.between(1, targets.host_count + 1)
         };
         if self.is_confined_to_one_host(kind) {
             self.crash_scope = CrashScope::OneHost(Some(host));
@@ -310,10 +321,10 @@ impl FaultGenerator {
     fn random_fault(&mut self, kind: FaultKind, host: u64, targets: &Targets) -> Fault {
         if kind == FaultKind::RollingRestart {
             Fault::RollingRestart
-        } else if kind == FaultKind::DiskFills && host > targets.nodes {
+        } else if kind == FaultKind::DiskFills && host > targets.node_count {
             Fault::FullDisk { node: host }
         } else {
-            parameter_source(targets).draw(&mut self.rng, kind, host)
+            fault_sampler(targets).draw(&mut self.rng, kind, host)
         }
     }
 
@@ -321,34 +332,36 @@ impl FaultGenerator {
     fn try_add(&mut self, plan: &mut Plan, during: Range<u64>, fault: Fault) -> bool {
         let window =
             Window { id: to_u64(plan.faults.len()) + 1, begins: during.start, ends: during.end, fault };
-        let isolates_another =
-            |other: &Window| matches!(other.fault, Fault::Isolation { .. }) && other.fault != window.fault;
-        if self.recent.iter().any(|other| collide(other, &window) && !isolates_another(other)) {
+        let isolates_another_host =
+            |recent: &Window| matches!(recent.fault, Fault::Isolation { .. }) && recent.fault != window.fault;
+        if self.recent_faults.iter().any(|recent| collide(recent, &window) && !isolates_another_host(recent))
+        {
             return false;
         }
-        self.recent.push(window.clone());
+        self.recent_faults.push(window.clone());
         plan.faults.push(window);
         true
     }
 
     /// Checks that a fault and the active ones name only a minority of the voters, or that it names none.
     fn leaves_quorum(&self, now: u64, fault: &Fault, targets: &Targets) -> bool {
-        let voters = targets.voters();
-        let active = self.recent.iter().filter(|other| other.ends > now).map(|other| &other.fault);
-        let mut victims = Vec::from_iter(active.chain([fault]).flat_map(Fault::victims));
-        victims.retain(|host| *host <= voters);
+        let voter_count = targets.voter_count();
+        let active_faults =
+            self.recent_faults.iter().filter(|recent| recent.ends > now).map(|recent| &recent.fault);
+        let mut victims = Vec::from_iter(active_faults.chain([fault]).flat_map(Fault::victims));
+        victims.retain(|host| *host <= voter_count);
         victims.sort_unstable();
         victims.dedup();
-        let spares_voters = fault.victims().iter().all(|host| *host > voters);
-        let hits_minority = 2 * to_u64(victims.len()) < voters;
-        voters < 3 || spares_voters || hits_minority
+        let spares_voters = fault.victims().iter().all(|host| *host > voter_count);
+        let hits_minority = 2 * to_u64(victims.len()) < voter_count;
+        voter_count < 3 || spares_voters || hits_minority
     }
 }
 
 impl Targets {
     /// Returns the number of the first hosts, of which a majority must work. Without nodes, any host may belong to a quorum.
-    fn voters(&self) -> u64 {
-        if self.nodes > 0 { self.nodes } else { self.hosts }
+    fn voter_count(&self) -> u64 {
+        if self.node_count > 0 { self.node_count } else { self.host_count }
     }
 }
 
@@ -371,13 +384,13 @@ fn ends_process(kind: FaultKind) -> bool {
 }
 
 /// Returns the source of the parameters of faults, which is that of the turmoil world.
-fn parameter_source(targets: &Targets) -> bursts::Plan {
-    bursts::Plan::new(WorldKind::Turmoil, targets.hosts, targets.hosts, 0)
+fn fault_sampler(targets: &Targets) -> bursts::Plan {
+    bursts::Plan::new(WorldKind::Turmoil, targets.host_count, targets.host_count, 0)
 }
 
-/// Returns `count` hosts from `first` on, in a circle of the hosts 1 to `last`.
-fn hosts_from(first: u64, count: u64, last: u64) -> impl Iterator<Item = u64> {
-    (first - 1..first - 1 + count).map(move |index| index % last + 1)
+/// Returns `count` hosts from `first_host` on, in a circle of the hosts 1 to `last_host`.
+fn consecutive_hosts(first_host: u64, count: u64, last_host: u64) -> impl Iterator<Item = u64> {
+    (first_host - 1..first_host - 1 + count).map(move |index| index % last_host + 1)
 }
 
 #[cfg(test)]
@@ -389,12 +402,12 @@ mod tests {
     use super::*;
 
     fn plan_of(seed: u64, targets: &Targets, period: Range<u64>) -> Plan {
-        let mut plan = Plan::empty(seed, targets.hosts);
+        let mut plan = Plan::empty(seed, targets.host_count);
         let mut generator = FaultGenerator::new(Seed::new(seed).stream("faults", 0), &period);
         plan.history = generator.random_history_limit();
         for now in period {
             if generator.is_due(now) {
-                generator.add_due(now, targets, &mut plan);
+                generator.add_due_faults(now, targets, &mut plan);
             }
         }
         plan
@@ -406,7 +419,13 @@ mod tests {
         for (seed, hosts) in (0..300).zip((1..=5).cycle()) {
             let plan = plan_of(
                 seed,
-                &Targets { hosts, nodes: hosts, busy: Vec::new(), callers: Vec::new(), has_files: false },
+                &Targets {
+                    host_count: hosts,
+                    node_count: hosts,
+                    busy_hosts: Vec::new(),
+                    calling_hosts: Vec::new(),
+                    has_files: false,
+                },
                 7000..27_000,
             );
             assert!(plan.faults.iter().all(|window| window.begins >= 7000 && window.ends <= 27_000));
@@ -418,7 +437,13 @@ mod tests {
 
     #[test]
     fn a_third_of_the_seeds_pause_the_busy_host_for_longer_than_a_lease() {
-        let targets = Targets { hosts: 9, nodes: 3, busy: vec![7], callers: Vec::new(), has_files: false };
+        let targets = Targets {
+            host_count: 9,
+            node_count: 3,
+            busy_hosts: vec![7],
+            calling_hosts: Vec::new(),
+            has_files: false,
+        };
         let is_hit = |window: &Window| {
             window.fault == Fault::Pause { node: 7 } && window.ends - window.begins >= 12_000
         };

@@ -23,11 +23,11 @@ const HINTS: [(&str, &str); 5] = [
         "A crash during a file operation unwinds its task, which poisons the mutexes that it holds. Use \
          `PoisonError::into_inner` in destructors, and keep what outlives a process in a `Resource`.",
     ),
-    ("Cannot block the current thread", BLOCKING),
-    ("Cannot start a runtime from within", BLOCKING),
-    ("can call blocking only", BLOCKING),
+    ("Cannot block the current thread", BLOCKING_HINT),
+    ("Cannot start a runtime from within", BLOCKING_HINT),
+    ("can call blocking only", BLOCKING_HINT),
 ];
-const BLOCKING: &str =
+const BLOCKING_HINT: &str =
     "All tasks and the state machine share one thread in a simulation, so none of them may block.";
 
 thread_local! {
@@ -78,17 +78,18 @@ fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
     let location = panic.location().map(ToString::to_string).unwrap_or_default();
     let message = panic.payload_as_str().unwrap_or("the panic has no message");
     let mut description = format!("panicked at {location}:\n{message}");
-    if let Some((_, hint)) = HINTS.iter().find(|(part, _)| message.contains(part)) {
+    if let Some((_, hint)) = HINTS.iter().find(|(message_part, _)| message.contains(message_part)) {
         description = format!("{description}\n{hint}");
     }
-    let previous = LAST_PANIC.try_with(|last| last.replace(description.clone())).unwrap_or_default();
+    let previous_panic =
+        LAST_PANIC.try_with(|last_panic| last_panic.replace(description.clone())).unwrap_or_default();
     if message == "panic in a destructor during cleanup" {
         let seed = journal.with_plan(|plan| plan.seed);
         let host = journal.host();
         // The process aborts next, which would lose what the test harness has captured from `eprintln!`.
         let _ = writeln!(
             io::stderr(),
-            "seed {seed}: while its task was unwinding, a destructor on host {host} {previous}"
+            "seed {seed}: while its task was unwinding, a destructor on host {host} {previous_panic}"
         );
     }
     let Some(actor) = journal.actor() else { return };

@@ -217,21 +217,21 @@ impl Host {
             })
             .into());
         }
-        let has_fault = hardware.has_disk_fault()
+        let has_disk_fault = hardware.has_disk_fault()
             || hardware.database_may_fail()
             || lock(&context.site.node_faults).is_on(*id, FaultKind::DiskFills);
-        let started = self.launch(config, state_machine);
+        let start_result = self.launch(config, state_machine);
         kernel.settle();
-        if let Err(error) = &started
-            && !has_fault
-            && !is_expected(error)
+        if let Err(error) = &start_result
+            && !has_disk_fault
+            && !is_expected_start_error(error)
         {
             context.journal.fail(
                 Cause::Rule(Rule::Invariant),
                 format!("node {id} cannot start, although its disk has no fault:\n{error}"),
             );
         }
-        started
+        start_result
     }
 
     fn launch(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
@@ -242,12 +242,16 @@ impl Host {
         let seed = site.seed.child("node", id * 10_000 + *lock(&hardware.started));
         // An earlier node of this process may have left a write in progress.
         hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
-        let durable = site.open_disk(*id, *id, hardware).map_err(LaunchError::Storage)?;
+        let durable_state = site.open_disk(*id, *id, hardware).map_err(LaunchError::Storage)?;
         lock(&site.checkers).record_feature_level(*id, config.limits.feature_level_max);
-        let parts = site.parts(*id, hardware, config, durable, seed).map_err(EndpointError::from)?;
-        let bind = SocketAddr::new(ip_address(*id), PORT);
-        let builder =
-            NodeBuilder::new(config.clone(), bind, PathBuf::new(), credentials(Caller::Node(config.id)));
+        let parts = site.parts(*id, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
+        let bind_address = SocketAddr::new(ip_address(*id), PORT);
+        let builder = NodeBuilder::new(
+            config.clone(),
+            bind_address,
+            PathBuf::new(),
+            credentials(Caller::Node(config.id)),
+        );
         let is_offloaded = !state_machine.runs_inline();
         let state_machine =
             Recorded::new(state_machine, true).without_tickets().with_limits(Arc::clone(&context.limits));
@@ -261,12 +265,12 @@ impl Host {
         let observers =
             (probe, (context.replicas.observer(config.id), NodeObserver { host: Arc::clone(&self.0) }));
         let sockets = site.client_sockets(*id, hardware, seed);
-        let operator = credentials(Caller::Operator);
+        let operator_credentials = credentials(Caller::Operator);
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
             sockets,
-            operator,
+            operator_credentials,
             tokio::spawn,
             state_machine,
             observers,
@@ -275,7 +279,7 @@ impl Host {
 }
 
 /// Checks whether an application can cause this error on purpose: it has removed the node, or has started another version.
-fn is_expected(error: &RaftNodeError) -> bool {
+fn is_expected_start_error(error: &RaftNodeError) -> bool {
     matches!(
         error,
         RaftNodeError::Launch(LaunchError::Start(

@@ -76,7 +76,7 @@ struct Shared {
     site: Site,
     members: Vec<Member>,
     /// Number of sockets so far. Each has its own random numbers.
-    sockets: AtomicU64,
+    socket_count: AtomicU64,
 }
 
 struct Member {
@@ -95,7 +95,7 @@ impl TurmoilCluster {
     pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> TurmoilCluster {
         let names = Vec::from_iter(hosts.into_iter().map(Into::into));
         assert!(!names.is_empty(), "a cluster needs a host");
-        let root = Seed::new(seed);
+        let root_seed = Seed::new(seed);
         let shape = shape_of(to_u64(names.len()));
         let mut members = Vec::new();
         for name in &names {
@@ -105,8 +105,9 @@ impl TurmoilCluster {
             }
         }
         let checkers = Checkers::of_unknown_workload(&shape);
-        let site = Site::new(root, shape, checkers, Arc::new(Mutex::new(Trace::off())), ip_address);
-        let shared = Shared { network: Network::new(seed, names), site, members, sockets: AtomicU64::new(0) };
+        let site = Site::new(root_seed, shape, checkers, Arc::new(Mutex::new(Trace::off())), ip_address);
+        let shared =
+            Shared { network: Network::new(seed, names), site, members, socket_count: AtomicU64::new(0) };
         TurmoilCluster { shared: Arc::new(shared), configure: Vec::new() }
     }
 
@@ -150,8 +151,11 @@ impl TurmoilCluster {
 
     fn start_node(&self, host: &str, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { site, members, .. } = &*self.shared;
-        let found = (1..).zip(members).find(|(_, member)| member.address.host().eq_ignore_ascii_case(host));
-        let Some((id, Member { hardware, .. })) = found else { panic!("{host:?} is not a host of {self:?}") };
+        let id_and_member =
+            (1..).zip(members).find(|(_, member)| member.address.host().eq_ignore_ascii_case(host));
+        let Some((id, Member { hardware, .. })) = id_and_member else {
+            panic!("{host:?} is not a host of {self:?}")
+        };
         let mut config = initial_config(site.seed, id, &self.shared.addresses());
         for configure in &self.configure {
             configure(&mut config);
@@ -164,18 +168,18 @@ impl TurmoilCluster {
         let storage = site.disk(id, hardware, &config, seed);
         let parts =
             Parts { seams: environment, gossip: None, storage, durable, clock: hardware.clock.clone() };
-        let bind = SocketAddr::new(turmoil::lookup(host), PORT);
+        let bind_address = SocketAddr::new(turmoil::lookup(host), PORT);
         let node_credentials = credentials(Caller::Node(config.id), 0);
-        let builder = NodeBuilder::new(config, bind, PathBuf::new(), node_credentials);
+        let builder = NodeBuilder::new(config, bind_address, PathBuf::new(), node_credentials);
         let shared = Arc::clone(&self.shared);
         let host = host.to_owned();
-        let sockets = move |bind: SocketAddr| shared.environment(&host, bind.port());
-        let operator = credentials(Caller::Operator, 0);
+        let open_socket = move |bind_address: SocketAddr| shared.environment(&host, bind_address.port());
+        let operator_credentials = credentials(Caller::Operator, 0);
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
-            sockets,
-            operator,
+            open_socket,
+            operator_credentials,
             tokio::spawn,
             state_machine,
             (),
@@ -192,10 +196,10 @@ impl Shared {
         Ok(Environment {
             socket: self.network.socket(host, port)?,
             runtime: Arc::new(quinn::TokioRuntime),
-            resolver: Arc::new(TurmoilNames),
+            resolver: Arc::new(TurmoilResolver),
             crypto: provider(),
             wall: Arc::new(SimWall),
-            entropy: self.site.seed.child("socket", self.sockets.fetch_add(1, Ordering::Relaxed)),
+            entropy: self.site.seed.child("socket", self.socket_count.fetch_add(1, Ordering::Relaxed)),
         })
     }
 }
@@ -208,9 +212,9 @@ impl fmt::Debug for TurmoilCluster {
 }
 
 /// Resolves names with turmoil's DNS.
-struct TurmoilNames;
+struct TurmoilResolver;
 
-impl Resolver for TurmoilNames {
+impl Resolver for TurmoilResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let address = SocketAddr::new(turmoil::lookup(name.host()), name.port());
         Box::pin(core::future::ready(Ok(vec![address])))

@@ -23,34 +23,42 @@ impl Invocation {
     pub(super) fn current(caller: &Location<'_>) -> Invocation {
         let program = env::current_exe().unwrap_or_default();
         // libtest and nextest name the thread of a test after it.
-        let test = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
-        Invocation::new(&program, test, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
+        let test_name = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
+        Invocation::new(&program, test_name, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
     }
 
-    fn new(program: &Path, test: Option<String>, package: Option<String>, source: &Path) -> Invocation {
+    fn new(program: &Path, test_name: Option<String>, package: Option<String>, source: &Path) -> Invocation {
         let stem = program.file_stem().unwrap_or_default().to_string_lossy();
         let target = stem.rsplit_once('-').map_or(&*stem, |(target, _hash)| target);
         let profile = profile_directory(program);
-        let command = match (&test, profile, package) {
-            (Some(test), Some(profile), Some(package)) => {
+        let command = match (&test_name, profile, package) {
+            (Some(test_name), Some(profile), Some(package)) => {
                 let profile = profile_flag(profile);
                 let target = target_flag(target, source);
                 format!(
                     "cargo test -p {package}{profile}{target} -- --include-ignored --exact {}",
-                    quote(test)
+                    quote(test_name)
                 )
             }
-            (Some(test), ..) => {
-                format!("{} --include-ignored --exact {}", quote(&program.to_string_lossy()), quote(test))
+            (Some(test_name), ..) => {
+                format!(
+                    "{} --include-ignored --exact {}",
+                    quote(&program.to_string_lossy()),
+                    quote(test_name)
+                )
             }
             (None, ..) => quote(&program.to_string_lossy()),
         };
-        let name = test.unwrap_or_else(|| target.to_owned());
-        let root = profile.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
+        let name = test_name.unwrap_or_else(|| target.to_owned());
+        let target_directory = profile.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
         let file_name = name
             .replace("::", ".")
             .replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "_");
-        Invocation { directory: root.join("rivven-sim").join(target).join(file_name), name, command }
+        Invocation {
+            directory: target_directory.join("rivven-sim").join(target).join(file_name),
+            name,
+            command,
+        }
     }
 
     /// Writes a file about a run, and returns its path.
@@ -72,8 +80,12 @@ fn profile_directory(program: &Path) -> Option<&Path> {
     if directory.ends_with("examples") {
         return directory.parent();
     }
-    let build = directory.ancestors().nth(3)?;
-    if directory.ends_with("out") && build.ends_with("build") { build.parent() } else { None }
+    let build_directory = directory.ancestors().nth(3)?;
+    if directory.ends_with("out") && build_directory.ends_with("build") {
+        build_directory.parent()
+    } else {
+        None
+    }
 }
 
 fn profile_flag(directory: &Path) -> String {
@@ -86,13 +98,13 @@ fn profile_flag(directory: &Path) -> String {
 
 /// Returns the flag that selects a target, if the path of its source shows its kind. Cargo replaces hyphens in the name of a program.
 fn target_flag(target: &str, source: &Path) -> String {
-    let names =
+    let path_components =
         Vec::from_iter(source.with_extension("").iter().map(|name| name.to_string_lossy().into_owned()));
-    let flag = names.windows(2).find_map(|pair| match pair {
-        [kind, name] if kind == "tests" && name.replace('-', "_") == target => {
+    let flag = path_components.windows(2).find_map(|pair| match pair {
+        [directory, name] if directory == "tests" && name.replace('-', "_") == target => {
             Some(format!(" --test {name}"))
         }
-        [kind, name] if kind == "examples" && name.replace('-', "_") == target => {
+        [directory, name] if directory == "examples" && name.replace('-', "_") == target => {
             Some(format!(" --example {name}"))
         }
         _ => None,

@@ -20,7 +20,7 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 
 /// Number of events that a timeline keeps.
-const PICTURE_EVENTS: usize = 100_000;
+const PICTURE_EVENTS_MAX: usize = 100_000;
 
 /// Times are in milliseconds.
 pub(super) struct Journal {
@@ -38,10 +38,10 @@ struct State {
     /// Ends the present step if a crash interrupts it.
     step_waker: Option<Waker>,
     /// Number of steps that have begun.
-    progress: u64,
+    step_count: u64,
     /// Calls of the test that wait for a resource.
-    waits: Vec<&'static Location<'static>>,
-    is_concluded: bool,
+    wait_locations: Vec<&'static Location<'static>>,
+    has_concluded: bool,
     outcome: Outcome,
 }
 
@@ -112,14 +112,14 @@ pub(super) enum Cause {
 impl Journal {
     /// Creates the journal of a run, which looks for the events that show these situations.
     pub(super) fn new(plan: Plan, situations: &[String]) -> Journal {
-        let picture = Arc::new(Mutex::new(Picture::new(PICTURE_EVENTS)));
+        let picture = Arc::new(Mutex::new(Picture::new(PICTURE_EVENTS_MAX)));
         let state = State {
             actor: Lane::Test,
             mode: Mode::Normal,
             step_waker: None,
-            progress: 0,
-            waits: Vec::new(),
-            is_concluded: false,
+            step_count: 0,
+            wait_locations: Vec::new(),
+            has_concluded: false,
             outcome: Outcome { tally: Tally::new(situations), ..Outcome::new(plan) },
         };
         let trace = Arc::new(Mutex::new(Trace::new(None, Some(Arc::clone(&picture)))));
@@ -145,8 +145,8 @@ impl Journal {
         host_of(lock(&self.state).actor)
     }
 
-    pub(super) fn progress(&self) -> u64 {
-        lock(&self.state).progress
+    pub(super) fn step_count(&self) -> u64 {
+        lock(&self.state).step_count
     }
 
     /// Runs one step of an actor.
@@ -154,16 +154,17 @@ impl Journal {
         {
             let mut state = lock(&self.state);
             state.actor = actor;
-            state.progress += 1;
+            state.step_count += 1;
         }
         let result = work();
-        let failure = lock(&self.state).outcome.defect.as_ref().map(|defect| format!("{:?}", defect.cause));
-        if let Some(failure) = failure {
-            self.hash(actor, &failure);
+        let failure_cause =
+            lock(&self.state).outcome.defect.as_ref().map(|defect| format!("{:?}", defect.cause));
+        if let Some(failure_cause) = failure_cause {
+            self.add_to_trace(actor, &failure_cause);
         }
         let hash = lock(&self.trace).hash();
         let mut state = lock(&self.state);
-        if state.outcome.steps.last().is_none_or(|last| last.hash != hash) {
+        if state.outcome.steps.last().is_none_or(|last_step| last_step.hash != hash) {
             state.outcome.steps.push(Step { at: self.now(), actor, hash });
         }
         result
@@ -171,9 +172,9 @@ impl Journal {
 
     /// Runs destructors of an actor whose events and panics do not count, because a process that is killed would not run them.
     pub(super) fn run_as_killed(&self, actor: Lane, work: impl FnOnce()) {
-        let previous = core::mem::replace(&mut lock(&self.state).actor, actor);
+        let previous_actor = core::mem::replace(&mut lock(&self.state).actor, actor);
         self.in_mode(Mode::Killed, work);
-        lock(&self.state).actor = previous;
+        lock(&self.state).actor = previous_actor;
     }
 
     /// Runs destructors whose panics count, but whose events do not.
@@ -182,9 +183,9 @@ impl Journal {
     }
 
     fn in_mode(&self, mode: Mode, work: impl FnOnce()) {
-        let previous = core::mem::replace(&mut lock(&self.state).mode, mode);
+        let previous_mode = core::mem::replace(&mut lock(&self.state).mode, mode);
         work();
-        lock(&self.state).mode = previous;
+        lock(&self.state).mode = previous_mode;
     }
 
     pub(super) fn is_quiet(&self) -> bool {
@@ -230,30 +231,30 @@ impl Journal {
     /// Adds an event of a process to the trace, the timeline and the log.
     pub(super) fn event(&self, lane: Lane, kind: Kind, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, kind, text.to_owned()));
-        self.hash(lane, text);
+        self.add_to_trace(lane, text);
         self.log(lane, text.to_owned(), false);
     }
 
     /// Adds a `tracing` event of the application in the same way. The trace lacks the `prefix` with its level and its spans.
-    pub(super) fn application_event(&self, lane: Lane, prefix: &str, text: &str) {
+    pub(super) fn record_application_event(&self, lane: Lane, prefix: &str, text: &str) {
         let line = format!("{prefix}{text}");
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, line.clone()));
-        self.hash(lane, text);
-        self.count(|tally| tally.observe(text));
+        self.add_to_trace(lane, text);
+        self.update_tally(|tally| tally.record_situations(text));
         self.log(lane, line, false);
     }
 
     /// Adds a `tracing` event of a node to the timeline, and to the log as a detail.
-    pub(super) fn node_event(&self, lane: Lane, text: &str) {
+    pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
-        self.count(|tally| tally.observe(text));
+        self.update_tally(|tally| tally.record_situations(text));
         self.log(lane, text.to_owned(), true);
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
-    pub(super) fn detail_event(&self, lane: Lane, text: &str) {
+    pub(super) fn record_detail(&self, lane: Lane, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
-        self.hash(lane, text);
+        self.add_to_trace(lane, text);
         self.log(lane, text.to_owned(), true);
     }
 
@@ -264,7 +265,7 @@ impl Journal {
     }
 
     /// Adds an event to the trace only.
-    pub(super) fn hash(&self, lane: Lane, text: &str) {
+    pub(super) fn add_to_trace(&self, lane: Lane, text: &str) {
         let at = self.now() * MILLISECOND;
         lock(&self.trace).record_text(at, format_args!("{lane} {text}"));
     }
@@ -275,8 +276,8 @@ impl Journal {
     }
 
     /// Appends text to a line of the log.
-    pub(super) fn extend_line(&self, number: usize, text: &str) {
-        lock(&self.state).outcome.log.extend_line(number, text);
+    pub(super) fn append_to_line(&self, line_number: usize, text: &str) {
+        lock(&self.state).outcome.log.append_to_line(line_number, text);
     }
 
     fn log(&self, lane: Lane, text: String, is_detail: bool) -> Option<usize> {
@@ -287,21 +288,21 @@ impl Journal {
         Some(outcome.log.push(Line { at: self.now(), lane, text, is_detail }))
     }
 
-    pub(super) fn count(&self, count: impl FnOnce(&mut Tally)) {
-        count(&mut lock(&self.state).outcome.tally);
+    pub(super) fn update_tally(&self, update: impl FnOnce(&mut Tally)) {
+        update(&mut lock(&self.state).outcome.tally);
     }
 
     /// Completes the tally of a run that has ended.
-    pub(super) fn count_faults(&self, effects: &Effects) {
+    pub(super) fn complete_tally(&self, effects: &Effects) {
         let now = self.now();
         let Outcome { faults, tally, .. } = &mut lock(&self.state).outcome;
         tally.seeds = 1;
-        tally.simulated = now;
+        tally.simulated_ms = now;
         for window in faults {
             tally.faults += 1;
             if effects.had(window.id) {
                 tally.effective_faults += 1;
-                tally.longest_fault = tally.longest_fault.max(window.ends.min(now) - window.begins);
+                tally.longest_fault_ms = tally.longest_fault_ms.max(window.ends.min(now) - window.begins);
             }
         }
     }
@@ -313,8 +314,10 @@ impl Journal {
         let faults = &mut lock(&self.state).outcome.faults;
         if begins {
             faults.push(Window { begins: self.now(), ends: u64::MAX, ..window.clone() });
-        } else if let Some(begun) = faults.iter_mut().rfind(|begun| begun.id == window.id) {
-            begun.ends = self.now();
+        } else if let Some(active_window) =
+            faults.iter_mut().rfind(|active_window| active_window.id == window.id)
+        {
+            active_window.ends = self.now();
         }
     }
 
@@ -329,13 +332,13 @@ impl Journal {
     }
 
     /// Records that the test waits at this place, until the result is dropped.
-    pub(super) fn wait_at(&self, place: &'static Location<'static>) -> Wait<'_> {
-        lock(&self.state).waits.push(place);
-        Wait { journal: self, place }
+    pub(super) fn wait_at(&self, location: &'static Location<'static>) -> WaitGuard<'_> {
+        lock(&self.state).wait_locations.push(location);
+        WaitGuard { journal: self, location }
     }
 
-    pub(super) fn waits(&self) -> Vec<&'static Location<'static>> {
-        lock(&self.state).waits.clone()
+    pub(super) fn wait_locations(&self) -> Vec<&'static Location<'static>> {
+        lock(&self.state).wait_locations.clone()
     }
 
     /// Records why the run fails. Only the first reason counts.
@@ -358,10 +361,10 @@ impl Journal {
     pub(super) fn conclude(&self) -> Option<Outcome> {
         let mut picture = core::mem::replace(&mut *lock(&self.picture), Picture::new(1));
         let mut state = lock(&self.state);
-        if state.is_concluded {
+        if state.has_concluded {
             return None;
         }
-        state.is_concluded = true;
+        state.has_concluded = true;
         let outcome = core::mem::replace(&mut state.outcome, Outcome::new(Plan::empty(0, 0)));
         if let Some(defect) = &outcome.defect {
             // The page marks the last event as the violation.
@@ -399,16 +402,16 @@ impl Outcome {
 }
 
 /// A wait of the test.
-pub(super) struct Wait<'a> {
+pub(super) struct WaitGuard<'a> {
     journal: &'a Journal,
-    place: &'static Location<'static>,
+    location: &'static Location<'static>,
 }
 
-impl Drop for Wait<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
-        let waits = &mut lock(&self.journal.state).waits;
-        if let Some(index) = waits.iter().position(|place| *place == self.place) {
-            waits.remove(index);
+        let wait_locations = &mut lock(&self.journal.state).wait_locations;
+        if let Some(index) = wait_locations.iter().position(|location| *location == self.location) {
+            wait_locations.remove(index);
         }
     }
 }

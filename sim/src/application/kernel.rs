@@ -13,7 +13,7 @@ use crate::cluster::world::hosts::site::Site;
 use crate::kit::faults::Cut;
 
 /// Time in milliseconds for which a host counts as busy after it has sent or stored something.
-const BUSY_TIME: u64 = 2000;
+const BUSY_TIME_MS: u64 = 2000;
 
 pub(super) struct Kernel {
     pub(super) id: u64,
@@ -24,13 +24,13 @@ pub(super) struct Kernel {
 
 struct State {
     /// Time at which its program has last sent or stored something, in milliseconds.
-    active_at: Option<u64>,
+    last_active_at: Option<u64>,
     /// Time at which it has last called a resource.
-    called_at: Option<u64>,
+    last_call_at: Option<u64>,
     /// The disk of the program, once that has used it.
     device: Option<Device>,
     /// A copy of its files for the destructors of a process that has crashed.
-    scratch: Option<SimFolder>,
+    scratch_copy: Option<SimFolder>,
     has_changed_files: bool,
     crash_trigger: Option<CrashTrigger>,
     latency_rng: Stream,
@@ -49,10 +49,10 @@ pub(super) struct CrashTrigger {
 impl Kernel {
     pub(super) fn new(id: u64, name: String, site: &Site) -> Kernel {
         let state = State {
-            active_at: None,
-            called_at: None,
+            last_active_at: None,
+            last_call_at: None,
             device: None,
-            scratch: None,
+            scratch_copy: None,
             has_changed_files: false,
             crash_trigger: None,
             latency_rng: site.seed.stream("file latency", id),
@@ -62,25 +62,25 @@ impl Kernel {
 
     /// Records that the program sends or stores something.
     pub(super) fn record_activity(&self, now: u64) {
-        lock(&self.state).active_at = Some(now);
+        lock(&self.state).last_active_at = Some(now);
     }
 
     pub(super) fn record_call(&self, now: u64) {
         self.record_activity(now);
-        lock(&self.state).called_at = Some(now);
+        lock(&self.state).last_call_at = Some(now);
     }
 
-    pub(super) fn has_just_called(&self, now: u64) -> bool {
-        lock(&self.state).called_at.is_some_and(|at| now < at + BUSY_TIME)
+    pub(super) fn has_recent_call(&self, now: u64) -> bool {
+        lock(&self.state).last_call_at.is_some_and(|at| now < at + BUSY_TIME_MS)
     }
 
     pub(super) fn is_busy(&self, now: u64) -> bool {
-        lock(&self.state).active_at.is_some_and(|at| now < at + BUSY_TIME)
+        lock(&self.state).last_active_at.is_some_and(|at| now < at + BUSY_TIME_MS)
     }
 
     /// Returns the time at which a program that is no longer busy has last sent or stored something.
     pub(super) fn idle_since(&self, now: u64) -> Option<u64> {
-        lock(&self.state).active_at.filter(|at| now >= at + BUSY_TIME)
+        lock(&self.state).last_active_at.filter(|at| now >= at + BUSY_TIME_MS)
     }
 
     /// Attaches the current process to the disk of the program.
@@ -91,13 +91,13 @@ impl Kernel {
     /// Returns a copy of the files, which is discarded when the next process has run.
     pub(super) fn scratch_files(&self) -> SimFolder {
         let files = self.device().files();
-        lock(&self.state).scratch.get_or_insert_with(|| files.duplicate()).clone()
+        lock(&self.state).scratch_copy.get_or_insert_with(|| files.duplicate()).clone()
     }
 
     /// Completes all operations on that disk, so that a crash no longer interrupts them. It can still lose unsynced data.
     pub(super) fn settle(&self) {
         let mut state = lock(&self.state);
-        state.scratch = None;
+        state.scratch_copy = None;
         if let Some(device) = &state.device {
             device.settle();
         }
@@ -119,7 +119,7 @@ impl Kernel {
     }
 
     /// Counts a change of a file. Returns how the process ends, if it crashes during this change.
-    pub(super) fn count_change(&self, is_replacement: bool) -> Option<Cut> {
+    pub(super) fn record_file_change(&self, is_replacement: bool) -> Option<Cut> {
         let mut state = lock(&self.state);
         state.has_changed_files = true;
         let crash_trigger = state.crash_trigger.as_mut()?;

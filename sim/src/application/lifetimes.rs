@@ -4,15 +4,15 @@
 //! process that meets no fault. One that has started has a process that lasts longer, or that succeeds.
 
 /// Time in milliseconds within which a single error counts as one of the start.
-const FAILED_START_AGE_MAX: u64 = 1000;
+const FAILED_START_AGE_MAX_MS: u64 = 1000;
 /// Difference in milliseconds between two starts that fail in the same way. A fault or a new cluster can delay the error.
-const FAILED_START_VARIATION: u64 = 5000;
+const FAILED_START_VARIATION_MS: u64 = 5000;
 
 /// The ages at which the processes of one host have ended, in milliseconds.
 #[derive(Default)]
 pub(super) struct Lifetimes {
     /// Number of errors that no fault explains, with the least and the greatest age at one of them.
-    errors: u64,
+    error_count: u64,
     error_age_min: u64,
     error_age_max: u64,
     /// The greatest age at an error after a fault.
@@ -23,37 +23,37 @@ pub(super) struct Lifetimes {
 }
 
 impl Lifetimes {
-    pub(super) fn add_success(&mut self) {
+    pub(super) fn record_success(&mut self) {
         self.has_success = true;
     }
 
-    pub(super) fn add_kill(&mut self, age: u64) {
+    pub(super) fn record_kill(&mut self, age: u64) {
         self.interruption_age_max = self.interruption_age_max.max(age);
     }
 
-    /// Records an error. `first_fault` is the age at which the process has first met a fault.
-    pub(super) fn add_error(&mut self, age: u64, first_fault: Option<u64>) {
-        if let Some(first_fault) = first_fault {
+    /// Records an error. `age_at_first_fault` is the age at which the process has first met a fault.
+    pub(super) fn record_error(&mut self, age: u64, age_at_first_fault: Option<u64>) {
+        if let Some(age_at_first_fault) = age_at_first_fault {
             self.error_after_fault_age_max = self.error_after_fault_age_max.max(age);
-            self.interruption_age_max = self.interruption_age_max.max(first_fault);
+            self.interruption_age_max = self.interruption_age_max.max(age_at_first_fault);
             return;
         }
-        self.error_age_min = if self.errors == 0 { age } else { self.error_age_min.min(age) };
+        self.error_age_min = if self.error_count == 0 { age } else { self.error_age_min.min(age) };
         self.error_age_max = self.error_age_max.max(age);
-        self.errors += 1;
+        self.error_count += 1;
     }
 
     /// Checks whether the program has failed at each start. `age` is that of the running process.
     pub(super) fn has_never_started(&self, age: u64) -> bool {
-        let limit = if self.errors == 1 {
-            FAILED_START_AGE_MAX
+        let failed_start_age_limit = if self.error_count == 1 {
+            FAILED_START_AGE_MAX_MS
         } else {
-            2 * self.error_age_min + FAILED_START_VARIATION
+            2 * self.error_age_min + FAILED_START_VARIATION_MS
         };
         let has_run = self.has_success
-            || self.error_age_max.max(self.error_after_fault_age_max) >= limit
+            || self.error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit
             || self.interruption_age_max.max(age) > self.error_age_max;
-        self.errors > 0 && !has_run
+        self.error_count > 0 && !has_run
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     fn after_errors(ages: &[u64], has_met_fault: bool) -> Lifetimes {
         let mut lifetimes = Lifetimes::default();
         for age in ages {
-            lifetimes.add_error(*age, has_met_fault.then_some(0));
+            lifetimes.record_error(*age, has_met_fault.then_some(0));
         }
         lifetimes
     }
@@ -87,14 +87,14 @@ mod tests {
     #[test]
     fn process_that_a_fault_has_ended_is_no_failed_start() {
         let mut lifetimes = after_errors(&[2, 2], false);
-        lifetimes.add_error(3050, Some(3000));
+        lifetimes.record_error(3050, Some(3000));
         assert!(!lifetimes.has_never_started(0));
     }
 
     #[test]
     fn start_that_a_fault_only_delays_has_still_failed() {
         let mut lifetimes = after_errors(&[2, 2], false);
-        lifetimes.add_error(1500, Some(0));
+        lifetimes.record_error(1500, Some(0));
         assert!(lifetimes.has_never_started(0));
     }
 }

@@ -8,15 +8,15 @@ use crate::kit::report::Lane;
 /// Number of lines that a log keeps. Older ones are dropped.
 const LINES_MAX: usize = 200_000;
 /// Number of events that a failure prints, and the characters of each.
-const LAST_EVENTS: usize = 12;
-const LAST_EVENT_LENGTH: usize = 200;
+const LAST_EVENTS_MAX: usize = 12;
+const LAST_EVENT_LENGTH_MAX: usize = 200;
 /// Number of consecutive calls of one resource among them. More would hide the events that explain them.
-const CALLS_IN_A_ROW: usize = 3;
+const CONSECUTIVE_CALLS_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Log {
     lines: VecDeque<Line>,
-    dropped: usize,
+    dropped_count: usize,
 }
 
 pub(super) struct Line {
@@ -33,15 +33,17 @@ impl Log {
     pub(super) fn push(&mut self, line: Line) -> usize {
         if self.lines.len() == LINES_MAX {
             self.lines.pop_front();
-            self.dropped += 1;
+            self.dropped_count += 1;
         }
         self.lines.push_back(line);
-        self.dropped + self.lines.len() - 1
+        self.dropped_count + self.lines.len() - 1
     }
 
     /// Appends text to the line with this number.
-    pub(super) fn extend_line(&mut self, number: usize, text: &str) {
-        if let Some(line) = number.checked_sub(self.dropped).and_then(|index| self.lines.get_mut(index)) {
+    pub(super) fn append_to_line(&mut self, line_number: usize, text: &str) {
+        if let Some(line) =
+            line_number.checked_sub(self.dropped_count).and_then(|index| self.lines.get_mut(index))
+        {
             line.text.push_str(text);
         }
     }
@@ -49,17 +51,21 @@ impl Log {
     /// Returns the latest events of the application and of the faults. `label` names a lane.
     pub(super) fn last_events(&self, label: impl Fn(Lane) -> String) -> Vec<String> {
         let mut events = Vec::new();
-        let mut lane = Lane::World;
-        let mut in_a_row = 0;
+        let mut previous_lane = Lane::World;
+        let mut consecutive_calls = 0;
         for line in self.lines.iter().rev().filter(|line| !line.is_detail) {
-            in_a_row = if line.lane == lane && matches!(lane, Lane::Resource(_)) { in_a_row + 1 } else { 1 };
-            lane = line.lane;
-            if in_a_row <= CALLS_IN_A_ROW {
-                events.push(line.format(&label, LAST_EVENT_LENGTH));
-            } else if in_a_row == CALLS_IN_A_ROW + 1 {
+            consecutive_calls = if line.lane == previous_lane && matches!(previous_lane, Lane::Resource(_)) {
+                consecutive_calls + 1
+            } else {
+                1
+            };
+            previous_lane = line.lane;
+            if consecutive_calls <= CONSECUTIVE_CALLS_MAX {
+                events.push(line.format(&label, LAST_EVENT_LENGTH_MAX));
+            } else if consecutive_calls == CONSECUTIVE_CALLS_MAX + 1 {
                 events.push("  ...".to_owned());
             }
-            if events.len() == LAST_EVENTS {
+            if events.len() == LAST_EVENTS_MAX {
                 break;
             }
         }
@@ -70,8 +76,8 @@ impl Log {
     /// Returns all lines. `label` names a lane.
     pub(super) fn to_text(&self, label: impl Fn(Lane) -> String) -> String {
         let mut text = String::new();
-        if self.dropped > 0 {
-            let _ = writeln!(text, "{} earlier lines are left out", self.dropped);
+        if self.dropped_count > 0 {
+            let _ = writeln!(text, "{} earlier lines are left out", self.dropped_count);
         }
         for line in &self.lines {
             let _ = writeln!(text, "{}", line.format(&label, usize::MAX));

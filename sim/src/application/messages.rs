@@ -39,12 +39,12 @@ pub(super) struct Messages {
 
 struct State {
     queue: Queue<Message>,
-    sent: u64,
+    last_message_number: u64,
     /// For each host, the number of the last message before the end of its latest process.
-    last_before_exit: SortedMap<u64, u64>,
+    last_message_before_exit: SortedMap<u64, u64>,
     /// For each host, the number of the last message that has certainly left its process.
-    last_released: SortedMap<u64, u64>,
-    backs_off: bool,
+    last_released_message: SortedMap<u64, u64>,
+    is_backoff_enabled: bool,
     rng: Stream,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Envelope {
     /// Whether a process sends it, and not its operating system. Only then can a pause hold it back.
     pub(super) is_from_process: bool,
     /// Time for which it is sent again.
-    pub(super) retransmit_for: u64,
+    pub(super) retransmit_for_ms: u64,
     pub(super) text: String,
 }
 
@@ -85,14 +85,14 @@ pub(super) enum HostState {
     /// A pause has begun, or waits for a message that it can hold back.
     Paused,
     /// It has no power, so it receives nothing.
-    Off,
+    PoweredOff,
 }
 
 struct Message {
     id: MessageId,
     stage: Stage,
     /// Time until the next attempt, if the network drops it.
-    interval: u64,
+    retransmit_interval: u64,
     /// Time after which it is not sent again.
     expires_at: u64,
     /// Describes its arrival.
@@ -116,10 +116,10 @@ impl Messages {
     pub(super) fn new(site: Site, journal: Arc<Journal>) -> Messages {
         let state = State {
             queue: Queue::default(),
-            sent: 0,
-            last_before_exit: SortedMap::new(),
-            last_released: SortedMap::new(),
-            backs_off: false,
+            last_message_number: 0,
+            last_message_before_exit: SortedMap::new(),
+            last_released_message: SortedMap::new(),
+            is_backoff_enabled: false,
             rng: site.seed.stream("calls", 0),
         };
         Messages { site, journal, state: Arc::new(Mutex::new(state)) }
@@ -127,18 +127,18 @@ impl Messages {
 
     /// Sends the call of a resource, or its answer.
     pub(super) fn send_call(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
-        let retransmit_for = lock(&self.state).rng.below(CALL_RETRANSMIT_TIME_MAX);
-        self.send(Envelope { from, to, is_from_process: true, retransmit_for, text }, payload);
+        let retransmit_for_ms = lock(&self.state).rng.below(CALL_RETRANSMIT_TIME_MAX);
+        self.send(Envelope { from, to, is_from_process: true, retransmit_for_ms, text }, payload);
     }
 
     pub(super) fn send(&self, envelope: Envelope, payload: Box<dyn Payload>) {
-        let Envelope { from, to, is_from_process, retransmit_for, text } = envelope;
+        let Envelope { from, to, is_from_process, retransmit_for_ms, text } = envelope;
         let now = self.journal.now();
         let mut state = lock(&self.state);
-        state.sent += 1;
-        let id = MessageId { number: state.sent, from, to };
-        self.journal.hash(from, &text);
-        let arrival = format!("{text}, sent at {}", seconds(now));
+        state.last_message_number += 1;
+        let id = MessageId { number: state.last_message_number, from, to };
+        self.journal.add_to_trace(from, &text);
+        let arrival_text = format!("{text}, sent at {}", seconds(now));
         self.journal.draw(|picture, at| picture.sends(at, id, text));
         let stage = if is_from_process { Stage::InProcess } else { Stage::Queued };
         state.queue.push(
@@ -146,9 +146,9 @@ impl Messages {
             Message {
                 id,
                 stage,
-                interval: RETRANSMIT_INTERVAL,
-                expires_at: now + retransmit_for,
-                text: arrival,
+                retransmit_interval: RETRANSMIT_INTERVAL,
+                expires_at: now + retransmit_for_ms,
+                text: arrival_text,
                 payload,
             },
         );
@@ -174,7 +174,7 @@ impl Messages {
                 }
                 Stage::Dropped if message.payload.is_abandoned() => {}
                 Stage::InProcess | Stage::Queued | Stage::Dropped => self.transmit(now, message),
-                Stage::InFlight if host_state(host_of(message.id.to)) == HostState::Off => {
+                Stage::InFlight if host_state(host_of(message.id.to)) == HostState::PoweredOff => {
                     self.retransmit(now, message);
                 }
                 Stage::InFlight => self.deliver(message),
@@ -186,32 +186,33 @@ impl Messages {
     /// Sets whether half of the senders double their interval after each loss, as TCP does.
     ///
     /// A retry then often overtakes its first attempt. But a script could not tell when a message arrives after its fault.
-    pub(super) fn set_backoff(&self, backs_off: bool) {
+    pub(super) fn set_backoff(&self, is_enabled: bool) {
         let mut state = lock(&self.state);
-        state.backs_off = backs_off;
-        if backs_off {
+        state.is_backoff_enabled = is_enabled;
+        if is_enabled {
             return;
         }
-        let latest = self.journal.now() + RETRANSMIT_INTERVAL;
-        let mut waiting = core::mem::take(&mut state.queue);
-        while let Some((due, message)) = waiting.pop() {
-            let due = if matches!(message.stage, Stage::Dropped) { due.min(latest) } else { due };
-            state.queue.push(due, message);
+        let latest_due_at = self.journal.now() + RETRANSMIT_INTERVAL;
+        let mut old_queue = core::mem::take(&mut state.queue);
+        while let Some((due_at, message)) = old_queue.pop() {
+            let due_at =
+                if matches!(message.stage, Stage::Dropped) { due_at.min(latest_due_at) } else { due_at };
+            state.queue.push(due_at, message);
         }
     }
 
     /// Passes all messages of a process to the operating system, because the process has got past the code that sends them.
     pub(super) fn release(&self, host: u64) {
         let mut state = lock(&self.state);
-        let last = state.sent;
-        state.last_released.insert(host, last);
+        let last_number = state.last_message_number;
+        state.last_released_message.insert(host, last_number);
     }
 
     /// Discards the messages that have not left a process, which has ended.
     pub(super) fn discard_unsent(&self, host: u64) {
         let mut state = lock(&self.state);
-        let last = state.sent;
-        state.last_before_exit.insert(host, last);
+        let last_number = state.last_message_number;
+        state.last_message_before_exit.insert(host, last_number);
     }
 
     /// Drops all messages, which refer to this network.
@@ -220,12 +221,18 @@ impl Messages {
         drop(messages);
     }
 
-    fn is_released(&self, host: u64, message: u64) -> bool {
-        lock(&self.state).last_released.get(&host).is_some_and(|last| message <= *last)
+    fn is_released(&self, host: u64, message_number: u64) -> bool {
+        lock(&self.state)
+            .last_released_message
+            .get(&host)
+            .is_some_and(|last_number| message_number <= *last_number)
     }
 
-    fn predates_exit(&self, host: u64, message: u64) -> bool {
-        lock(&self.state).last_before_exit.get(&host).is_some_and(|last| message <= *last)
+    fn predates_exit(&self, host: u64, message_number: u64) -> bool {
+        lock(&self.state)
+            .last_message_before_exit
+            .get(&host)
+            .is_some_and(|last_number| message_number <= *last_number)
     }
 
     fn pop_due(&self, now: u64) -> Option<Message> {
@@ -236,8 +243,8 @@ impl Messages {
         queue.pop().map(|(_, message)| message)
     }
 
-    fn schedule(&self, due: u64, message: Message) {
-        lock(&self.state).queue.push(due, message);
+    fn schedule(&self, due_at: u64, message: Message) {
+        lock(&self.state).queue.push(due_at, message);
     }
 
     fn transmit(&self, now: u64, message: Message) {
@@ -256,8 +263,11 @@ impl Messages {
             &mut lock(&effects),
         );
         match fate {
-            Fate::Delivered { delay, .. } => {
-                self.schedule(now + delay.div_ceil(1000), Message { stage: Stage::InFlight, ..message });
+            Fate::Delivered { delay: delay_micros, .. } => {
+                self.schedule(
+                    now + delay_micros.div_ceil(1000),
+                    Message { stage: Stage::InFlight, ..message },
+                );
             }
             Fate::Dropped(_) => self.retransmit(now, message),
         }
@@ -265,10 +275,13 @@ impl Messages {
 
     fn retransmit(&self, now: u64, message: Message) {
         if now < message.expires_at {
-            let backs_off = lock(&self.state).backs_off && message.id.number.is_multiple_of(2);
-            let wait = if backs_off { message.interval } else { RETRANSMIT_INTERVAL };
-            let interval = if backs_off { RETRANSMIT_INTERVAL_MAX.min(2 * wait) } else { wait };
-            self.schedule(now + wait, Message { stage: Stage::Dropped, interval, ..message });
+            let backs_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
+            let delay_ms = if backs_off { message.retransmit_interval } else { RETRANSMIT_INTERVAL };
+            let next_interval = if backs_off { RETRANSMIT_INTERVAL_MAX.min(2 * delay_ms) } else { delay_ms };
+            self.schedule(
+                now + delay_ms,
+                Message { stage: Stage::Dropped, retransmit_interval: next_interval, ..message },
+            );
         } else {
             self.give_up(message);
         }

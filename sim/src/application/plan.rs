@@ -103,22 +103,22 @@ impl Plan {
         if format != FORMAT {
             return Err(PlanError::Format(format));
         }
-        let (plan, unknown) = Plan::decode(text)?;
+        let (plan, unknown_fields) = Plan::decode(text)?;
         if plan.hosts != hosts {
             return Err(PlanError::Hosts { found: plan.hosts, expected: hosts });
         }
         for (index, window) in plan.faults.iter().enumerate() {
-            let is_duplicate = plan.faults[..index].iter().any(|other| other.id == window.id);
+            let is_duplicate = plan.faults[..index].iter().any(|earlier| earlier.id == window.id);
             let problem = if is_duplicate {
                 Some("has the ID of another one".to_owned())
             } else {
-                problem_of(window, hosts + to_u64(plan.added_hosts.len()))
+                describe_invalid_fault(window, hosts + to_u64(plan.added_hosts.len()))
             };
             if let Some(problem) = problem {
                 return Err(PlanError::Fault { id: window.id, problem });
             }
         }
-        for field in unknown {
+        for field in unknown_fields {
             eprintln!("warning: the unknown field {field} of the plan is ignored");
         }
         Ok(plan)
@@ -127,10 +127,10 @@ impl Plan {
     /// Returns a plan with the paths of the fields that it ignores.
     fn decode(text: &str) -> Result<(Plan, Vec<String>), serde_json::Error> {
         let mut json = serde_json::Deserializer::from_str(text);
-        let mut unknown = Vec::new();
-        let plan = serde_ignored::deserialize(&mut json, |field| unknown.push(field.to_string()))?;
+        let mut unknown_fields = Vec::new();
+        let plan = serde_ignored::deserialize(&mut json, |field| unknown_fields.push(field.to_string()))?;
         json.end()?;
-        Ok((plan, unknown))
+        Ok((plan, unknown_fields))
     }
 
     pub(super) fn to_text(&self) -> String {
@@ -138,9 +138,9 @@ impl Plan {
     }
 
     /// Records the name of a host that the test has added.
-    pub(super) fn name_host(&mut self, host: u64, name: &str) {
+    pub(super) fn record_host_name(&mut self, host: u64, name: &str) {
         match self.added_hosts.get_mut(to_usize(host - self.hosts - 1)) {
-            Some(planned) => name.clone_into(planned),
+            Some(planned_name) => name.clone_into(planned_name),
             None => self.added_hosts.push(name.to_owned()),
         }
     }
@@ -148,7 +148,7 @@ impl Plan {
     /// Names the code in a lane, for a sentence.
     pub(super) fn name_of(&self, actor: Lane) -> String {
         match actor {
-            Lane::Application(host) | Lane::Node(host) => match self.added_name(host) {
+            Lane::Application(host) | Lane::Node(host) => match self.added_host_name(host) {
                 Some(name) => format!("host {host} ({name})"),
                 None => format!("host {host}"),
             },
@@ -160,7 +160,7 @@ impl Plan {
 
     /// Names a lane, for a column of the log.
     pub(super) fn label(&self, lane: Lane) -> String {
-        let name = if let Lane::Application(host) = lane { self.added_name(host) } else { None };
+        let name = if let Lane::Application(host) = lane { self.added_host_name(host) } else { None };
         name.map_or_else(|| lane.to_string(), str::to_owned)
     }
 
@@ -169,10 +169,11 @@ impl Plan {
         let mut text = format!("{fault} ");
         let mut legend = String::new();
         for host in fault.nodes() {
-            let Some(name) = self.added_name(host) else { continue };
-            let mentions = [' ', ','].map(|next| (format!("node {host}{next}"), format!("{name}{next}")));
-            match mentions.iter().find(|(number, _)| text.contains(number)) {
-                Some((number, name)) => text = text.replacen(number, name, 1),
+            let Some(name) = self.added_host_name(host) else { continue };
+            let replacements =
+                [' ', ','].map(|delimiter| (format!("node {host}{delimiter}"), format!("{name}{delimiter}")));
+            match replacements.iter().find(|(by_number, _)| text.contains(by_number)) {
+                Some((by_number, name)) => text = text.replacen(by_number, name, 1),
                 None => legend += &format!("; {host} is {name}"),
             }
         }
@@ -184,20 +185,20 @@ impl Plan {
         self.history.map(|changes| format!("watches fall behind after {changes} changes"))
     }
 
-    fn added_name(&self, host: u64) -> Option<&str> {
+    fn added_host_name(&self, host: u64) -> Option<&str> {
         self.added_hosts.get(to_usize(host.checked_sub(self.hosts + 1)?)).map(String::as_str)
     }
 }
 
 /// Describes why a fault is invalid in a simulation with this number of hosts, if it is.
-fn problem_of(window: &Window, hosts: u64) -> Option<String> {
+fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
     let Window { id, begins, ends, fault } = window;
     let kind = fault.kind();
     if !PROCESS_KINDS.contains(&kind) && !OTHER_KINDS.contains(&kind) {
         return Some(format!("is of the kind {kind}, which is not simulated for applications"));
     }
-    if let Some(host) = fault.nodes().into_iter().find(|host| !(1..=hosts).contains(host)) {
-        return Some(format!("names host {host}, but the simulation has hosts 1 to {hosts}"));
+    if let Some(host) = fault.nodes().into_iter().find(|host| !(1..=host_count).contains(host)) {
+        return Some(format!("names host {host}, but the simulation has hosts 1 to {host_count}"));
     }
     if ends < begins {
         return Some("ends before it begins".to_owned());

@@ -42,10 +42,10 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn start(lane: Lane, context: &Arc<Context>, seed: Seed, main: Main) -> Process {
         let journal = &context.journal;
-        let shared = Arc::clone(context);
+        let thread_context = Arc::clone(context);
         let mut builder = Builder::new_current_thread();
         // A task of `spawn_blocking` runs on another thread, and takes no simulated time.
-        builder.enable_time().start_paused(true).on_thread_start(move || shared.enter());
+        builder.enable_time().start_paused(true).on_thread_start(move || thread_context.enter());
         seed_runtime(&mut builder, seed);
         let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
         let tasks = LocalSet::new();
@@ -56,7 +56,7 @@ impl Process {
             let main = async move {
                 let result = match main.await {
                     Ok(()) => Exit::Success,
-                    Err(error) => Exit::Error(describe(&*error)),
+                    Err(error) => Exit::Error(describe_error_chain(&*error)),
                 };
                 exit.set(Some(result));
             };
@@ -78,7 +78,7 @@ impl Process {
     pub(super) fn step(&self, now: u64) -> Option<Exit> {
         let step_start = self.origin + Duration::from_millis(now - self.started_at);
         let step_end = step_start + Duration::from_millis(1);
-        let millisecond = async {
+        let run_one_millisecond = async {
             let paused_for = step_start.saturating_duration_since(Instant::now());
             if !paused_for.is_zero() {
                 advance(paused_for).await;
@@ -91,9 +91,9 @@ impl Process {
             }
             Instant::now()
         };
-        let reached =
-            self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(millisecond)));
-        if reached != step_end {
+        let reached_instant =
+            self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(run_one_millisecond)));
+        if reached_instant != step_end {
             let text = format!(
                 "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
                 self.journal.name_of(self.lane)
@@ -133,7 +133,7 @@ fn seed_runtime(builder: &mut Builder, seed: Seed) {
 #[cfg(not(tokio_unstable))]
 fn seed_runtime(_builder: &mut Builder, _seed: Seed) {}
 
-fn describe(error: &(dyn Error + 'static)) -> String {
+fn describe_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     for source in core::iter::successors(error.source(), |error| (*error).source()).map(ToString::to_string) {
         if !text.contains(&source) {

@@ -15,7 +15,7 @@ use super::log::seconds;
 use crate::kit::report::{Lane, brief};
 
 /// Time for which a call waits for its answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A model of a system outside the cluster, such as a database. [`World::resource`](super::World::resource) creates it.
 ///
@@ -29,13 +29,13 @@ pub struct Resource<T>(Arc<Shared<T>>);
 struct Shared<T> {
     name: &'static str,
     model: Mutex<T>,
-    has_changed: Notify,
+    on_change: Notify,
     context: Arc<Context>,
 }
 
 /// The error of a [call](Resource::call) that was not answered within 2 s. The call may have run, and may still run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{resource} has not answered within {} s, so the outcome of the call is unknown", TIMEOUT.as_secs())]
+#[error("{resource} has not answered within {} s, so the outcome of the call is unknown", CALL_TIMEOUT.as_secs())]
 #[non_exhaustive]
 pub struct NoAnswer {
     /// Name of the resource.
@@ -50,7 +50,7 @@ impl From<NoAnswer> for std::io::Error {
 
 impl<T: Send + 'static> Resource<T> {
     pub(super) fn new(name: &'static str, model: T, context: Arc<Context>) -> Resource<T> {
-        Resource(Arc::new(Shared { name, model: Mutex::new(model), has_changed: Notify::new(), context }))
+        Resource(Arc::new(Shared { name, model: Mutex::new(model), on_change: Notify::new(), context }))
     }
 
     /// Sends a function over the network, runs it on the model, and returns its result.
@@ -72,13 +72,13 @@ impl<T: Send + 'static> Resource<T> {
         let resource = self.clone();
         let location = Location::caller();
         async move {
-            let deadline = Instant::now() + TIMEOUT;
+            let deadline = Instant::now() + CALL_TIMEOUT;
             if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, location)).await {
                 return Ok(result);
             }
             // The caller must not learn earlier that a message is lost.
             sleep_until(deadline).await;
-            resource.0.context.journal.count(|tally| tally.unanswered_calls += 1);
+            resource.0.context.journal.update_tally(|tally| tally.unanswered_calls += 1);
             Err(NoAnswer { resource: resource.0.name })
         }
     }
@@ -92,7 +92,7 @@ impl<T: Send + 'static> Resource<T> {
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         self.0.context.journal.stop_if_interrupted();
         let result = change(&mut lock(&self.0.model));
-        self.0.has_changed.notify_waiters();
+        self.0.on_change.notify_waiters();
         result
     }
 
@@ -106,10 +106,10 @@ impl<T: Send + 'static> Resource<T> {
             let journal = &self.0.context.journal;
             let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.wait_at(location));
             loop {
-                let changed = self.0.has_changed.notified();
+                let next_change = self.0.on_change.notified();
                 match self.inspect(&mut find) {
-                    Some(found) => return found,
-                    None => changed.await,
+                    Some(value) => return value,
+                    None => next_change.await,
                 }
             }
         }
@@ -129,30 +129,30 @@ impl<T: Send + 'static> Resource<T> {
         // A process that has crashed sends nothing.
         let Some(caller) = journal.actor() else { return receiver };
         context.kernel(host_of(caller)).record_call(journal.now());
-        journal.count(|tally| tally.calls += 1);
+        journal.update_tally(|tally| tally.calls += 1);
         let lane = Lane::Resource(name);
-        let arrival = format!(
+        let arrival_text = format!(
             "call from {} at {location}, sent at {}",
             journal.name_of(caller),
             seconds(journal.now())
         );
         let resource = self.clone();
-        let run = move || {
+        let run_on_model = move || {
             let Context { journal, messages, .. } = &*resource.0.context;
-            let line = journal.log_event(lane, arrival);
+            let log_line = journal.log_event(lane, arrival_text);
             let result = resource.update(call);
-            let text = brief(&result);
-            if let Some(line) = line {
-                journal.extend_line(line, &format!(": {text}"));
+            let result_text = brief(&result);
+            if let Some(log_line) = log_line {
+                journal.append_to_line(log_line, &format!(": {result_text}"));
             }
             messages.send_call(
                 lane,
                 caller,
-                format!("answer: {text}"),
+                format!("answer: {result_text}"),
                 Box::new(move || drop(sender.send(result))),
             );
         };
-        messages.send_call(caller, lane, format!("call of {name} at {location}"), Box::new(run));
+        messages.send_call(caller, lane, format!("call of {name} at {location}"), Box::new(run_on_model));
         receiver
     }
 }

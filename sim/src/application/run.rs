@@ -30,44 +30,45 @@ impl Runner {
         self.run(Plan::empty(seed, self.settings.hosts), true, u64::MAX)
     }
 
-    /// Runs a seed with the random faults of a plan. The run passes if it reaches the time `until`, in milliseconds.
-    pub(super) fn run_plan(&self, plan: &Plan, until: u64) -> Outcome {
-        self.run(plan.clone(), false, until)
+    /// Runs a seed with the random faults of a plan. The run passes if it reaches the time `until_ms`, in milliseconds.
+    pub(super) fn run_plan(&self, plan: &Plan, until_ms: u64) -> Outcome {
+        self.run(plan.clone(), false, until_ms)
     }
 
     /// Returns the outcome of a run that has found the lazy statics of the program initialized.
     ///
     /// The run that initializes one may create a `HashMap` for it, which changes the keys of all later ones. So with a seeded
-    /// standard library, the `first` run counts only if it fails and the next one does not.
-    pub(super) fn warmed_up(&self, first: Outcome, run: impl FnOnce() -> Outcome) -> Outcome {
-        if !self.settings.seeds_std() || first.cause() == Some(&Cause::Watchdog) {
-            return first;
+    /// standard library, the `first_run` run counts only if it fails and the next one does not.
+    pub(super) fn after_warm_up(&self, first_run: Outcome, run_again: impl FnOnce() -> Outcome) -> Outcome {
+        if !self.settings.has_seeded_std() || first_run.cause() == Some(&Cause::Watchdog) {
+            return first_run;
         }
-        let second = run();
-        if first.defect.is_some() && second.defect.is_none() { first } else { second }
+        let second_run = run_again();
+        if first_run.defect.is_some() && second_run.defect.is_none() { first_run } else { second_run }
     }
 
-    fn run(&self, plan: Plan, generates_faults: bool, until: u64) -> Outcome {
-        let thread = thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
+    fn run(&self, plan: Plan, generates_faults: bool, until_ms: u64) -> Outcome {
+        let thread_builder =
+            thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
         let journal = Arc::new(Journal::new(plan, &self.settings.situations));
         let (sender, outcomes) = mpsc::channel();
         let settings = self.settings.clone();
         let test = Arc::clone(&self.test);
-        let shared = Arc::clone(&journal);
-        let work = move || {
-            catch_panics(&shared);
+        let thread_journal = Arc::clone(&journal);
+        let thread_main = move || {
+            catch_panics(&thread_journal);
             let _events = collect_events();
             let mut scheduler = None;
             // An invalid configuration ends up here.
-            let run = || {
+            let run_scheduler = || {
                 scheduler
-                    .insert(Scheduler::new(&settings, &test, Arc::clone(&shared), generates_faults))
-                    .run(until)
+                    .insert(Scheduler::new(&settings, &test, Arc::clone(&thread_journal), generates_faults))
+                    .run(until_ms)
             };
-            if let Err(text) = caught(run) {
-                shared.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
+            if let Err(text) = caught(run_scheduler) {
+                thread_journal.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
             }
-            if let Some(outcome) = shared.conclude() {
+            if let Some(outcome) = thread_journal.conclude() {
                 let _ = sender.send(outcome);
             }
             if let Some(scheduler) = scheduler {
@@ -75,23 +76,23 @@ impl Runner {
             }
         };
         // A thread that hangs cannot be joined, so this one is detached. The channel closes when it has ended.
-        thread.spawn(work).expect("the system can start a thread for the run");
+        thread_builder.spawn(thread_main).expect("the system can start a thread for the run");
         watch(&journal, &outcomes, self.settings.watchdog)
     }
 }
 
-/// Waits until a run has ended, or has made no progress for `limit`.
-fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Outcome {
+/// Waits until a run has ended, or has made no progress for `timeout`.
+fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, timeout: Duration) -> Outcome {
     let mut outcome = None;
-    let mut progress = 0;
+    let mut last_step_count = 0;
     let mut idle_checks = 0;
     while idle_checks < IDLE_CHECKS_MAX {
-        match outcomes.recv_timeout(limit / IDLE_CHECKS_MAX) {
-            Ok(concluded) => outcome = Some(concluded),
+        match outcomes.recv_timeout(timeout / IDLE_CHECKS_MAX) {
+            Ok(final_outcome) => outcome = Some(final_outcome),
             Err(RecvTimeoutError::Timeout) => {
-                let current = journal.progress();
-                idle_checks = if current == progress { idle_checks + 1 } else { 0 };
-                progress = current;
+                let step_count = journal.step_count();
+                idle_checks = if step_count == last_step_count { idle_checks + 1 } else { 0 };
+                last_step_count = step_count;
             }
             Err(RecvTimeoutError::Disconnected) => break,
         }
@@ -103,7 +104,7 @@ fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Ou
         .actor()
         .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", journal.name_of(actor)));
     let text = format!(
-        "{actor_name} has kept simulated time from advancing for {limit:?} of real time.\n\
+        "{actor_name} has kept simulated time from advancing for {timeout:?} of real time.\n\
          Either it blocks its thread, or it loops without waiting for a timer or the network; `yield_now` is not enough.\n\
          A closure in `spawn_blocking` that does not end has the same effect.\n\
          With `seeded_std`, so does a blocking wait with a timeout, because `Instant` stands still in it.\n\

@@ -6,7 +6,7 @@ use super::plan::FIRST_SCRIPTED_ID;
 use crate::kit::faults::{Fault, Window};
 
 /// Longest time for which a random pause waits for a call of a resource, or a write to a stream.
-pub(super) const PAUSE_DELAY_MAX: u64 = 1500;
+pub(super) const PAUSE_DELAY_MAX_MS: u64 = 1500;
 
 #[derive(Default)]
 pub(super) struct Schedule {
@@ -18,7 +18,7 @@ pub(super) struct Schedule {
 }
 
 /// The beginning or the end of a fault.
-pub(super) struct Switch {
+pub(super) struct FaultChange {
     pub(super) window: Window,
     pub(super) begins: bool,
 }
@@ -43,13 +43,13 @@ impl Schedule {
     }
 
     /// Returns the next fault that begins or ends by `now`.
-    pub(super) fn next_switch(&mut self, now: u64) -> Option<Switch> {
+    pub(super) fn pop_due_change(&mut self, now: u64) -> Option<FaultChange> {
         if let Some(index) = self.active.iter().position(|window| window.ends <= now) {
-            return Some(Switch { window: self.active.remove(index), begins: false });
+            return Some(FaultChange { window: self.active.remove(index), begins: false });
         }
         let (_, window) = self.pending.pop_first_if(|_, first| first.begins <= now)?;
         self.active.push(window.clone());
-        Some(Switch { window, begins: true })
+        Some(FaultChange { window, begins: true })
     }
 
     pub(super) fn active(&self) -> &[Window] {
@@ -64,16 +64,16 @@ impl Schedule {
     /// Checks whether a host gets no step at `now`.
     ///
     /// A pause does the most harm after a process has checked its lock, and before its call has left. So a random one waits until
-    /// the host `has_call`, but not for long.
-    pub(super) fn is_paused(&self, host: u64, now: u64, has_call: bool) -> bool {
+    /// the host `has_pending_call`, but not for long.
+    pub(super) fn is_paused(&self, host: u64, now: u64, has_pending_call: bool) -> bool {
         self.pauses(host).any(|pause| {
-            let delay_max = PAUSE_DELAY_MAX.min((pause.ends - pause.begins) / 4);
-            has_call || pause.id >= FIRST_SCRIPTED_ID || now >= pause.begins + delay_max
+            let delay_max = PAUSE_DELAY_MAX_MS.min((pause.ends - pause.begins) / 4);
+            has_pending_call || pause.id >= FIRST_SCRIPTED_ID || now >= pause.begins + delay_max
         })
     }
 
     /// Checks whether a host has no power.
-    pub(super) fn is_off(&self, host: u64) -> bool {
+    pub(super) fn is_powered_off(&self, host: u64) -> bool {
         let cuts_power =
             |fault: &Fault| crashed_host(fault) == Some(host) && !matches!(fault, Fault::Restart { .. });
         self.active.iter().any(|window| cuts_power(&window.fault))

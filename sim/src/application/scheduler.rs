@@ -13,7 +13,7 @@ use super::log::seconds;
 use super::messages::HostState;
 use super::plan::FIRST_SCRIPTED_ID;
 use super::process::{Exit, Main, Process};
-use super::schedule::{Switch, crashed_host};
+use super::schedule::{FaultChange, crashed_host};
 use super::settings::{Settings, ip_address, millis};
 use super::supervisor::Supervisor;
 use super::world::{Controls, World};
@@ -27,7 +27,7 @@ use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
 
 /// Longest time for which a random crash waits for a change of a file, in milliseconds.
-const CRASH_DELAY_MAX: u64 = 2000;
+const CRASH_DELAY_MAX_MS: u64 = 2000;
 
 /// Creates the `main` of the test.
 pub(super) type Test = Arc<dyn Fn(World) -> Main + Send + Sync>;
@@ -38,11 +38,11 @@ pub(super) struct Scheduler {
     journal: Arc<Journal>,
     world: World,
     test: Process,
-    hosts: Vec<Supervisor>,
+    supervisors: Vec<Supervisor>,
     /// Time in which the test must end, in milliseconds. The time of its random faults does not count.
-    deadline: u64,
+    deadline_ms: u64,
     /// Limit of that time.
-    fault_time_max: u64,
+    fault_time_max_ms: u64,
 }
 
 impl Scheduler {
@@ -54,42 +54,42 @@ impl Scheduler {
         generates_faults: bool,
     ) -> Scheduler {
         let seed = journal.with_plan(|plan| plan.seed);
-        let root = Seed::new(seed).child("application", 0);
+        let root_seed = Seed::new(seed).child("application", 0);
         set_sim_nanos(0);
-        entropy::begin(root);
-        let shape = settings.shape(root);
+        entropy::begin(root_seed);
+        let shape = settings.shape(root_seed);
         let checkers = Checkers::of_unknown_workload(&shape);
-        let site = Site::new(root, shape, checkers, Arc::clone(&journal.trace), ip_address);
+        let site = Site::new(root_seed, shape, checkers, Arc::clone(&journal.trace), ip_address);
         let context = Arc::new(Context::new(site, Arc::clone(&journal), settings.install_system));
         context.enter();
-        let supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root, host)));
-        let hosts = (1..=settings.hosts).map(supervisor).collect();
+        let new_supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root_seed, host)));
+        let supervisors = (1..=settings.hosts).map(new_supervisor).collect();
         let world = World::new(
             Arc::clone(&context),
-            Chaos::new(Arc::clone(&context), generates_faults, settings.fault_time_max()),
+            Chaos::new(Arc::clone(&context), generates_faults, settings.fault_time_max_ms()),
         );
-        let test = Process::start(Lane::Test, &context, root, test(world.clone()));
+        let test = Process::start(Lane::Test, &context, root_seed, test(world.clone()));
         Scheduler {
             seed,
             context,
             journal,
             world,
             test,
-            hosts,
-            deadline: millis(settings.deadline),
-            fault_time_max: settings.fault_time_max(),
+            supervisors,
+            deadline_ms: millis(settings.deadline),
+            fault_time_max_ms: settings.fault_time_max_ms(),
         }
     }
 
-    /// Runs until the test has ended or the run has failed, but not beyond the time `until`.
-    pub(super) fn run(&mut self, until: u64) {
-        let mut time_without_faults = 0;
-        let mut time_with_faults = 0;
-        for now in 0..until {
+    /// Runs until the test has ended or the run has failed, but not beyond the time `until_ms`.
+    pub(super) fn run(&mut self, until_ms: u64) {
+        let mut ms_without_faults = 0;
+        let mut ms_with_faults = 0;
+        for now in 0..until_ms {
             set_sim_nanos(now * MILLISECOND);
             self.journal.set_now(now);
             let holding_hosts = self.deliver_messages(now);
-            if self.has_failed() {
+            if self.check_for_failure() {
                 return;
             }
             match self.test.step(now) {
@@ -97,29 +97,29 @@ impl Scheduler {
                 Some(Exit::Error(error)) => {
                     return self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
                 }
-                None if self.has_failed() => return,
+                None if self.check_for_failure() => return,
                 None => {}
             }
             Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
             let has_fault = self.world.controls.borrow().has_fault();
-            for host in 1..=to_u64(self.hosts.len()) {
+            for host in 1..=to_u64(self.supervisors.len()) {
                 if self.world.controls.borrow().schedule.is_paused(host, now, holding_hosts.contains(&host)) {
-                    self.host(host).skip();
+                    self.supervisor(host).skip_step();
                 } else {
-                    self.host(host).step(now, has_fault);
+                    self.supervisor(host).step(now, has_fault);
                 }
-                if self.has_failed() {
+                if self.check_for_failure() {
                     return;
                 }
             }
             if self.world.controls.borrow().chaos.ends_at().is_some() {
-                time_with_faults += 1;
+                ms_with_faults += 1;
             } else {
-                time_without_faults += 1;
+                ms_without_faults += 1;
             }
-            let misses_deadline = time_without_faults > self.deadline;
+            let misses_deadline = ms_without_faults > self.deadline_ms;
             // Each call of `random_faults` takes a little longer than its faults, so this compares whole seconds.
-            let exceeds_fault_time = time_with_faults / 1000 > self.fault_time_max / 1000;
+            let exceeds_fault_time = ms_with_faults / 1000 > self.fault_time_max_ms / 1000;
             if misses_deadline || exceeds_fault_time {
                 return self.journal.step(Lane::Test, || {
                     self.journal.fail(Cause::Deadline, self.describe_missed_deadline(misses_deadline))
@@ -130,7 +130,7 @@ impl Scheduler {
 
     /// Drops all processes and the test.
     pub(super) fn tear_down(mut self) {
-        for host in &mut self.hosts {
+        for host in &mut self.supervisors {
             host.kill(Cut::Killed);
         }
         // The programs may hold the world.
@@ -148,9 +148,9 @@ impl Scheduler {
         // The models of the resources see the clock of the test.
         let _guard = self.test.enter();
         self.context.messages.advance(now, |host| {
-            let Controls { schedule, running, .. } = &*self.world.controls.borrow();
-            if schedule.is_off(host) && !running.contains(&host) {
-                HostState::Off
+            let Controls { schedule, running_hosts: running, .. } = &*self.world.controls.borrow();
+            if schedule.is_powered_off(host) && !running.contains(&host) {
+                HostState::PoweredOff
             } else if schedule.pauses(host).next().is_some() {
                 HostState::Paused
             } else {
@@ -162,16 +162,16 @@ impl Scheduler {
     /// Checks that a test which has ended has run its programs, and counts its faults.
     fn conclude(&self) {
         // If there are hosts for nodes, the others are of no use without them.
-        let nodes = to_usize(self.context.site.shape.nodes);
-        let required = if nodes > 0 { &self.hosts[..nodes] } else { &self.hosts };
-        if self.context.host_count() > 0 && !required.iter().any(Supervisor::has_started) {
+        let node_count = to_usize(self.context.site.shape.nodes);
+        let required_hosts = if node_count > 0 { &self.supervisors[..node_count] } else { &self.supervisors };
+        if self.context.host_count() > 0 && !required_hosts.iter().any(Supervisor::has_started) {
             let has_program = self
                 .world
                 .controls
                 .borrow()
                 .programs
                 .keys()
-                .any(|host| nodes == 0 || to_usize(*host) <= nodes);
+                .any(|host| node_count == 0 || to_usize(*host) <= node_count);
             let advice = if has_program {
                 "Let time pass, for example with `World::random_faults(..).await`."
             } else {
@@ -182,13 +182,13 @@ impl Scheduler {
                 format!("the test has ended before its program has started.\n{advice}"),
             );
         }
-        if let Some(text) = self.hosts.iter().find_map(Supervisor::failure_to_start) {
+        if let Some(text) = self.supervisors.iter().find_map(Supervisor::describe_failure_to_start) {
             self.journal.fail(Cause::NeverStarted, text);
         }
-        self.journal.count_faults(&lock(&lock(&self.context.site.node_faults).effects));
+        self.journal.complete_tally(&lock(&lock(&self.context.site.node_faults).effects));
     }
 
-    fn has_failed(&self) -> bool {
+    fn check_for_failure(&self) -> bool {
         const ADVICE: &str =
             "Check that `apply` is deterministic, and that a snapshot restores the whole state.";
         if let Some(violation) = lock(&self.context.site.checkers).violation() {
@@ -206,46 +206,50 @@ impl Scheduler {
     }
 
     fn apply_controls(&mut self, now: u64) {
-        let hosts = self.context.host_count();
-        for added in to_u64(self.hosts.len()) + 1..=hosts {
-            self.hosts.push(Supervisor::new(&self.context, added, None));
+        let host_count = self.context.host_count();
+        for added_host in to_u64(self.supervisors.len()) + 1..=host_count {
+            self.supervisors.push(Supervisor::new(&self.context, added_host, None));
         }
         let controls = self.world.controls.clone();
-        let is_calm = {
+        let have_random_faults_ended = {
             let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
-            chaos.generate_due(now, schedule);
+            chaos.generate_due_faults(now, schedule);
             chaos.ends_at().is_none()
         };
         // No borrow of the controls may last while a process is dropped, because its destructors may use the world.
-        let next_switch = || controls.borrow_mut().schedule.next_switch(now);
-        while let Some(Switch { window, begins }) = next_switch() {
-            self.switch(now, &window, begins);
+        let next_change = || controls.borrow_mut().schedule.pop_due_change(now);
+        while let Some(FaultChange { window, begins }) = next_change() {
+            self.toggle_fault(now, &window, begins);
         }
-        let restarted =
-            controls.borrow().schedule.active().iter().find_map(|window| restarted_at(now, window, hosts));
-        for host in 1..=hosts {
-            let is_stopped = controls.borrow().stopped.contains(&host);
+        let restarting_host = controls
+            .borrow()
+            .schedule
+            .active()
+            .iter()
+            .find_map(|window| host_restarting_at(now, window, host_count));
+        for host in 1..=host_count {
+            let is_stopped = controls.borrow().stopped_hosts.contains(&host);
             let is_down = controls.borrow().schedule.is_down(host);
             let program = controls.borrow().programs.get(&host).cloned();
-            let supervisor = self.host(host);
-            supervisor.complete_crash_if_due(now, is_calm);
-            if is_stopped || restarted == Some(host) {
+            let supervisor = self.supervisor(host);
+            supervisor.complete_crash_if_due(now, have_random_faults_ended);
+            if is_stopped || restarting_host == Some(host) {
                 supervisor.terminate(now);
             } else if !is_down && let Some(program) = program {
                 supervisor.start(now, &program);
             }
             if supervisor.is_running() {
-                controls.borrow_mut().running.insert(host);
+                controls.borrow_mut().running_hosts.insert(host);
             } else {
-                controls.borrow_mut().running.remove(&host);
+                controls.borrow_mut().running_hosts.remove(&host);
                 self.context.messages.discard_unsent(host);
             }
         }
     }
 
-    fn switch(&mut self, now: u64, window: &Window, begins: bool) {
+    fn toggle_fault(&mut self, now: u64, window: &Window, begins: bool) {
         let fault = &window.fault;
-        if let Some(host) = fault.nodes().into_iter().find(|host| to_usize(*host) > self.hosts.len()) {
+        if let Some(host) = fault.nodes().into_iter().find(|host| to_usize(*host) > self.supervisors.len()) {
             let text = format!(
                 "fault {} of the plan names host {host}, which the test has not added by then",
                 window.id
@@ -258,11 +262,11 @@ impl Scheduler {
         self.journal.record_fault(window, begins);
         if begins && let Some(host) = crashed_host(fault) {
             let cut = if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
-            let due = match self.world.controls.borrow().chaos.ends_at() {
-                Some(ends) if window.id < FIRST_SCRIPTED_ID => ends.min(now + CRASH_DELAY_MAX),
+            let due_at = match self.world.controls.borrow().chaos.ends_at() {
+                Some(ends) if window.id < FIRST_SCRIPTED_ID => ends.min(now + CRASH_DELAY_MAX_MS),
                 Some(_) | None => now,
             };
-            self.host(host).crash(window, cut, due);
+            self.supervisor(host).crash(window, cut, due_at);
         }
         if begins && *fault == Fault::RollingRestart {
             lock(&site.node_faults).count_operation(FaultKind::RollingRestart);
@@ -280,19 +284,19 @@ impl Scheduler {
         }
     }
 
-    fn describe_missed_deadline(&self, is_calm: bool) -> String {
-        let mut lines = vec![if is_calm {
+    fn describe_missed_deadline(&self, misses_deadline: bool) -> String {
+        let mut lines = vec![if misses_deadline {
             format!(
                 "the test has not ended within its deadline of {}, not counting its random faults.",
-                seconds(self.deadline)
+                seconds(self.deadline_ms)
             )
         } else {
             format!(
                 "the test has not ended after {} of random faults, which is ten times its deadline.",
-                seconds(self.fault_time_max)
+                seconds(self.fault_time_max_ms)
             )
         }];
-        lines.extend(self.journal.waits().iter().map(|location| format!("It waits at {location}.")));
+        lines.extend(self.journal.wait_locations().iter().map(|location| format!("It waits at {location}.")));
         let controls = self.world.controls.borrow();
         if controls.programs.is_empty() {
             lines.push("It has not called `World::start`.".to_owned());
@@ -301,23 +305,27 @@ impl Scheduler {
             let fault = self.journal.with_plan(|plan| plan.describe(&window.fault));
             lines.push(format!("A fault is still active: {fault}."));
         }
-        lines.extend(self.hosts.iter().flat_map(Supervisor::describe_problems));
+        lines.extend(self.supervisors.iter().flat_map(Supervisor::describe_problems));
         lines.push("If the test only needs more time, raise `Simulation::deadline`.".to_owned());
         lines.join("\n")
     }
 
-    fn host(&mut self, host: u64) -> &mut Supervisor {
-        &mut self.hosts[to_usize(host - 1)]
+    fn supervisor(&mut self, host: u64) -> &mut Supervisor {
+        &mut self.supervisors[to_usize(host - 1)]
     }
 }
 
 /// Returns the host that receives SIGTERM at `now`, if this is a rolling restart. The hosts have equal shares of its time.
-fn restarted_at(now: u64, window: &Window, hosts: u64) -> Option<u64> {
+fn host_restarting_at(now: u64, window: &Window, host_count: u64) -> Option<u64> {
     if window.fault != Fault::RollingRestart {
         return None;
     }
-    let share = (window.ends - window.begins).checked_div(hosts)?.max(1);
+    let time_per_host = (window.ends - window.begins).checked_div(host_count)?.max(1);
     let elapsed = now - window.begins;
-    let turn = elapsed / share;
-    if elapsed.is_multiple_of(share) && turn < hosts { Some((window.id + turn) % hosts + 1) } else { None }
+    let turn = elapsed / time_per_host;
+    if elapsed.is_multiple_of(time_per_host) && turn < host_count {
+        Some((window.id + turn) % host_count + 1)
+    } else {
+        None
+    }
 }

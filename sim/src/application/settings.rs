@@ -34,12 +34,12 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn seeds_std(&self) -> bool {
+    pub(super) fn has_seeded_std(&self) -> bool {
         self.install_system.is_some()
     }
 
     /// Returns the limit of the time with random faults, in milliseconds. It ends a test that injects them until it succeeds.
-    pub(super) fn fault_time_max(&self) -> u64 {
+    pub(super) fn fault_time_max_ms(&self) -> u64 {
         millis(self.deadline).saturating_mul(10)
     }
 

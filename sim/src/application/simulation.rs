@@ -175,7 +175,7 @@ impl Simulation {
     /// It also panics if no seed reaches a [situation](Self::sometimes).
     #[track_caller]
     pub fn run(self, test: impl AsyncFn(World) -> Result<(), Box<dyn Error>> + Send + Sync + 'static) {
-        report(self.try_run(test));
+        print_or_panic(self.try_run(test));
     }
 
     /// Runs a test like [`run`](Self::run), and returns the result.
@@ -229,20 +229,21 @@ impl Simulation {
             );
             return Ok(Summary::new(&[]));
         }
-        let selected = selected_seeds();
-        let is_one_selected = selected.as_ref().is_some_and(|seeds| seeds.end - seeds.start == 1);
-        let seeds = selected.unwrap_or(self.seeds.clone());
+        let seeds_from_environment = selected_seeds();
+        let is_single_seed_selected =
+            seeds_from_environment.as_ref().is_some_and(|seeds| seeds.end - seeds.start == 1);
+        let seeds = seeds_from_environment.unwrap_or(self.seeds.clone());
         let has_all_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
-        let first = Plan::empty(seeds.start, runner.settings.hosts);
+        let first_plan = Plan::empty(seeds.start, runner.settings.hosts);
         let on_pass = |outcome: &Outcome| {
-            if is_one_selected {
+            if is_single_seed_selected {
                 save_log(outcome, &format!("seed-{}", outcome.plan.seed), invocation);
             }
         };
         let summary = sweep(&runner, seeds, &on_pass).map_err(|outcome| {
             Failure::new(&Explanation::of_seed(&runner, *outcome), &Source::Seed, invocation)
         })?;
-        match Failure::of_unreached(&summary, &first) {
+        match Failure::of_unreached_situations(&summary, &first_plan) {
             Some(failure) if has_all_seeds => Err(failure),
             Some(_) | None => Ok(summary),
         }
@@ -251,7 +252,7 @@ impl Simulation {
 
 /// Prints what a simulation has tested, or panics with its failure.
 #[track_caller]
-fn report(result: Result<Summary, Failure>) {
+fn print_or_panic(result: Result<Summary, Failure>) {
     let summary = match result {
         Ok(summary) => summary,
         Err(failure) => panic!("{failure}"),
@@ -273,9 +274,9 @@ fn replay(
     invocation: &Invocation,
 ) -> Result<Option<Summary>, Failure> {
     let run = || runner.run_plan(plan, u64::MAX);
-    let outcome = runner.warmed_up(run(), run);
+    let outcome = runner.after_warm_up(run(), run);
     let has_reached_a_fault =
-        plan.faults.is_empty() || outcome.faults.iter().any(|begun| begun.id < FIRST_SCRIPTED_ID);
+        plan.faults.is_empty() || outcome.faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
     if !has_reached_a_fault && matches!(outcome.cause(), None | Some(Cause::NeverStarted)) {
         return Ok(None);
     }
@@ -296,37 +297,37 @@ fn sweep(
     seeds: Range<u64>,
     on_pass: &(dyn Fn(&Outcome) + Sync),
 ) -> Result<Summary, Box<Outcome>> {
-    let first = seeds.start;
-    let failed = Mutex::new(Vec::new());
+    let first_seed = seeds.start;
+    let failed_runs = Mutex::new(Vec::new());
     let summary = Mutex::new(Summary::new(&runner.settings.situations));
     each_seed(seeds, (1, 1), processors(), |seed| {
         let mut outcome = runner.run_seed(seed);
-        if seed == first && outcome.defect.is_none() {
-            outcome = runner.warmed_up(outcome, || runner.run_seed(seed));
+        if seed == first_seed && outcome.defect.is_none() {
+            outcome = runner.after_warm_up(outcome, || runner.run_seed(seed));
         }
-        if seed == first && outcome.defect.is_none() {
-            let second = runner.run_seed(seed);
+        if seed == first_seed && outcome.defect.is_none() {
+            let second_run = runner.run_seed(seed);
             lock(&summary).nondeterminism =
-                difference::describe(&outcome, &second, runner.settings.seeds_std());
-            outcome = second;
+                difference::describe(&outcome, &second_run, runner.settings.has_seeded_std());
+            outcome = second_run;
         }
         if outcome.defect.is_some() {
-            lock(&failed).push(outcome);
+            lock(&failed_runs).push(outcome);
             return false;
         }
         on_pass(&outcome);
         lock(&summary).add(&outcome);
         true
     });
-    match lock(&failed).drain(..).min_by_key(|outcome| outcome.plan.seed) {
-        Some(lowest) => Err(Box::new(lowest)),
+    match lock(&failed_runs).drain(..).min_by_key(|outcome| outcome.plan.seed) {
+        Some(lowest_seed_run) => Err(Box::new(lowest_seed_run)),
         None => Ok(lock(&summary).clone()),
     }
 }
 
 fn save_log(outcome: &Outcome, name: &str, invocation: &Invocation) {
-    let saved = invocation.save(&format!("{name}.log"), &outcome.log_text());
-    eprintln!("Log: {}", describe_file(&saved));
+    let log_file = invocation.save(&format!("{name}.log"), &outcome.log_text());
+    eprintln!("Log: {}", describe_file(&log_file));
 }
 
 impl fmt::Debug for Simulation {

@@ -54,13 +54,17 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tally = &self.tally;
-        write!(f, "{} passed, {} s simulated", pluralize(tally.seeds, "seed"), tally.simulated / 1000)?;
+        write!(f, "{} passed, {} s simulated", pluralize(tally.seeds, "seed"), tally.simulated_ms / 1000)?;
         if tally.faults == 0 {
             f.write_str("; no faults")?;
         } else {
             let faults = pluralize(tally.faults, "fault");
-            let longest = tally.longest_fault / 1000;
-            write!(f, "; {} of {faults} had an effect, for up to {longest} s", tally.effective_faults)?;
+            let longest_seconds = tally.longest_fault_ms / 1000;
+            write!(
+                f,
+                "; {} of {faults} had an effect, for up to {longest_seconds} s",
+                tally.effective_faults
+            )?;
         }
         write!(f, "; {}", pluralize(tally.restarts, "restart"))?;
         if tally.calls > 0 {

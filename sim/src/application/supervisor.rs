@@ -14,13 +14,13 @@ use super::lifetimes::Lifetimes;
 use super::log::seconds;
 use super::process::{Exit, Process};
 use super::settings::ip_address;
-use super::world::{Program, RESTART_DELAY};
+use super::world::{Program, RESTART_DELAY_MS};
 use crate::kit::faults::{Cut, FaultKind, Window};
 use crate::kit::report::{Kind, Lane};
 use crate::kit::runtime::choice::pick;
 
 /// Time for which a process may run after SIGTERM. It exceeds the longest shutdown of a node.
-const GRACE_PERIOD: u64 = 60_000;
+const GRACE_PERIOD_MS: u64 = 60_000;
 
 pub(super) struct Supervisor {
     context: Arc<Context>,
@@ -50,7 +50,7 @@ struct PendingCrash {
     window: Window,
     cut: Cut,
     /// Time at which it no longer waits.
-    due: u64,
+    due_at: u64,
 }
 
 struct Running {
@@ -62,7 +62,7 @@ struct Running {
     /// Number of steps so far.
     age: u64,
     /// Number of steps before any fault was active, once one was.
-    first_fault: Option<u64>,
+    age_at_first_fault: Option<u64>,
 }
 
 impl Supervisor {
@@ -97,7 +97,7 @@ impl Supervisor {
         self.process_count += 1;
         self.journal.event(self.lane(), Kind::Start, "the process starts");
         if self.process_count > 1 {
-            self.journal.count(|tally| tally.restarts += 1);
+            self.journal.update_tally(|tally| tally.restarts += 1);
         }
         self.kernel.hardware.forget_faults();
         let host =
@@ -109,7 +109,7 @@ impl Supervisor {
             steps_since_sigterm: None,
             is_paused: false,
             age: 0,
-            first_fault: None,
+            age_at_first_fault: None,
         });
     }
 
@@ -119,7 +119,7 @@ impl Supervisor {
         running.is_paused = false;
         running.steps_since_sigterm = running.steps_since_sigterm.map(|steps| steps + 1);
         if has_fault {
-            running.first_fault.get_or_insert(running.age);
+            running.age_at_first_fault.get_or_insert(running.age);
         }
         running.age += 1;
         let exit = running.process.step(now);
@@ -131,23 +131,23 @@ impl Supervisor {
         self.kernel.settle();
         match exit {
             Some(Exit::Success) => {
-                self.lifetimes.add_success();
-                self.exit(now, "the process exits");
+                self.lifetimes.record_success();
+                self.finish_exited_process(now, "the process exits");
             }
             Some(Exit::Error(error)) => {
                 // A node that has halted has run.
                 if running.host.halt_reason().is_none() {
-                    self.lifetimes.add_error(running.age, running.first_fault);
+                    self.lifetimes.record_error(running.age, running.age_at_first_fault);
                 }
-                self.exit(now, &format!("the process exits with an error: {error}"));
-                self.journal.count(|tally| tally.observe(&error));
+                self.finish_exited_process(now, &format!("the process exits with an error: {error}"));
+                self.journal.update_tally(|tally| tally.record_situations(&error));
                 self.last_error = Some(ExitError { at: now, error });
             }
-            None if running.steps_since_sigterm.is_some_and(|steps| steps > GRACE_PERIOD) => {
+            None if running.steps_since_sigterm.is_some_and(|steps| steps > GRACE_PERIOD_MS) => {
                 let text = format!(
                     "the process of {} still runs {} s after SIGTERM",
                     self.journal.name_of(self.lane()),
-                    GRACE_PERIOD / 1000
+                    GRACE_PERIOD_MS / 1000
                 );
                 self.journal.fail(Cause::Shutdown, text);
             }
@@ -156,9 +156,9 @@ impl Supervisor {
     }
 
     /// Lets a millisecond pass in which the process does not run.
-    pub(super) fn skip(&mut self) {
+    pub(super) fn skip_step(&mut self) {
         let Some(running) = &mut self.running else { return };
-        running.first_fault.get_or_insert(running.age);
+        running.age_at_first_fault.get_or_insert(running.age);
         if !running.is_paused {
             running.is_paused = true;
             self.journal.event(self.lane(), Kind::Input, "the pause takes effect");
@@ -183,14 +183,14 @@ impl Supervisor {
         }
     }
 
-    /// Ends the process at once, or during a change of a file before the time `due`.
+    /// Ends the process at once, or during a change of a file before the time `due_at`.
     ///
     /// A host that has no process can still lose its unsynced writes.
-    pub(super) fn crash(&mut self, window: &Window, cut: Cut, due: u64) {
+    pub(super) fn crash(&mut self, window: &Window, cut: Cut, due_at: u64) {
         self.complete_crash();
-        self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due });
+        self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due_at });
         let mut rng = self.context.site.seed.stream("crash", window.id);
-        let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due;
+        let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
         if can_wait && rng.chance(3, 4) {
             let awaits_replacement = rng.chance(2, 3);
             self.kernel.set_crash_trigger(Some(CrashTrigger {
@@ -205,7 +205,7 @@ impl Supervisor {
 
     /// Carries out a crash that has waited until `now`, or any if it `is_forced`.
     pub(super) fn complete_crash_if_due(&mut self, now: u64, is_forced: bool) {
-        if self.pending_crash.as_ref().is_some_and(|crash| is_forced || crash.due <= now) {
+        if self.pending_crash.as_ref().is_some_and(|crash| is_forced || crash.due_at <= now) {
             self.complete_crash();
         }
     }
@@ -222,21 +222,21 @@ impl Supervisor {
     }
 
     /// Describes how the program has failed at each start, if it has.
-    pub(super) fn failure_to_start(&self) -> Option<String> {
+    pub(super) fn describe_failure_to_start(&self) -> Option<String> {
         let age = self.running.as_ref().map_or(0, |running| running.age);
         let error = &self.last_error.as_ref()?.error;
         if !self.lifetimes.has_never_started(age) {
             return None;
         }
-        let host = self.journal.name_of(self.lane());
+        let host_name = self.journal.name_of(self.lane());
         Some(format!(
-            "the program of {host} has never started: it returns an error each time, even without a fault:\n{error}"
+            "the program of {host_name} has never started: it returns an error each time, even without a fault:\n{error}"
         ))
     }
 
     /// Describes what may be wrong with the host.
     pub(super) fn describe_problems(&self) -> Vec<String> {
-        let host = self.journal.name_of(self.lane());
+        let host_name = self.journal.name_of(self.lane());
         let mut lines = Vec::new();
         if let Some(running) = &self.running {
             if let Some(reason) = running.host.halt_reason() {
@@ -247,16 +247,16 @@ impl Supervisor {
             } else if let Some(at) = self.kernel.idle_since(self.journal.now()) {
                 let at = seconds(at);
                 lines.push(format!(
-                    "Since {at}, {host} has made no `Resource::call`, and no write with `net` or `fs`."
+                    "Since {at}, {host_name} has made no `Resource::call`, and no write with `net` or `fs`."
                 ));
             }
         } else {
-            lines.push(format!("The process of {host} is down."));
+            lines.push(format!("The process of {host_name} is down."));
         }
         if let Some(ExitError { at, error }) = &self.last_error {
             let at = seconds(*at);
             lines.push(format!(
-                "In {} processes of {host}, the last error was at {at}: {error}",
+                "In {} processes of {host_name}, the last error was at {at}: {error}",
                 self.process_count
             ));
         }
@@ -266,13 +266,13 @@ impl Supervisor {
     /// Ends the process without a trace of its destructors, which a process that is killed does not run.
     pub(super) fn kill(&mut self, cut: Cut) {
         if let Some(running) = &self.running {
-            self.lifetimes.add_kill(running.age);
+            self.lifetimes.record_kill(running.age);
         }
         self.cut_disk(cut);
         Arc::clone(&self.journal).run_as_killed(self.lane(), || self.drop_process(cut));
     }
 
-    fn exit(&mut self, now: u64, text: &str) {
+    fn finish_exited_process(&mut self, now: u64, text: &str) {
         self.journal.event(self.lane(), Kind::End, text);
         let journal = Arc::clone(&self.journal);
         self.context.messages.release(self.kernel.id);
@@ -297,7 +297,7 @@ impl Supervisor {
 
     fn delay_restart(&mut self, now: u64) {
         self.restarts_at =
-            now + self.seed().stream("restart", 0).between(RESTART_DELAY.start, RESTART_DELAY.end);
+            now + self.seed().stream("restart", 0).between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
     }
 
     /// Returns the seed of the latest process.

@@ -4,12 +4,12 @@
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
     pub(super) seeds: u64,
-    pub(super) simulated: u64,
+    pub(super) simulated_ms: u64,
     pub(super) faults: u64,
     /// Number of faults that have dropped, delayed, ended or failed something.
     pub(super) effective_faults: u64,
     /// Length of the longest one of those.
-    pub(super) longest_fault: u64,
+    pub(super) longest_fault_ms: u64,
     pub(super) restarts: u64,
     /// Number of calls of resources.
     pub(super) calls: u64,
@@ -36,9 +36,9 @@ impl Tally {
     }
 
     /// Records the situations that an event of this run shows.
-    pub(super) fn observe(&mut self, event: &str) {
+    pub(super) fn record_situations(&mut self, event_text: &str) {
         for situation in &mut self.situations {
-            if situation.seeds == 0 && event.contains(&situation.text) {
+            if situation.seeds == 0 && event_text.contains(&situation.text) {
                 situation.seeds = 1;
             }
         }
@@ -46,10 +46,10 @@ impl Tally {
 
     pub(super) fn add(&mut self, other: &Tally) {
         self.seeds += other.seeds;
-        self.simulated += other.simulated;
+        self.simulated_ms += other.simulated_ms;
         self.faults += other.faults;
         self.effective_faults += other.effective_faults;
-        self.longest_fault = self.longest_fault.max(other.longest_fault);
+        self.longest_fault_ms = self.longest_fault_ms.max(other.longest_fault_ms);
         self.restarts += other.restarts;
         self.calls += other.calls;
         self.unanswered_calls += other.unanswered_calls;

@@ -29,7 +29,7 @@ use super::settings::millis;
 use crate::kit::faults::{Fault, NODES_MAX_LARGE, Window};
 
 /// Time after which the supervisor restarts a process, in milliseconds.
-pub(super) const RESTART_DELAY: Range<u64> = 100..1000;
+pub(super) const RESTART_DELAY_MS: Range<u64> = 100..1000;
 
 /// The hosts and the network of one run. [`Simulation::run`](super::Simulation::run) passes it to the test.
 ///
@@ -56,9 +56,9 @@ pub(super) struct Controls {
     pub(super) programs: SortedMap<u64, Program>,
     pub(super) schedule: Schedule,
     /// The hosts that must have no process.
-    pub(super) stopped: BTreeSet<u64>,
+    pub(super) stopped_hosts: BTreeSet<u64>,
     /// The hosts that have one.
-    pub(super) running: BTreeSet<u64>,
+    pub(super) running_hosts: BTreeSet<u64>,
     pub(super) chaos: Chaos,
     rng: Stream,
     restart_delay_rng: Stream,
@@ -67,7 +67,7 @@ pub(super) struct Controls {
 impl Controls {
     /// Checks whether a fault is active, or the test keeps a host down.
     pub(super) fn has_fault(&self) -> bool {
-        !self.schedule.active().is_empty() || !self.stopped.is_empty()
+        !self.schedule.active().is_empty() || !self.stopped_hosts.is_empty()
     }
 }
 
@@ -76,8 +76,8 @@ impl World {
         let controls = Controls {
             programs: SortedMap::new(),
             schedule: Schedule::default(),
-            stopped: BTreeSet::new(),
-            running: BTreeSet::new(),
+            stopped_hosts: BTreeSet::new(),
+            running_hosts: BTreeSet::new(),
             chaos,
             rng: context.site.seed.stream("test", 0),
             restart_delay_rng: context.site.seed.stream("scripted crashes", 0),
@@ -100,10 +100,13 @@ impl World {
     /// If the simulation has no such host.
     #[track_caller]
     pub fn start(&self, program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) {
-        let nodes = self.context.site.shape.nodes;
-        assert!(nodes > 0, "`Simulation::new(0)` has no host for this program; add one with `World::host`");
-        let program = boxed(program);
-        for host in 1..=nodes {
+        let node_count = self.context.site.shape.nodes;
+        assert!(
+            node_count > 0,
+            "`Simulation::new(0)` has no host for this program; add one with `World::host`"
+        );
+        let program = boxed_program(program);
+        for host in 1..=node_count {
             self.deploy(host, Rc::clone(&program));
         }
     }
@@ -122,8 +125,8 @@ impl World {
         name: &str,
         program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static,
     ) -> u64 {
-        let host = self.find_or_add(name);
-        self.deploy(host, boxed(program));
+        let host = self.find_or_add_host(name);
+        self.deploy(host, boxed_program(program));
         host
     }
 
@@ -195,7 +198,7 @@ impl World {
     /// The pause lasts until [`resume`](Self::resume), a crash or a power loss.
     #[track_caller]
     pub fn pause(&self, host: u64) {
-        self.begin(Fault::Pause { node: host });
+        self.begin_scripted(Fault::Pause { node: host });
     }
 
     /// Ends the [pause](Self::pause) of a host.
@@ -208,13 +211,13 @@ impl World {
     /// Separates these hosts from the other hosts, until [`heal`](Self::heal). Both sides still reach the resources and the test.
     #[track_caller]
     pub fn partition(&self, hosts: impl IntoIterator<Item = u64>) {
-        self.begin(Fault::Partition { island: hosts.into_iter().collect() });
+        self.begin_scripted(Fault::Partition { island: hosts.into_iter().collect() });
     }
 
     /// Separates a host from everything, also from the resources and the test, until [`heal`](Self::heal).
     #[track_caller]
     pub fn isolate(&self, host: u64) {
-        self.begin(Fault::Isolation { node: host });
+        self.begin_scripted(Fault::Isolation { node: host });
     }
 
     /// Ends all partitions and isolations of the test. It does not end pauses.
@@ -227,8 +230,8 @@ impl World {
     /// The host then stays down until [`restart`](Self::restart).
     pub async fn stop(&self, host: u64) {
         self.assert_exists(host);
-        self.controls.borrow_mut().stopped.insert(host);
-        while self.controls.borrow().running.contains(&host) {
+        self.controls.borrow_mut().stopped_hosts.insert(host);
+        while self.controls.borrow().running_hosts.contains(&host) {
             sleep(Duration::from_millis(1)).await;
         }
     }
@@ -236,21 +239,21 @@ impl World {
     /// [Stops](Self::stop) the process of a host, if it has one, and lets its supervisor start another one.
     pub async fn restart(&self, host: u64) {
         self.stop(host).await;
-        self.controls.borrow_mut().stopped.remove(&host);
+        self.controls.borrow_mut().stopped_hosts.remove(&host);
     }
 
     #[track_caller]
-    fn find_or_add(&self, name: &str) -> u64 {
+    fn find_or_add_host(&self, name: &str) -> u64 {
         if let Some(host) = self.context.host_named(name)
             && host > 0
         {
             return host;
         }
-        let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        let is_valid_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
             && name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character))
             && self.context.resolve(name).is_err();
         assert!(
-            is_name,
+            is_valid_name,
             "{name:?} cannot name a host: begin with a letter, continue with letters, digits, `-`, `_` and `.`, and avoid \
              `test` and `localhost`"
         );
@@ -259,17 +262,17 @@ impl World {
             "a simulation has at most {NODES_MAX_LARGE} hosts"
         );
         let host = self.context.add_host(name.to_owned());
-        self.context.journal.with_plan(|plan| plan.name_host(host, name));
+        self.context.journal.with_plan(|plan| plan.record_host_name(host, name));
         host
     }
 
     fn deploy(&self, host: u64, program: Program) {
         // Its destructor may use the world.
-        let _replaced = self.controls.borrow_mut().programs.insert(host, program);
+        let _replaced_program = self.controls.borrow_mut().programs.insert(host, program);
     }
 
     #[track_caller]
-    fn begin(&self, fault: Fault) {
+    fn begin_scripted(&self, fault: Fault) {
         for host in fault.nodes() {
             self.assert_exists(host);
         }
@@ -281,8 +284,8 @@ impl World {
         self.resume(host);
         let now = self.context.journal.now();
         let mut controls = self.controls.borrow_mut();
-        let delay = controls.restart_delay_rng.between(RESTART_DELAY.start, RESTART_DELAY.end);
-        controls.schedule.add_scripted(now, now + delay, fault);
+        let restart_delay = controls.restart_delay_rng.between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
+        controls.schedule.add_scripted(now, now + restart_delay, fault);
     }
 
     fn end_scripted(&self, is_chosen: impl Fn(&Fault) -> bool) {
@@ -292,10 +295,10 @@ impl World {
 
     #[track_caller]
     fn assert_exists(&self, host: u64) {
-        let hosts = self.context.host_count();
+        let host_count = self.context.host_count();
         assert!(
-            (1..=hosts).contains(&host),
-            "there is no host {host}: the simulation has hosts 1 to {hosts}"
+            (1..=host_count).contains(&host),
+            "there is no host {host}: the simulation has hosts 1 to {host_count}"
         );
     }
 }
@@ -306,7 +309,7 @@ impl fmt::Debug for World {
     }
 }
 
-fn boxed(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) -> Program {
+fn boxed_program(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) -> Program {
     let program = Rc::new(program);
     Rc::new(move |host| {
         let program = Rc::clone(&program);
@@ -321,9 +324,9 @@ struct PeriodGuard<'a> {
 }
 
 impl PeriodGuard<'_> {
-    fn begin(world: &World, length: u64) -> PeriodGuard<'_> {
+    fn begin(world: &World, length_ms: u64) -> PeriodGuard<'_> {
         let Controls { chaos, schedule, .. } = &mut *world.controls.borrow_mut();
-        PeriodGuard { world, number: chaos.begin(length, schedule) }
+        PeriodGuard { world, number: chaos.begin(length_ms, schedule) }
     }
 }
 

@@ -17,16 +17,16 @@ pub struct Component<'a> {
     /// The arguments of `component` that run it.
     pub command: &'a str,
     /// Runs one seed, and prints what happens if asked to.
-    pub play: &'a (dyn Fn(u64, bool) -> Outcome + Sync),
+    pub run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync),
     /// Number of seeds that are run by default.
-    pub seeds: u64,
+    pub default_seed_count: u64,
     /// Number of seeds that together must reach every coverage mark.
     pub covering_seeds: u64,
 }
 
 impl<'a> Component<'a> {
-    pub fn new(command: &'a str, play: &'a (dyn Fn(u64, bool) -> Outcome + Sync)) -> Component<'a> {
-        Component { command, play, seeds: 1000, covering_seeds: 500 }
+    pub fn new(command: &'a str, run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync)) -> Component<'a> {
+        Component { command, run_seed, default_seed_count: 1000, covering_seeds: 500 }
     }
 }
 
@@ -65,34 +65,38 @@ impl Seeds {
     }
 
     /// Runs the seeds. Returns whether all invariants held.
-    pub fn run(&self, world: &Component<'_>) -> Result<bool, String> {
-        let from = self.seed;
-        let seeds = self.seeds.or(self.hunt.flatten()).unwrap_or(world.seeds);
+    pub fn run(&self, component: &Component<'_>) -> Result<bool, String> {
+        let first_seed = self.seed;
+        let seed_count = self.seeds.or(self.hunt.flatten()).unwrap_or(component.default_seed_count);
         // Panics are reported as violations, so they are not printed.
         std::panic::set_hook(Box::new(|_| {}));
         if self.narrate {
-            let outcome = (world.play)(from, true);
+            let outcome = (component.run_seed)(first_seed, true);
             if outcome.trace != 0 {
                 println!("trace-hash: {:016x}", outcome.trace);
             }
-            return Ok(report(world, outcome.violation.map(|text| (from, text)).as_slice()));
+            return Ok(print_violations(
+                component,
+                outcome.violation.map(|violation| (first_seed, violation)).as_slice(),
+            ));
         }
-        let range = super::seed_range(from, seeds)?;
+        let range = super::seed_range(first_seed, seed_count)?;
         if self.hunt.is_some() {
-            return first_failure(range, |seed| (world.play)(seed, false).violation).print();
+            return first_failure(range, |seed| (component.run_seed)(seed, false).violation).print();
         }
-        let started = Instant::now();
+        let started_at = Instant::now();
         let totals = Mutex::new(Totals::default());
         each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
-            let mut outcome = (world.play)(seed, false);
-            let checks_determinism = outcome.trace != 0 && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
-            if checks_determinism && (world.play)(seed, false) != outcome {
+            let mut outcome = (component.run_seed)(seed, false);
+            let should_check_determinism =
+                outcome.trace != 0 && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
+            if should_check_determinism && (component.run_seed)(seed, false) != outcome {
                 outcome.violation = Some("a second run of this seed differs".to_owned());
             }
             let mut totals = lock(&totals);
             totals.marks.absorb(&outcome.marks);
-            if let Some(text) = outcome.violation {
-                totals.violations.push((seed, text));
+            if let Some(violation) = outcome.violation {
+                totals.violations.push((seed, violation));
             }
             true
         });
@@ -101,24 +105,24 @@ impl Seeds {
         for (name, count) in marks.iter() {
             println!("{count:>12} {name}");
         }
-        println!("{seeds} seeds in {:.1} s", started.elapsed().as_secs_f64());
-        let unreached: Vec<&str> =
+        println!("{seed_count} seeds in {:.1} s", started_at.elapsed().as_secs_f64());
+        let unreached_marks: Vec<&str> =
             marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-        let is_covered = unreached.is_empty() || seeds < world.covering_seeds;
+        let is_covered = unreached_marks.is_empty() || seed_count < component.covering_seeds;
         if !is_covered {
-            println!("never happened: {}", unreached.join(", "));
+            println!("never happened: {}", unreached_marks.join(", "));
         }
-        Ok(report(world, &violations) && is_covered)
+        Ok(print_violations(component, &violations) && is_covered)
     }
 }
 
-fn report(world: &Component<'_>, violations: &[(u64, String)]) -> bool {
-    for (seed, text) in violations {
-        println!("seed {seed}: {text}");
+fn print_violations(component: &Component<'_>, violations: &[(u64, String)]) -> bool {
+    for (seed, violation) in violations {
+        println!("seed {seed}: {violation}");
         println!(
             "  replay: {} component {} --narrate --seed {seed}",
             super::cargo_run_prefix(),
-            world.command
+            component.command
         );
     }
     println!("{}", if violations.is_empty() { "no violation" } else { "VIOLATED" });

@@ -50,13 +50,13 @@ pub enum SmallWorldKind {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     match arguments.world {
         SmallWorldKind::Replicas => {
-            let custom = parse_budget(&arguments.allow, replica_budget)?;
-            let budgets = custom.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
+            let custom_budget = parse_budget(&arguments.allow, replica_limit_mut)?;
+            let budgets = custom_budget.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
             explore_budgets(arguments, &budgets, replicas::small::Small::new)
         }
         SmallWorldKind::Members => {
-            let custom = parse_budget(&arguments.allow, member_budget)?;
-            let budgets = custom.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
+            let custom_budget = parse_budget(&arguments.allow, member_limit_mut)?;
+            let budgets = custom_budget.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
             explore_budgets(arguments, &budgets, swim::small::Small::new)
         }
     }
@@ -66,59 +66,59 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
     arguments: &Arguments,
     budgets: &[B],
-    world: impl Fn(B) -> W,
+    new_world: impl Fn(B) -> W,
 ) -> Result<bool, String> {
     if arguments.hunt {
         // Budgets are numbered from 1, and take the place of seeds.
         let requested_end = arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX));
         let end = requested_end.min(to_u64(budgets.len()) + 1);
-        let result = first_failure(arguments.from.min(end)..end, |number| {
-            let index = to_usize(number - 1);
-            explore(&world(budgets[index]), arguments.states).violation.map(|(_, text)| text)
+        let result = first_failure(arguments.from.min(end)..end, |budget_number| {
+            let index = to_usize(budget_number - 1);
+            explore(&new_world(budgets[index]), arguments.states).violation.map(|(_, message)| message)
         });
-        return result.print();
+        return result.print_explored();
     }
-    let mut is_clean = true;
+    let mut all_passed = true;
     for budget in budgets {
         println!("{budget:?}");
-        let explored = explore(&world(*budget), arguments.states);
-        print(&explored);
-        is_clean &= explored.violation.is_none();
+        let explored = explore(&new_world(*budget), arguments.states);
+        print_explored(&explored);
+        all_passed &= explored.violation.is_none();
     }
-    Ok(is_clean)
+    Ok(all_passed)
 }
 
-fn print<E: core::fmt::Debug>(explored: &Explored<E>) {
-    let Explored { states, steps, is_all, violation } = explored;
-    let completeness = if *is_all { "search complete" } else { "search incomplete" };
+fn print_explored<E: core::fmt::Debug>(explored: &Explored<E>) {
+    let Explored { states, steps, is_all: is_complete, violation } = explored;
+    let completeness = if *is_complete { "search complete" } else { "search incomplete" };
     println!("  {states} states ({completeness}), {steps} events tried");
-    if let Some((path, text)) = violation {
+    if let Some((path, message)) = violation {
         for event in path.iter() {
             println!("  {event:?}");
         }
-        println!("violation: {text}");
+        println!("violation: {message}");
     }
 }
 
-/// Parses the limits, if there are any. `count_of` returns the field for a name.
+/// Parses the limits, if there are any. `limit_mut` returns the field for a name.
 fn parse_budget<B: Default>(
-    allow: &[String],
-    count_of: impl for<'b> Fn(&'b mut B, &str) -> Option<&'b mut u8>,
+    allow_flags: &[String],
+    limit_mut: impl for<'b> Fn(&'b mut B, &str) -> Option<&'b mut u8>,
 ) -> Result<Option<B>, String> {
-    if allow.is_empty() {
+    if allow_flags.is_empty() {
         return Ok(None);
     }
     let mut budget = B::default();
-    for text in allow {
+    for text in allow_flags {
         let invalid =
             || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (name, count) = text.split_once('=').ok_or_else(invalid)?;
-        *count_of(&mut budget, name).ok_or_else(invalid)? = count.parse().map_err(|_| invalid())?;
+        *limit_mut(&mut budget, name).ok_or_else(invalid)? = count.parse().map_err(|_| invalid())?;
     }
     Ok(Some(budget))
 }
 
-fn replica_budget<'b>(budget: &'b mut replicas::small::Budget, name: &str) -> Option<&'b mut u8> {
+fn replica_limit_mut<'b>(budget: &'b mut replicas::small::Budget, name: &str) -> Option<&'b mut u8> {
     match name {
         "records" => Some(&mut budget.records),
         "crashes" => Some(&mut budget.crashes),
@@ -131,7 +131,7 @@ fn replica_budget<'b>(budget: &'b mut replicas::small::Budget, name: &str) -> Op
     }
 }
 
-fn member_budget<'b>(budget: &'b mut swim::small::Budget, name: &str) -> Option<&'b mut u8> {
+fn member_limit_mut<'b>(budget: &'b mut swim::small::Budget, name: &str) -> Option<&'b mut u8> {
     match name {
         "lost" => Some(&mut budget.lost),
         "timers" => Some(&mut budget.timers),

@@ -34,13 +34,17 @@ pub struct ReplayResult {
 }
 
 /// Replays a flight recording and prints the result.
-pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Result<ReplayResult, String> {
-    let flight = load(path)?;
+pub fn replay_and_print(
+    path: &Path,
+    arguments: &FlightArguments,
+    mut trace: Trace,
+) -> Result<ReplayResult, String> {
+    let flight = load_flight(path)?;
     let mut lines = describe_recording(path, &flight);
     let (has_passed, result_lines, verdict) = match arguments.branch {
         None => {
-            let played = replay(&flight, &mut trace);
-            (played.is_same(), describe_replay(&flight, &played), verdict(&flight, &played))
+            let replayed = replay(&flight, &mut trace);
+            (replayed.is_same(), describe_replay(&flight, &replayed), verdict(&flight, &replayed))
         }
         Some(input) => {
             let turn = Turn { input, then: Duration::from_secs(arguments.then) };
@@ -62,32 +66,32 @@ pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Resul
     Ok(ReplayResult { has_passed, caption: Caption { title, command, about: lines, verdict } })
 }
 
-fn load(path: &Path) -> Result<Flight, String> {
+fn load_flight(path: &Path) -> Result<Flight, String> {
     let file = path.display();
     let bytes = std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}"))?;
     decode_flight(&bytes).map_err(|error| format!("{file}: {error}"))
 }
 
 fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
-    let (begins, ends) = flight.times();
+    let (begins_at, ends_at) = flight.times();
     let inputs = flight.steps.iter().filter(|step| matches!(step, Step::Input(..)));
-    let payloads = match flight.payloads {
+    let payload_description = match flight.payloads {
         Payloads::Hashed => "payloads are hashed",
         Payloads::Whole => "payloads are included",
     };
     vec![
         format!("{}: node {}, {}", path.display(), flight.node(), flight.reason),
         format!(
-            "{:.3} seconds, {} steps, of which {} inputs; {payloads}",
-            ends.saturating_since(begins).as_secs_f64(),
+            "{:.3} seconds, {} steps, of which {} inputs; {payload_description}",
+            ends_at.saturating_since(begins_at).as_secs_f64(),
             flight.steps.len(),
             inputs.count()
         ),
     ]
 }
 
-fn describe_replay(flight: &Flight, played: &Played) -> Vec<String> {
-    let Played { ending, steps, outputs, missing_results } = played;
+fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
+    let Played { ending, steps, outputs, missing_results } = replayed;
     let mut lines = vec![match ending {
         Ending::Same => format!("the replay matches the recording: {outputs} outputs in {steps} steps"),
         Ending::PanickedAgain(text) => {
@@ -110,8 +114,8 @@ fn describe_replay(flight: &Flight, played: &Played) -> Vec<String> {
     lines
 }
 
-fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
-    let (rule, text) = match &played.ending {
+fn verdict(flight: &Flight, replayed: &Played) -> Option<Verdict> {
+    let (rule, text) = match &replayed.ending {
         Ending::Same => return None,
         Ending::PanicsNoMore => ("panic", "the recorded node panicked, but the replay does not".to_owned()),
         Ending::PanickedAgain(text) => ("panic", text.clone()),
@@ -125,17 +129,24 @@ fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
 }
 
 fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
-    let Branched { lost, at, divergence, unread, broken, soft_states: [replayed_state, recorded_state] } =
-        branched;
-    let number = arguments.branch.unwrap_or_default();
-    let mut lines = vec![format!("omitting input {number} at {:.3} s: {}", at.as_secs_f64(), brief(lost))];
+    let Branched {
+        lost: omitted_input,
+        at,
+        divergence,
+        unread: empty_read_count,
+        broken: violation,
+        soft_states: [replayed_state, recorded_state],
+    } = branched;
+    let input_number = arguments.branch.unwrap_or_default();
+    let mut lines =
+        vec![format!("omitting input {input_number} at {:.3} s: {}", at.as_secs_f64(), brief(omitted_input))];
     match divergence {
         None => lines.push("all outputs match the recording".to_owned()),
-        Some(Divergence { at, now, then }) => {
-            let or_nothing = |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), brief);
+        Some(Divergence { at, now: replayed_output, then: recorded_output }) => {
+            let describe_output = |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), brief);
             lines.push(format!("the outputs first differ at {:.3} s", at.as_secs_f64()));
-            lines.push(format!("  recorded: {}", or_nothing(then)));
-            lines.push(format!("  replayed: {}", or_nothing(now)));
+            lines.push(format!("  recorded: {}", describe_output(recorded_output)));
+            lines.push(format!("  replayed: {}", describe_output(replayed_output)));
         }
     }
     let describe_role = |soft_state: &Option<SoftState>| match soft_state {
@@ -147,9 +158,11 @@ fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<Stri
         describe_role(replayed_state),
         describe_role(recorded_state)
     ));
-    if *unread > 0 {
-        lines.push(format!("{unread} record reads returned nothing, because a branch has no partition logs"));
+    if *empty_read_count > 0 {
+        lines.push(format!(
+            "{empty_read_count} record reads returned nothing, because a branch has no partition logs"
+        ));
     }
-    lines.extend(broken.iter().map(|text| format!("BROKEN: {text}")));
+    lines.extend(violation.iter().map(|text| format!("BROKEN: {text}")));
     lines
 }

@@ -57,67 +57,71 @@ pub struct HuntResult {
 
 /// Runs seeds until one fails. Returns whether none did.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let order = Order { stops_at_violation: true, ..arguments.selection.order(arguments.seeds)? };
+    let parameters =
+        Order { stops_at_violation: true, ..arguments.selection.sweep_parameters(arguments.seeds)? };
     let options = || Options { is_untraced: true, ..arguments.selection.variation.options() };
-    let play = |scenario: &Scenario| world::run(scenario, options());
+    let run_scenario = |scenario: &Scenario| world::run(scenario, options());
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     let mut result = match &arguments.plan {
-        None => search_seeds(order),
+        None => search_seeds(parameters),
         Some(path) => {
-            let plan = super::load(path)?;
-            let seeds = super::seed_range(order.from, order.seeds)?;
+            let plan = super::load_scenario(path)?;
+            let seeds = super::seed_range(parameters.from, parameters.seeds)?;
             let violated_rule = |seed| {
-                let report = play(&Scenario { seed, ..plan.clone() });
+                let report = run_scenario(&Scenario { seed, ..plan.clone() });
                 report.violation.map(|violation| violation.rule.to_string())
             };
             let result = first_failure(seeds, violated_rule);
             HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..plan }), ..result }
         }
     };
-    let started = Instant::now();
+    let started_at = Instant::now();
     if arguments.runs > 0
         && let Some(scenario) = &result.scenario
-        && let Some(shrunk) = shrink(scenario, arguments.runs, &play)
+        && let Some(shrunk) = shrink(scenario, arguments.runs, &run_scenario)
     {
         result.faults = Some(shrunk.scenario.faults.len());
         result.scenario = Some(shrunk.scenario);
-        result.shrink_seconds = started.elapsed().as_secs_f64();
+        result.shrink_seconds = started_at.elapsed().as_secs_f64();
     }
     result.print()
 }
 
-fn search_seeds(order: Order) -> HuntResult {
-    let started = Instant::now();
-    let played = AtomicU64::new(0);
+fn search_seeds(parameters: Order) -> HuntResult {
+    let started_at = Instant::now();
+    let run_count = AtomicU64::new(0);
     // Skipped seeds do not count.
-    let skips_seeds = order.only_on_disk || !order.only.is_empty();
-    let candidates = if skips_seeds { order.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { order.seeds };
-    let range = Order { seeds: candidates, ..order.clone() };
-    let summary = sweep(&range, |_, _| played.fetch_add(1, Ordering::Relaxed) + 1 < order.seeds);
-    let first = summary.violations.first();
+    let has_filter = parameters.only_on_disk || !parameters.only.is_empty();
+    let candidate_count =
+        if has_filter { parameters.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { parameters.seeds };
+    let candidate_parameters = Order { seeds: candidate_count, ..parameters.clone() };
+    let summary =
+        sweep(&candidate_parameters, |_, _| run_count.fetch_add(1, Ordering::Relaxed) + 1 < parameters.seeds);
+    let first_violation = summary.violations.first();
     HuntResult {
         seeds: summary.seeds,
-        seed: first.map(|(seed, _)| *seed),
-        rule: first.map(|(_, violation)| violation.rule.to_string()),
-        seconds: started.elapsed().as_secs_f64(),
+        seed: first_violation.map(|(seed, _)| *seed),
+        rule: first_violation.map(|(_, violation)| violation.rule.to_string()),
+        seconds: started_at.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
-        scenario: first
-            .map(|(seed, _)| Scenario::draw_sized(*seed, order.world, order.nodes, &order.without)),
+        scenario: first_violation.map(|(seed, _)| {
+            Scenario::draw_sized(*seed, parameters.world, parameters.nodes, &parameters.without)
+        }),
         ..HuntResult::default()
     }
 }
 
-/// Runs seeds one by one until one fails. `play` returns the violation of a seed.
-pub fn first_failure(seeds: Range<u64>, play: impl Fn(u64) -> Option<String>) -> HuntResult {
+/// Runs seeds one by one until one fails. `run_seed` returns the violation of a seed.
+pub fn first_failure(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>) -> HuntResult {
     std::panic::set_hook(Box::new(|_| {}));
-    let started = Instant::now();
-    let failure = seeds.clone().find_map(|seed| play(seed).map(|text| (seed, text)));
+    let started_at = Instant::now();
+    let failure = seeds.clone().find_map(|seed| run_seed(seed).map(|violation| (seed, violation)));
     HuntResult {
         seeds: failure.as_ref().map_or(seeds.end, |(seed, _)| seed + 1) - seeds.start,
         seed: failure.as_ref().map(|(seed, _)| *seed),
-        rule: failure.map(|(_, text)| text.lines().next().unwrap_or_default().to_owned()),
-        seconds: started.elapsed().as_secs_f64(),
+        rule: failure.map(|(_, violation)| violation.lines().next().unwrap_or_default().to_owned()),
+        seconds: started_at.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
         ..HuntResult::default()
     }

@@ -28,17 +28,17 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     let picture = Arc::new(Mutex::new(Picture::new(usize::MAX)));
     let options = Options { picture: Some(Arc::clone(&picture)), ..arguments.source.variation.options() };
-    let ignored = options.ignored.clone();
+    let ignored_rules = options.ignored.clone();
     let report = world::run(&scenario, options);
     let Some(violation) = &report.violation else {
         println!("no violation: there is nothing to analyze");
         return Ok(true);
     };
     println!("VIOLATION {violation}");
-    let question = inevitable::Question { ignored, ..arguments.search.clone() };
+    let question = inevitable::Question { ignored: ignored_rules, ..arguments.search.clone() };
     // A panic leaves no end time, so the time of the last event is used.
-    let end = Duration::from_micros(lock(&picture).last_at());
-    let answer = inevitable::ask_built_in(&scenario, violation.rule, end, &question);
+    let violated_at = Duration::from_micros(lock(&picture).last_at());
+    let answer = inevitable::ask_built_in(&scenario, violation.rule, violated_at, &question);
     print!("{}", answer.to_text(&lock(&picture)));
     Ok(true)
 }

@@ -41,15 +41,15 @@ pub fn commit() -> String {
 }
 
 /// Reads a scenario file, and warns of unknown fields.
-pub fn load(path: &Path) -> Result<Scenario, String> {
+pub fn load_scenario(path: &Path) -> Result<Scenario, String> {
     let file = path.display();
     let text = read(path)?;
     let text = text.trim_start_matches('\u{feff}');
     let scenario = Scenario::parse(text).map_err(|error| format!("{file}: {error}"))?;
-    let warn =
+    let warn_of_unknown_field =
         |field: serde_ignored::Path<'_>| eprintln!("warning: {file}: the unknown field {field} is ignored");
     let _: Result<Scenario, _> =
-        serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(text), warn);
+        serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(text), warn_of_unknown_field);
     Ok(scenario)
 }
 
@@ -65,7 +65,7 @@ pub fn save(path: &Path, text: &str) -> Result<(), String> {
 
 /// Writes a file and creates its directory. An unchanged file keeps its timestamp, so cargo does not rebuild it.
 fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<(), String> {
-    if std::fs::read(path).is_ok_and(|existing| existing == bytes) {
+    if std::fs::read(path).is_ok_and(|existing_bytes| existing_bytes == bytes) {
         return Ok(());
     }
     let directory = path.parent().unwrap_or(Path::new("."));
@@ -90,10 +90,10 @@ fn cargo_run_prefix() -> &'static str {
     }
 }
 
-/// Returns the seeds that start at `from`.
-fn seed_range(from: u64, seeds: u64) -> Result<core::ops::Range<u64>, &'static str> {
-    match from.checked_add(seeds) {
-        Some(end) if seeds > 0 => Ok(from..end),
+/// Returns the seeds that start at `first_seed`.
+fn seed_range(first_seed: u64, seed_count: u64) -> Result<core::ops::Range<u64>, &'static str> {
+    match first_seed.checked_add(seed_count) {
+        Some(end) if seed_count > 0 => Ok(first_seed..end),
         Some(_) | None => Err("--seeds must be at least 1, and the last seed must fit into 64 bits"),
     }
 }

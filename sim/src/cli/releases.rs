@@ -27,7 +27,7 @@ pub struct Arguments {
 }
 
 /// Commits of the releases whose data and messages this version understands.
-const RELEASES: [&str; 5] = ["6dd7fb8", "eb9ebe3", "e801d50", "89d4a56", "f48c68a"];
+const RELEASE_COMMITS: [&str; 5] = ["6dd7fb8", "eb9ebe3", "e801d50", "89d4a56", "f48c68a"];
 
 /// Manifest of the program that runs a node of a release.
 const MANIFEST: &str = r#"[package]
@@ -49,39 +49,41 @@ exclude = ["tree"]
 
 /// Runs the seeds with each release. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let end =
+    let seeds_end =
         arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
     let jobs = arguments.jobs.unwrap_or_else(processors);
-    let named: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
+    let requested_commits: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
     let mut has_passed = true;
-    let commits = if named.is_empty() { &RELEASES[..] } else { &named };
+    let commits = if requested_commits.is_empty() { &RELEASE_COMMITS[..] } else { &requested_commits };
     for commit in commits {
-        let release = build(commit)?;
-        let started = Instant::now();
-        let upgraded = AtomicU64::new(0);
-        let failed = AtomicU64::new(0);
-        each_seed(arguments.from..end, (1, 1), jobs, |seed| {
+        let release = build_release(commit)?;
+        let started_at = Instant::now();
+        let upgrade_count = AtomicU64::new(0);
+        let violation_count = AtomicU64::new(0);
+        each_seed(arguments.from..seeds_end, (1, 1), jobs, |seed| {
             let Some(scenario) = upgrade(seed) else { return true };
             let options = Options { release: Some(release.clone()), is_untraced: true, ..Options::default() };
-            upgraded.fetch_add(1, Ordering::Relaxed);
+            upgrade_count.fetch_add(1, Ordering::Relaxed);
             if let Some(violation) = run_scenario(&scenario, options).violation {
                 println!("{commit}, seed {seed}: VIOLATION {violation}");
                 println!("  replay: rivven-sim dev releases --release {commit} --from {seed} --seeds 1");
-                failed.fetch_add(1, Ordering::Relaxed);
+                violation_count.fetch_add(1, Ordering::Relaxed);
             }
             true
         });
-        let upgraded = upgraded.into_inner();
-        let failed = failed.into_inner();
-        let seconds = started.elapsed().as_secs_f64();
-        println!("{commit}: {upgraded} upgraded clusters in {seconds:.1} s, {failed} violations");
-        has_passed &= failed == 0 && upgraded > 0;
+        let upgrade_count = upgrade_count.into_inner();
+        let violation_count = violation_count.into_inner();
+        let seconds = started_at.elapsed().as_secs_f64();
+        println!(
+            "{commit}: {upgrade_count} upgraded clusters in {seconds:.1} s, {violation_count} violations"
+        );
+        has_passed &= violation_count == 0 && upgrade_count > 0;
     }
     Ok(has_passed)
 }
 
 /// Builds the program that runs a node of a release, unless it is there.
-fn build(commit: &str) -> Result<Release, String> {
+fn build_release(commit: &str) -> Result<Release, String> {
     let root = super::project_root();
     let directory = root.join("target/releases").join(commit);
     let tree = directory.join("tree");
@@ -90,10 +92,10 @@ fn build(commit: &str) -> Result<Release, String> {
             .map_err(|error| format!("cannot create {}: {error}", tree.display()))?;
         check_out(root, commit, &tree)?;
     }
-    let write = |file: &str, text: &str| super::write_if_changed(&directory.join(file), text.as_bytes());
-    write("Cargo.toml", MANIFEST)?;
-    write("examples/released_node/main.rs", include_str!("../../examples/released_node/main.rs"))?;
-    write("src/cluster/releases/protocol.rs", include_str!("../cluster/releases/protocol.rs"))?;
+    let write_file = |file: &str, text: &str| super::write_if_changed(&directory.join(file), text.as_bytes());
+    write_file("Cargo.toml", MANIFEST)?;
+    write_file("examples/released_node/main.rs", include_str!("../../examples/released_node/main.rs"))?;
+    write_file("src/cluster/releases/protocol.rs", include_str!("../cluster/releases/protocol.rs"))?;
     if !directory.join("Cargo.lock").exists() {
         std::fs::copy(tree.join("Cargo.lock"), directory.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
@@ -101,7 +103,7 @@ fn build(commit: &str) -> Result<Release, String> {
     // The location of the trait `StateMachine` depends on the release.
     let trait_source = super::read(&tree.join("src/state_machine.rs"))
         .or_else(|_| super::read(&tree.join("src/application/state_machine/mod.rs")))?;
-    let target = root.join("target/releases/build");
+    let target_directory = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&directory).args([
         "rustc",
@@ -111,18 +113,19 @@ fn build(commit: &str) -> Result<Release, String> {
         "released_node",
         "--target-dir",
     ]);
-    cargo.arg(&target).arg("--").args(["--cap-lints", "allow"]);
-    for (method, flag) in
+    cargo.arg(&target_directory).arg("--").args(["--cap-lints", "allow"]);
+    for (trait_method, cfg_if_missing) in
         [("fn apply_in", "first_release"), ("fn rules", "unversioned"), ("fn authorizer", "unrestricted")]
     {
-        if !trait_source.contains(method) {
-            cargo.args(["--cfg", flag]);
+        if !trait_source.contains(trait_method) {
+            cargo.args(["--cfg", cfg_if_missing]);
         }
     }
     eprintln!("building a node of {commit}");
     run_to_success(&mut cargo)?;
     let program = directory.join("released_node");
-    std::fs::copy(target.join("release/released_node"), &program).map_err(|error| error.to_string())?;
+    std::fs::copy(target_directory.join("release/released_node"), &program)
+        .map_err(|error| error.to_string())?;
     query_release(program)
 }
 
@@ -140,14 +143,15 @@ fn check_out(root: &Path, commit: &str, tree: &Path) -> Result<(), String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", commit]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut archive = git.spawn().map_err(|error| format!("cannot start git: {error}"))?;
-    let files = archive.stdout.take().map_or_else(Stdio::null, Stdio::from);
-    let unpacked = run_to_success(Command::new("tar").arg("-x").arg("-C").arg(tree).stdin(files));
+    let archive_stream = archive.stdout.take().map_or_else(Stdio::null, Stdio::from);
+    let unpack_result =
+        run_to_success(Command::new("tar").arg("-x").arg("-C").arg(tree).stdin(archive_stream));
     let output = archive.wait_with_output().map_err(|error| error.to_string())?;
     if output.status.success() {
-        return unpacked;
+        return unpack_result;
     }
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(format!("git has no commit {commit}; fetch the whole history: {text}"))
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    Err(format!("git has no commit {commit}; fetch the whole history: {stderr}"))
 }
 
 fn run_to_success(command: &mut Command) -> Result<(), String> {

@@ -24,15 +24,15 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         Some(name) => run_scenario(name, arguments.seeds.narrate),
         None => arguments.seeds.run(&Component {
             command: &format!("replicas --steps {}", arguments.steps),
-            play: &|seed, narrates| play(seed, arguments.steps, narrates),
-            seeds: 10_000,
+            run_seed: &|seed, verbose| play(seed, arguments.steps, verbose),
+            default_seed_count: 10_000,
             covering_seeds: 1_000_000_u64.div_ceil(arguments.steps),
         }),
     }
 }
 
 /// Runs the scenario with this name, or prints all names.
-fn run_scenario(name: &str, narrates: bool) -> Result<bool, String> {
+fn run_scenario(name: &str, verbose: bool) -> Result<bool, String> {
     if name == "list" {
         for scenario in SCENARIOS.iter() {
             println!("{}", scenario.name);
@@ -42,7 +42,7 @@ fn run_scenario(name: &str, narrates: bool) -> Result<bool, String> {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
     let scenario =
         scenario.ok_or_else(|| format!("unknown scenario {name:?}; `--scenario list` prints all names"))?;
-    scenario.play(narrates);
+    scenario.play(verbose);
     println!("{name}: passed");
     Ok(true)
 }

@@ -31,8 +31,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));
     if let Some(path) = &arguments.flight.flight {
         let trace = Trace::new(None, Some(Arc::clone(&picture)));
-        let caption = super::flight::play(path, &arguments.flight, trace)?.caption;
-        return draw(arguments, &lock(&picture), &caption);
+        let caption = super::flight::replay_and_print(path, &arguments.flight, trace)?.caption;
+        return write_html(arguments, &lock(&picture), &caption);
     }
     let scenario = arguments.source.scenario()?;
     let options = Options { picture: Some(Arc::clone(&picture)), ..arguments.source.variation.options() };
@@ -41,20 +41,20 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     if let Some(violation) = &report.violation {
         println!("VIOLATION {violation}");
     }
-    draw(arguments, &picture, &caption(arguments, &scenario, &report, picture.events()))
+    write_html(arguments, &picture, &caption(arguments, &scenario, &report, picture.events()))
 }
 
-fn draw(arguments: &Arguments, picture: &Picture, caption: &Caption) -> Result<bool, String> {
+fn write_html(arguments: &Arguments, picture: &Picture, caption: &Caption) -> Result<bool, String> {
     super::save(&arguments.out, &html(picture, caption))?;
-    let events = picture.events().min(arguments.events);
-    println!("{events} of {} events are drawn in {}", picture.events(), arguments.out.display());
+    let drawn_count = picture.events().min(arguments.events);
+    println!("{drawn_count} of {} events are drawn in {}", picture.events(), arguments.out.display());
     Ok(true)
 }
 
-fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, events: usize) -> Caption {
+fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, event_count: usize) -> Caption {
     let Scenario { seed, world, shape, faults, .. } = scenario;
-    let counts = report.history.counts();
-    let command = arguments.source.replay(scenario);
+    let command_counts = report.history.counts();
+    let command = arguments.source.replay_command(scenario);
     let mut about = vec![
         format!("{} nodes, {} clients, commit {}", shape.nodes, shape.clients, super::commit()),
         format!(
@@ -67,11 +67,11 @@ fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, events: 
         ),
         format!(
             "{} commands acknowledged, {} failed, {} unknown",
-            counts.done, counts.failed, counts.unknown
+            command_counts.done, command_counts.failed, command_counts.unknown
         ),
     ];
-    if events > arguments.events {
-        about.push(format!("of {events} events the last {} are drawn", arguments.events));
+    if event_count > arguments.events {
+        about.push(format!("of {event_count} events the last {} are drawn", arguments.events));
     }
     let verdict = report
         .violation

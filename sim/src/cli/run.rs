@@ -59,67 +59,73 @@ pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, Strin
     if let Some(path) = &save {
         super::save(path, &scenario.to_text())?;
     }
-    play(&scenario, &source.variation.ignore, &outputs, &source.replay(&scenario))
+    run_and_print(&scenario, &source.variation.ignore, &outputs, &source.replay_command(&scenario))
 }
 
 /// Runs a scenario file, or replays a flight.
 pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     if let Some(path) = &arguments.flight.flight {
         let trace = Trace::new(trace_file(&arguments.outputs)?, None);
-        return Ok(super::flight::play(path, &arguments.flight, trace)?.has_passed);
+        return Ok(super::flight::replay_and_print(path, &arguments.flight, trace)?.has_passed);
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
-    let flags = super::ignore_flags(&arguments.ignore);
-    let replay = format!("{} replay {}{flags}", super::cargo_run_prefix(), file.display());
-    play(&super::load(file)?, &arguments.ignore, &arguments.outputs, &replay)
+    let ignore_flags = super::ignore_flags(&arguments.ignore);
+    let replay = format!("{} replay {}{ignore_flags}", super::cargo_run_prefix(), file.display());
+    run_and_print(&super::load_scenario(file)?, &arguments.ignore, &arguments.outputs, &replay)
 }
 
 fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String> {
     let Some(path) = &outputs.trace else { return Ok(None) };
-    Ok(Some(Box::new(create(path)?)))
+    Ok(Some(Box::new(create_file(path)?)))
 }
 
-fn play(scenario: &Scenario, ignored: &[Rule], outputs: &Outputs, replay: &str) -> Result<bool, String> {
+fn run_and_print(
+    scenario: &Scenario,
+    ignored: &[Rule],
+    outputs: &Outputs,
+    replay_command: &str,
+) -> Result<bool, String> {
     let trace = trace_file(outputs)?;
     let ignored = ignored.iter().copied().collect();
     let report = world::run(scenario, Options { ignored, trace, ..Options::default() });
     if let Some(path) = &outputs.history {
-        let mut file = create(path)?;
+        let mut file = create_file(path)?;
         let app = DefaultApp::new(&scenario.shape);
         let written = report.history.write(&app, &mut file).and_then(|()| file.flush());
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
-    print(scenario, &report, replay);
+    print_report(scenario, &report, replay_command);
     Ok(report.violation.is_none())
 }
 
-fn create(path: &Path) -> Result<BufWriter<File>, String> {
-    let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+fn create_file(path: &Path) -> Result<BufWriter<File>, String> {
+    let file =
+        File::create_file(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     Ok(BufWriter::new(file))
 }
 
-fn print(scenario: &Scenario, report: &Report, replay: &str) {
+fn print_report(scenario: &Scenario, report: &Report, replay_command: &str) {
     let Scenario { seed, world, shape, faults, .. } = scenario;
     println!("seed {seed}, {world} world: {} nodes, {} clients", shape.nodes, shape.clients);
     for window in faults {
-        let seconds = |millis: u64| format!("{:>3}.{:03}s", millis / 1000, millis % 1000);
-        let effect = if report.effects.had(window.id) { ' ' } else { '-' };
+        let format_seconds = |millis: u64| format!("{:>3}.{:03}s", millis / 1000, millis % 1000);
+        let effect_marker = if report.effects.had(window.id) { ' ' } else { '-' };
         println!(
-            " {effect}{:>5} {} to {}  {}",
+            " {effect_marker}{:>5} {} to {}  {}",
             window.id,
-            seconds(window.begins),
-            seconds(window.ends),
+            format_seconds(window.begins),
+            format_seconds(window.ends),
             window.fault
         );
     }
-    let counts = report.history.counts();
+    let command_counts = report.history.counts();
     println!(
         "{:.1} simulated seconds, {} events; commands: {} acknowledged, {} failed, {} unknown",
         report.simulated.as_secs_f64(),
         report.events,
-        counts.done,
-        counts.failed,
-        counts.unknown
+        command_counts.done,
+        command_counts.failed,
+        command_counts.unknown
     );
     println!(
         "{} of {} faults had an effect (- marks the others); {} elections, {} restarts",
@@ -137,7 +143,7 @@ fn print(scenario: &Scenario, report: &Report, replay: &str) {
         None => println!("no violation"),
         Some(violation) => {
             println!("VIOLATION {violation}\n  commit {}, trace format {TRACE_FORMAT}", super::commit());
-            println!("  replay: {replay}");
+            println!("  replay: {replay_command}");
         }
     }
     println!("trace: {} records", report.records);

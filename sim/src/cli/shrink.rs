@@ -37,24 +37,24 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let scenario = arguments.source.scenario()?;
     let variation = &arguments.source.variation;
     let path = arguments.save.clone().unwrap_or_else(|| format!("shrunk-{}.json", scenario.seed).into());
-    let play =
+    let run_scenario =
         |scenario: &Scenario| world::run(scenario, Options { is_untraced: true, ..variation.options() });
-    let saved = RefCell::new(Ok(()));
+    let save_result = RefCell::new(Ok(()));
     let save_best = |best: &Shrunk| {
         eprintln!("run {}: {}", best.runs, describe_size(&best.scenario));
-        *saved.borrow_mut() = super::save(&path, &best.scenario.to_text());
-        saved.borrow().is_ok()
+        *save_result.borrow_mut() = super::save(&path, &best.scenario.to_text());
+        save_result.borrow().is_ok()
     };
     let jobs = arguments.jobs.unwrap_or_else(processors);
-    let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &play, &save_best) else {
+    let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &run_scenario, &save_best) else {
         println!("no violation: there is nothing to shrink");
         return Ok(true);
     };
-    saved.into_inner()?;
+    save_result.into_inner()?;
     if arguments.blame {
-        for (window, violation) in blame(&scenario, &play) {
-            let is_same = violation.is_some_and(|violation| violation.rule == shrunk.violation.rule);
-            let verdict = if is_same { "also fails without" } else { "NEEDS" };
+        for (window, violation) in blame(&scenario, &run_scenario) {
+            let fails_same_rule = violation.is_some_and(|violation| violation.rule == shrunk.violation.rule);
+            let verdict = if fails_same_rule { "also fails without" } else { "NEEDS" };
             println!("{verdict} {:>3}  {}", window.id, window.fault);
         }
     }

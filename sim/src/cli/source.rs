@@ -44,10 +44,15 @@ impl Source {
         let variation = &self.variation;
         let Some(path) = &self.plan else {
             let seed = self.seed.ok_or("specify a seed with --seed, or a scenario file with --plan")?;
-            variation.check()?;
-            return Ok(Scenario::draw_sized(seed, variation.world(), variation.nodes, &variation.without()));
+            variation.check_node_count()?;
+            return Ok(Scenario::draw_sized(
+                seed,
+                variation.world(),
+                variation.nodes,
+                &variation.excluded_faults(),
+            ));
         };
-        let mut scenario = super::load(path)?;
+        let mut scenario = super::load_scenario(path)?;
         scenario.seed = self.seed.unwrap_or(scenario.seed);
         scenario.world = variation.world.unwrap_or(scenario.world);
         scenario.faults.retain(|window| !variation.without.contains(&window.fault.kind()));
@@ -55,9 +60,9 @@ impl Source {
     }
 
     /// Returns the command that runs this scenario again.
-    pub fn replay(&self, scenario: &Scenario) -> String {
+    pub fn replay_command(&self, scenario: &Scenario) -> String {
         let plan = self.plan.as_ref().map(|path| format!(" --plan {}", path.display())).unwrap_or_default();
-        self.variation.replay(scenario) + &plan
+        self.variation.replay_command(scenario) + &plan
     }
 }
 
@@ -66,7 +71,7 @@ impl Variation {
         self.world.unwrap_or(WorldKind::Pure)
     }
 
-    pub fn without(&self) -> BTreeSet<FaultKind> {
+    pub fn excluded_faults(&self) -> BTreeSet<FaultKind> {
         self.without.iter().copied().collect()
     }
 
@@ -76,7 +81,7 @@ impl Variation {
     }
 
     /// Checks that the world can have this number of nodes.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check_node_count(&self) -> Result<(), String> {
         let world = self.world();
         let nodes_max = Scenario::nodes_max(world);
         if let Some(nodes) = self.nodes
@@ -88,7 +93,7 @@ impl Variation {
     }
 
     /// Returns the command that runs a seed again.
-    pub fn replay(&self, scenario: &Scenario) -> String {
+    pub fn replay_command(&self, scenario: &Scenario) -> String {
         let mut command =
             format!("{} run --seed {} --world {}", super::cargo_run_prefix(), scenario.seed, scenario.world);
         if let Some(nodes) = self.nodes {

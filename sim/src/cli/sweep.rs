@@ -64,9 +64,9 @@ pub struct Selection {
 
 impl Selection {
     /// Returns the parameters of a sweep of this many seeds.
-    pub fn order(&self, seeds: u64) -> Result<Order, String> {
-        super::seed_range(self.from, seeds.min(1))?;
-        self.variation.check()?;
+    pub fn sweep_parameters(&self, seed_count: u64) -> Result<Order, String> {
+        super::seed_range(self.from, seed_count.min(1))?;
+        self.variation.check_node_count()?;
         let world = self.variation.world();
         if let Some(kind) = self.only.iter().find(|kind| !kind.is_of(world)) {
             return Err(format!("the {world} world has no fault {kind}; choose another --world"));
@@ -75,11 +75,11 @@ impl Selection {
             from: self.from,
             jobs: self.jobs.unwrap_or_else(processors),
             nodes: self.variation.nodes,
-            without: self.variation.without(),
+            without: self.variation.excluded_faults(),
             only: self.only.iter().copied().collect(),
             ignored: self.variation.options().ignored,
             only_on_disk: self.on_disk,
-            ..Order::new(world, seeds)
+            ..Order::new(world, seed_count)
         })
     }
 }
@@ -93,20 +93,20 @@ pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
 
 /// Runs the sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let order = arguments.selection.order(arguments.seeds)?;
-    let order = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..order };
-    let (_, shard_count) = order.shard;
-    let shard_seeds = order.seeds / shard_count;
-    let bar = progress_bar(shard_seeds)?;
-    let started = Instant::now();
+    let parameters = arguments.selection.sweep_parameters(arguments.seeds)?;
+    let parameters = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..parameters };
+    let (_, shard_count) = parameters.shard;
+    let seeds_in_shard = parameters.seeds / shard_count;
+    let bar = progress_bar(seeds_in_shard)?;
+    let started_at = Instant::now();
     let is_cut_short = AtomicBool::new(false);
-    let summary = sweep(&order, |scenario, report| {
+    let summary = sweep(&parameters, |scenario, report| {
         if arguments.hashes {
             bar.suspend(|| println!("seed {}: trace-hash: {:016x}", scenario.seed, report.hash));
         }
         if let Some(violation) = &report.violation {
             let seed = scenario.seed;
-            let replay = arguments.selection.variation.replay(scenario);
+            let replay = arguments.selection.variation.replay_command(scenario);
             let commit = super::commit();
             bar.suspend(|| {
                 println!(
@@ -117,57 +117,64 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         bar.inc(1);
         if bar.is_hidden() {
-            print_progress(bar.position(), shard_seeds, started.elapsed());
+            print_progress(bar.position(), seeds_in_shard, started_at.elapsed());
         }
-        let continues = arguments.minutes.is_none_or(|limit| started.elapsed() < limit);
-        if !continues {
+        let has_time_left = arguments.minutes.is_none_or(|limit| started_at.elapsed() < limit);
+        if !has_time_left {
             is_cut_short.store(true, Ordering::Relaxed);
         }
-        continues
+        has_time_left
     });
     bar.finish_and_clear();
-    print(&summary, &order, started.elapsed(), arguments.tables);
-    let is_clean = summary.is_clean(order.world);
+    print_summary(&summary, &parameters, started_at.elapsed(), arguments.tables);
+    let is_clean = summary.is_clean(parameters.world);
     if let Some(path) = &arguments.save {
-        let is_whole = !is_cut_short.into_inner();
-        let shard = Shard { commit: super::commit(), order, is_whole, took: started.elapsed(), summary };
+        let is_complete = !is_cut_short.into_inner();
+        let shard = Shard {
+            commit: super::commit(),
+            order: parameters,
+            is_whole: is_complete,
+            took: started_at.elapsed(),
+            summary,
+        };
         super::save(path, &shard.to_text())?;
     }
     Ok(is_clean)
 }
 
 /// Prints a line for each tenth of a long sweep, if standard error is not a terminal.
-fn print_progress(done: u64, seeds: u64, elapsed: Duration) {
-    let tenth = (seeds / 10).max(1);
-    if done.is_multiple_of(tenth) && elapsed >= Duration::from_secs(30) {
-        let rate = to_f64(done) / elapsed.as_secs_f64();
-        eprintln!("{done} of {seeds} seeds, {rate:.1} seeds/s");
+fn print_progress(finished_count: u64, seed_count: u64, elapsed: Duration) {
+    let report_interval = (seed_count / 10).max(1);
+    if finished_count.is_multiple_of(report_interval) && elapsed >= Duration::from_secs(30) {
+        let rate = to_f64(finished_count) / elapsed.as_secs_f64();
+        eprintln!("{finished_count} of {seed_count} seeds, {rate:.1} seeds/s");
     }
 }
 
 /// Creates a progress bar, which is hidden if standard error is not a terminal.
-fn progress_bar(seeds: u64) -> Result<ProgressBar, String> {
-    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(seeds) } else { ProgressBar::hidden() };
+fn progress_bar(seed_count: u64) -> Result<ProgressBar, String> {
+    let bar =
+        if std::io::stderr().is_terminal() { ProgressBar::new(seed_count) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left {msg}");
     bar.set_style(style.map_err(|error| error.to_string())?);
     Ok(bar)
 }
 
 /// Prints the result of a sweep. It ends in five lines.
-pub fn print(summary: &Summary, order: &Order, elapsed: Duration, shows_tables: bool) {
-    let Summary { seeds, counts, violations, .. } = summary;
-    if shows_tables {
-        print_tables(summary, order.world);
+pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, with_tables: bool) {
+    let Summary { seeds, counts: command_counts, violations, .. } = summary;
+    if with_tables {
+        print_tables(summary, parameters.world);
     }
     if summary.is_covering() {
-        print_gaps(summary, order.world);
+        print_gaps(summary, parameters.world);
     }
     let real_seconds = elapsed.as_secs_f64();
     let simulated_seconds = summary.simulated.as_secs_f64();
     println!(
         "{seeds} seeds in {real_seconds:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
-        order.world,
-        order.from,
+        parameters.world,
+        parameters.from,
         to_f64(*seeds) / real_seconds,
         simulated_seconds / real_seconds
     );
@@ -178,20 +185,23 @@ pub fn print(summary: &Summary, order: &Order, elapsed: Duration, shows_tables: 
         per_seed(summary.elections),
         per_seed(summary.restarts)
     );
-    println!("commands: {} acknowledged, {} failed, {} unknown", counts.done, counts.failed, counts.unknown);
-    let marks = Mark::ALL.iter().filter(|mark| mark.is_of(order.world)).count();
     println!(
-        "coverage: {} of {marks} marks, {} of {} invariants; {} exemptions applied (see --tables)",
-        marks - summary.idle_marks(order.world).len(),
+        "commands: {} acknowledged, {} failed, {} unknown",
+        command_counts.done, command_counts.failed, command_counts.unknown
+    );
+    let mark_count = Mark::ALL.iter().filter(|mark| mark.is_of(parameters.world)).count();
+    println!(
+        "coverage: {} of {mark_count} marks, {} of {} invariants; {} exemptions applied (see --tables)",
+        mark_count - summary.idle_marks(parameters.world).len(),
         Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count(),
         Rule::ALL.len(),
         Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count()
     );
-    let failing: Vec<String> = violations.iter().map(|(seed, _)| seed.to_string()).collect();
-    if failing.is_empty() {
+    let failing_seeds: Vec<String> = violations.iter().map(|(seed, _)| seed.to_string()).collect();
+    if failing_seeds.is_empty() {
         println!("no violation");
     } else {
-        println!("{} seeds violate a rule: {}", failing.len(), failing.join(", "));
+        println!("{} seeds violate a rule: {}", failing_seeds.len(), failing_seeds.join(", "));
     }
 }
 
@@ -242,9 +252,9 @@ fn print_gaps(summary: &Summary, world: WorldKind) {
     for mark in summary.idle_marks(world) {
         println!("NOT COVERED: {mark}");
     }
-    for (rule, needed) in summary.idle_rules(world) {
-        let runs = summary.tally.judged(rule).runs;
-        println!("NOT COVERED: the rule {rule} has judged in {runs} runs, and needs {needed}");
+    for (rule, needed_runs) in summary.idle_rules(world) {
+        let judged_runs = summary.tally.judged(rule).runs;
+        println!("NOT COVERED: the rule {rule} has judged in {judged_runs} runs, and needs {needed_runs}");
     }
     for (first, second) in summary.idle_feature_pairs(world) {
         println!("NOT COVERED: the features {first:?} and {second:?} never met");

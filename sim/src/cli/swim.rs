@@ -58,67 +58,75 @@ enum Measurement {
 
 /// Runs the measurements. Returns whether all results are as expected.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let Arguments { members, crashes, long, ref only, .. } = *arguments;
+    let Arguments { members: member_count, crashes: crash_count, long, ref only, .. } = *arguments;
     let seed = arguments.seeds.seed;
     if arguments.seeds.are_requested() {
         return arguments.seeds.run(&Component::new("swim", &chaos::play));
     }
-    if members < 4 {
-        return Err(format!("--members must be at least 4, but is {members}"));
+    if member_count < 4 {
+        return Err(format!("--members must be at least 4, but is {member_count}"));
     }
-    println!("{members} members, seed {seed}");
-    let mut unexpected = 0;
-    let mut show = |gates: Vec<Gate>| {
+    println!("{member_count} members, seed {seed}");
+    let mut unexpected_count = 0;
+    let mut print_gates = |gates: Vec<Gate>| {
         for gate in gates {
-            let mark = if gate.holds { "  " } else { "!!" };
-            println!("{mark} {:<66} {:<18} {}", gate.name, gate.expected, gate.measured);
+            let marker = if gate.holds { "  " } else { "!!" };
+            println!("{marker} {:<66} {:<18} {}", gate.name, gate.expected, gate.measured);
             if !gate.holds {
-                unexpected += 1;
+                unexpected_count += 1;
             }
         }
     };
-    let all = Measurement::value_variants().iter();
-    for measurement in all.filter(|measurement| only.is_empty() || only.contains(measurement)) {
-        show(measure(*measurement, members, seed, crashes));
+    let all_measurements = Measurement::value_variants().iter();
+    for measurement in all_measurements.filter(|measurement| only.is_empty() || only.contains(measurement)) {
+        print_gates(measure(*measurement, member_count, seed, crash_count));
     }
     if long {
-        show(vec![false_deaths(100, 10, 300, seed), false_deaths(100, 20, 300, seed)]);
-        show([5, 10, 20, 30].map(|loss| false_suspicions(loss, 2000, seed)).to_vec());
-        show(vec![pause(100, 20, seed)]);
-        show(lifeguard(seed));
+        print_gates(vec![false_deaths(100, 10, 300, seed), false_deaths(100, 20, 300, seed)]);
+        print_gates([5, 10, 20, 30].map(|loss_percent| false_suspicions(loss_percent, 2000, seed)).to_vec());
+        print_gates(vec![pause(100, 20, seed)]);
+        print_gates(lifeguard(seed));
     }
-    if unexpected == 0 {
+    if unexpected_count == 0 {
         println!("all results are as expected");
     } else {
-        println!("{unexpected} results are not as expected");
+        println!("{unexpected_count} results are not as expected");
     }
-    Ok(unexpected == 0)
+    Ok(unexpected_count == 0)
 }
 
 /// Returns the rows of one measurement.
-fn measure(measurement: Measurement, members: usize, seed: u64, crashes: Option<usize>) -> Vec<Gate> {
-    let is_large = members > 5000;
+fn measure(
+    measurement: Measurement,
+    member_count: usize,
+    seed: u64,
+    crash_count: Option<usize>,
+) -> Vec<Gate> {
+    let is_large = member_count > 5000;
     match measurement {
-        Measurement::Speed => vec![speed(members, seed)],
-        Measurement::Load => vec![quiet_load(members, seed)],
+        Measurement::Speed => vec![measure_speed(member_count, seed)],
+        Measurement::Load => vec![quiet_load(member_count, seed)],
         Measurement::Detection => {
-            detection(members, crashes.unwrap_or(if is_large { 100 } else { 1500 }), seed)
+            detection(member_count, crash_count.unwrap_or(if is_large { 100 } else { 1500 }), seed)
         }
         Measurement::Mass => {
             // Each survivor suspects all others, which takes too much memory if thousands survive.
-            let candidates = [1, 2, members / 10, members / 4, members / 2].into_iter();
+            let candidate_counts = [1, 2, member_count / 10, member_count / 4, member_count / 2].into_iter();
             let survivors: BTreeSet<usize> =
-                candidates.filter(|survivors| (1..=500).contains(survivors)).collect();
-            survivors.into_iter().map(|survivors| theory::mass_failure(members, survivors, seed)).collect()
+                candidate_counts.filter(|survivors| (1..=500).contains(survivors)).collect();
+            survivors
+                .into_iter()
+                .map(|survivors| theory::mass_failure(member_count, survivors, seed))
+                .collect()
         }
-        Measurement::News => vec![dissemination(members, if is_large { 3 } else { 20 }, seed)],
-        Measurement::Join => join(members, seed),
+        Measurement::News => vec![dissemination(member_count, if is_large { 3 } else { 20 }, seed)],
+        Measurement::Join => join(member_count, seed),
         // The longer separation lets each half declare the other one dead.
         Measurement::Merge => {
-            let partition_lengths: &[u64] = if members <= 1000 { &[60, 150] } else { &[60] };
-            partition_lengths.iter().flat_map(|seconds| merge(members, *seconds, seed)).collect()
+            let partition_seconds: &[u64] = if member_count <= 1000 { &[60, 150] } else { &[60] };
+            partition_seconds.iter().flat_map(|seconds| merge(member_count, *seconds, seed)).collect()
         }
-        Measurement::Churn => theory::churn(members, if is_large { 1 } else { 3 }, seed),
+        Measurement::Churn => theory::churn(member_count, if is_large { 1 } else { 3 }, seed),
     }
 }
 
@@ -127,25 +135,26 @@ fn measure(measurement: Measurement, members: usize, seed: u64, crashes: Option<
 const SPEED_MEASUREMENT_MIN: Duration = Duration::from_secs(2);
 
 /// Measures how fast a quiet cluster of this size is simulated.
-fn speed(members: usize, seed: u64) -> Gate {
-    let mut world = World::new(Setting::new(members, seed));
+fn measure_speed(member_count: usize, seed: u64) -> Gate {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(2));
-    let started = Instant::now();
-    let events = world.events;
-    let mut seconds = 0.0;
-    while started.elapsed() < SPEED_MEASUREMENT_MIN {
+    let started_at = Instant::now();
+    let events_before = world.events;
+    let mut simulated_seconds = 0.0;
+    while started_at.elapsed() < SPEED_MEASUREMENT_MIN {
         world.run_for(Duration::from_secs(10));
-        seconds += 10.0;
+        simulated_seconds += 10.0;
     }
-    let elapsed = started.elapsed().as_secs_f64();
-    let micros_per_member_period = elapsed * 1e6 / seconds / f64::from(saturating_u32(members));
+    let real_seconds = started_at.elapsed().as_secs_f64();
+    let micros_per_member_period =
+        real_seconds * 1e6 / simulated_seconds / f64::from(saturating_u32(member_count));
     Gate {
         name: "simulated seconds per second, idle".to_owned(),
         expected: "(reported)".to_owned(),
         measured: format!(
             "{:.0}, {} events; {micros_per_member_period:.2} us per member and period, including the simulator; {}",
-            seconds / elapsed,
-            world.events - events,
+            simulated_seconds / real_seconds,
+            world.events - events_before,
             peak_memory()
         ),
         holds: true,

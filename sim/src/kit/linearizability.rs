@@ -64,20 +64,22 @@ pub struct Undecided {
 pub fn linearizable_calls(
     calls: impl IntoIterator<Item = (Range<u64>, RegisterCall)>,
 ) -> Result<Verdict, Undecided> {
-    let mut registers: SortedMap<String, Vec<Step>> = SortedMap::new();
-    for (Range { start: called, end: returned }, RegisterCall { key, action }) in calls {
+    let mut registers: SortedMap<String, Vec<Operation>> = SortedMap::new();
+    for (Range { start: called_at, end: returned_at }, RegisterCall { key, action }) in calls {
         // A read whose result is unknown proves nothing.
         if !matches!(action, RegisterAction::Read { found: None }) {
-            registers.entry(key).or_default().push(Step { called, returned, action });
+            registers.entry(key).or_default().push(Operation { called_at, returned_at, action });
         }
     }
     let mut undecided = None;
-    for (key, steps) in registers {
-        match Search::new(&steps).run() {
+    for (key, operations) in registers {
+        match Search::new(&operations).run() {
             Some(true) => {}
             Some(false) => {
-                let what =
-                    format!("no order of the {} operations on {key:?} explains their results", steps.len());
+                let what = format!(
+                    "no order of the {} operations on {key:?} explains their results",
+                    operations.len()
+                );
                 return Ok(broken(Rule::Linearizability, what));
             }
             None => undecided = Some(Undecided { key }),
@@ -91,22 +93,22 @@ pub fn linearizable_calls(
 
 /// An operation on a register.
 #[derive(Clone, Debug)]
-struct Step {
-    called: u64,
+struct Operation {
+    called_at: u64,
     /// `u64::MAX` if the outcome is unknown. The operation may then take effect at any time after its call, or never.
-    returned: u64,
+    returned_at: u64,
     action: RegisterAction,
 }
 
 /// The calls and returns on a register in order of time, as a linked list from which operations can be removed.
 struct Search<'a> {
-    steps: &'a [Step],
+    operations: &'a [Operation],
     events: Vec<Event>,
     /// Next event of each event, and of the head of the list, which has the last index. `previous` is the reverse.
     next: Vec<usize>,
     previous: Vec<usize>,
     /// Index of the return event of each operation.
-    returns: Vec<usize>,
+    return_events: Vec<usize>,
 }
 
 /// The call or the return of an operation.
@@ -115,73 +117,73 @@ struct Event {
     at: u64,
     is_return: bool,
     /// Index of the operation.
-    step: usize,
+    operation_index: usize,
 }
 
-type State = Option<String>;
+type RegisterValue = Option<String>;
 
 impl Search<'_> {
-    fn new(steps: &[Step]) -> Search<'_> {
+    fn new(operations: &[Operation]) -> Search<'_> {
         let mut events = Vec::new();
-        for (number, step) in steps.iter().enumerate() {
+        for (operation_index, operation) in operations.iter().enumerate() {
             // At the same instant, calls come before returns. Operations that only touch count as concurrent.
-            events.push(Event { at: step.called, is_return: false, step: number });
-            events.push(Event { at: step.returned, is_return: true, step: number });
+            events.push(Event { at: operation.called_at, is_return: false, operation_index });
+            events.push(Event { at: operation.returned_at, is_return: true, operation_index });
         }
         events.sort_unstable();
-        let mut returns = vec![0; steps.len()];
+        let mut return_events = vec![0; operations.len()];
         for (index, event) in events.iter().enumerate() {
             if event.is_return {
-                returns[event.step] = index;
+                return_events[event.operation_index] = index;
             }
         }
-        let count = events.len();
-        // The head has the index `count`. It comes before the first event and after the last one.
-        let next = (1..=count).chain([0]).collect();
-        let previous = core::iter::once(count).chain(0..count).collect();
-        Search { steps, events, next, previous, returns }
+        let event_count = events.len();
+        // The head has the index `event_count`. It comes before the first event and after the last one.
+        let next = (1..=event_count).chain([0]).collect();
+        let previous = core::iter::once(event_count).chain(0..event_count).collect();
+        Search { operations, events, next, previous, return_events }
     }
 
     /// Searches for a valid order. Returns whether there is one, or `None` if the search gave up.
     fn run(mut self) -> Option<bool> {
         let head = self.events.len();
-        let mut state: State = None;
-        let mut linearized = vec![0_u64; self.steps.len().div_ceil(64)];
-        let mut path: Vec<(usize, State)> = Vec::new();
-        let mut tried: BTreeSet<(Vec<u64>, State)> = BTreeSet::new();
-        let mut at = self.next[head];
+        let mut state: RegisterValue = None;
+        let mut linearized = vec![0_u64; self.operations.len().div_ceil(64)];
+        let mut choices: Vec<(usize, RegisterValue)> = Vec::new();
+        let mut visited: BTreeSet<(Vec<u64>, RegisterValue)> = BTreeSet::new();
+        let mut cursor = self.next[head];
         for _ in 0..STEPS_MAX {
-            if self.next[head] == head || self.steps.is_empty() {
+            if self.next[head] == head || self.operations.is_empty() {
                 return Some(true);
             }
-            if at != head && !self.events[at].is_return {
-                let number = self.events[at].step;
-                if let Some(after) = next_state(&self.steps[number].action, &state) {
-                    flip(&mut linearized, number);
-                    if tried.insert((linearized.clone(), after.clone())) {
-                        path.push((at, core::mem::replace(&mut state, after)));
-                        self.unlink(at, number);
-                        at = self.next[head];
+            if cursor != head && !self.events[cursor].is_return {
+                let operation_index = self.events[cursor].operation_index;
+                if let Some(new_state) = next_state(&self.operations[operation_index].action, &state) {
+                    toggle_bit(&mut linearized, operation_index);
+                    if visited.insert((linearized.clone(), new_state.clone())) {
+                        choices.push((cursor, core::mem::replace(&mut state, new_state)));
+                        self.unlink(cursor, operation_index);
+                        cursor = self.next[head];
                         continue;
                     }
-                    flip(&mut linearized, number);
+                    toggle_bit(&mut linearized, operation_index);
                 }
-                at = self.next[at];
+                cursor = self.next[cursor];
                 continue;
             }
             // This operation has returned before it was placed in the order. Undo the last choice.
-            let Some((index, before)) = path.pop() else { return Some(false) };
-            let number = self.events[index].step;
-            flip(&mut linearized, number);
-            state = before;
-            self.relink(index, number);
-            at = self.next[index];
+            let Some((call_event, previous_state)) = choices.pop() else { return Some(false) };
+            let operation_index = self.events[call_event].operation_index;
+            toggle_bit(&mut linearized, operation_index);
+            state = previous_state;
+            self.relink(call_event, operation_index);
+            cursor = self.next[call_event];
         }
         None
     }
 
-    fn unlink(&mut self, call: usize, number: usize) {
-        for index in [call, self.returns[number]] {
+    fn unlink(&mut self, call_event: usize, operation_index: usize) {
+        for index in [call_event, self.return_events[operation_index]] {
             let previous = self.previous[index];
             let next = self.next[index];
             self.next[previous] = next;
@@ -189,8 +191,8 @@ impl Search<'_> {
         }
     }
 
-    fn relink(&mut self, call: usize, number: usize) {
-        for index in [self.returns[number], call] {
+    fn relink(&mut self, call_event: usize, operation_index: usize) {
+        for index in [self.return_events[operation_index], call_event] {
             let previous = self.previous[index];
             let next = self.next[index];
             self.next[previous] = index;
@@ -199,22 +201,22 @@ impl Search<'_> {
     }
 }
 
-fn flip(linearized: &mut [u64], number: usize) {
-    linearized[number / 64] ^= 1 << (number % 64);
+fn toggle_bit(linearized: &mut [u64], operation_index: usize) {
+    linearized[operation_index / 64] ^= 1 << (operation_index % 64);
 }
 
 /// Returns the state after an action, or `None` if the result of the action does not fit the state before it.
-fn next_state(action: &RegisterAction, before: &State) -> Option<State> {
+fn next_state(action: &RegisterAction, previous_state: &RegisterValue) -> Option<RegisterValue> {
     match action {
         RegisterAction::Read { found } => {
-            let fits = found.as_ref().is_none_or(|found| found == before);
-            fits.then(|| before.clone())
+            let is_consistent = found.as_ref().is_none_or(|found| found == previous_state);
+            is_consistent.then(|| previous_state.clone())
         }
         RegisterAction::Write { value } => Some(Some(value.clone())),
         RegisterAction::CompareAndSet { expected, value, stored } => {
-            let stores = expected == before;
-            let fits = stored.is_none_or(|stored| stored == stores);
-            fits.then(|| if stores { Some(value.clone()) } else { before.clone() })
+            let would_store = expected == previous_state;
+            let is_consistent = stored.is_none_or(|stored| stored == would_store);
+            is_consistent.then(|| if would_store { Some(value.clone()) } else { previous_state.clone() })
         }
     }
 }
@@ -223,16 +225,20 @@ fn next_state(action: &RegisterAction, before: &State) -> Option<State> {
 mod tests {
     use super::*;
 
-    fn read(called: u64, returned: u64, found: Option<&str>) -> Step {
-        Step { called, returned, action: RegisterAction::Read { found: Some(found.map(str::to_owned)) } }
+    fn read(called_at: u64, returned_at: u64, found: Option<&str>) -> Operation {
+        Operation {
+            called_at,
+            returned_at,
+            action: RegisterAction::Read { found: Some(found.map(str::to_owned)) },
+        }
     }
 
-    fn write(called: u64, returned: u64, value: &str) -> Step {
-        Step { called, returned, action: RegisterAction::Write { value: value.to_owned() } }
+    fn write(called_at: u64, returned_at: u64, value: &str) -> Operation {
+        Operation { called_at, returned_at, action: RegisterAction::Write { value: value.to_owned() } }
     }
 
-    fn search(steps: &[Step]) -> Option<bool> {
-        Search::new(steps).run()
+    fn search(operations: &[Operation]) -> Option<bool> {
+        Search::new(operations).run()
     }
 
     #[test]
@@ -246,8 +252,9 @@ mod tests {
 
     #[test]
     fn contradictory_reads_are_not_linearizable() {
-        let steps = [write(1, 10, "a"), write(1, 10, "b"), read(11, 12, Some("a")), read(13, 14, Some("b"))];
-        assert_eq!(search(&steps), Some(false));
+        let operations =
+            [write(1, 10, "a"), write(1, 10, "b"), read(11, 12, Some("a")), read(13, 14, Some("b"))];
+        assert_eq!(search(&operations), Some(false));
     }
 
     #[test]
@@ -260,12 +267,12 @@ mod tests {
 
     #[test]
     fn compare_and_set_outcome_must_match_the_previous_value() {
-        let swap = |called, expected: Option<&str>, value: &str, stored| {
+        let swap = |called_at, expected: Option<&str>, value: &str, stored| {
             let expected = expected.map(str::to_owned);
             let value = value.to_owned();
-            Step {
-                called,
-                returned: called + 1,
+            Operation {
+                called_at,
+                returned_at: called_at + 1,
                 action: RegisterAction::CompareAndSet { expected, value, stored },
             }
         };

@@ -20,17 +20,23 @@ pub const TRACE_FORMAT: u64 = 3;
 /// Collects the trace.
 pub struct Trace {
     hash: u64,
-    records: u64,
+    record_count: u64,
     /// Whether events are recorded at all.
     is_on: bool,
-    text: Option<Box<dyn Write + Send>>,
+    text_writer: Option<Box<dyn Write + Send>>,
     picture: Option<SharedPicture>,
 }
 
 impl Trace {
     /// Creates an empty trace. `text` gets a line for each record, and `picture` gets all records.
     pub fn new(text: Option<Box<dyn Write + Send>>, picture: Option<SharedPicture>) -> Trace {
-        Trace { hash: xxh3_64_with_seed(&[], TRACE_FORMAT), records: 0, is_on: true, text, picture }
+        Trace {
+            hash: xxh3_64_with_seed(&[], TRACE_FORMAT),
+            record_count: 0,
+            is_on: true,
+            text_writer: text,
+            picture,
+        }
     }
 
     /// Creates a trace that records nothing.
@@ -60,22 +66,22 @@ impl Trace {
     }
 
     /// Adds a record in words, for protocols whose types are not known here.
-    pub fn record_text(&mut self, at: u64, words: fmt::Arguments<'_>) {
+    pub fn record_text(&mut self, at: u64, description: fmt::Arguments<'_>) {
         if !self.is_on {
             return;
         }
-        let words = words.to_string();
-        self.add(at, &codec::encode(&(at, &words)), format_args!("{words}"));
+        let description = description.to_string();
+        self.add(at, &codec::encode(&(at, &description)), format_args!("{description}"));
     }
 
-    fn add(&mut self, at: u64, encoded: &[u8], words: fmt::Arguments<'_>) {
+    fn add(&mut self, at: u64, encoded: &[u8], description: fmt::Arguments<'_>) {
         self.hash = xxh3_64_with_seed(encoded, self.hash);
-        self.records += 1;
-        if let Some(text) = &mut self.text {
-            let written = writeln!(text, "{at:>14} {:016x} {words}", self.hash);
+        self.record_count += 1;
+        if let Some(text) = &mut self.text_writer {
+            let written = writeln!(text, "{at:>14} {:016x} {description}", self.hash);
             if let Err(error) = written {
                 tracing::error!("the trace cannot be written: {error}");
-                self.text = None;
+                self.text_writer = None;
             }
         }
     }
@@ -87,6 +93,6 @@ impl Trace {
 
     /// Returns the number of records.
     pub fn records(&self) -> u64 {
-        self.records
+        self.record_count
     }
 }

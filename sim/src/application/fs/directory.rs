@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::driver::Folder as _;
 
-use super::volume::{Change, FileType, Metadata, Volume, error, name_of};
+use super::volume::{Change, FileType, Metadata, Volume, absolute_name, error};
 
 /// The entries of a directory, in the order of their names.
 #[derive(Debug)]
@@ -50,35 +50,37 @@ impl DirEntry {
 
 /// Lists a directory.
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
-    let name = name_of(path.as_ref())?;
+    let name = absolute_name(path.as_ref())?;
     let descendants = Volume::current()?.descendants(&name)?;
-    let below = descendants.iter().map(|other| other[name.len()..].trim_matches('/'));
-    let entries = below.filter(|rest| !rest.contains('/')).map(|child| DirEntry(path.as_ref().join(child)));
+    let relative_names = descendants.iter().map(|descendant| descendant[name.len()..].trim_matches('/'));
+    let entries = relative_names
+        .filter(|relative_name| !relative_name.contains('/'))
+        .map(|child| DirEntry(path.as_ref().join(child)));
     Ok(ReadDir(Vec::from_iter(entries).into_iter()))
 }
 
 /// Returns the kind and the length of a file or directory.
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    Volume::current()?.metadata(&name_of(path.as_ref())?)
+    Volume::current()?.metadata(&absolute_name(path.as_ref())?)
 }
 
 /// Checks whether a file or directory exists. `Path::exists` would ask the real file system.
 pub fn exists(path: impl AsRef<Path>) -> io::Result<bool> {
-    Ok(Volume::current()?.find(&name_of(path.as_ref())?)?.is_some())
+    Ok(Volume::current()?.lookup(&absolute_name(path.as_ref())?)?.is_some())
 }
 
 /// Creates a directory, whose parent must exist.
 pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    create_named(&Volume::current()?, &name_of(path.as_ref())?)
+    create_directory_entry(&Volume::current()?, &absolute_name(path.as_ref())?)
 }
 
 /// Creates a directory and its ancestors, unless they exist.
 pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let name = name_of(&Path::new("/").join(path))?;
-    for end in name.match_indices('/').map(|(index, _)| index).chain([name.len()]) {
-        if !volume.find(&name[..end])?.is_some_and(|found| found.is_dir()) {
-            create_named(&volume, &name[..end])?;
+    let name = absolute_name(&Path::new("/").join(path))?;
+    for prefix_end in name.match_indices('/').map(|(index, _)| index).chain([name.len()]) {
+        if !volume.lookup(&name[..prefix_end])?.is_some_and(|existing| existing.is_dir()) {
+            create_directory_entry(&volume, &name[..prefix_end])?;
         }
     }
     Ok(())
@@ -87,28 +89,28 @@ pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
 /// Removes a file. It stays readable where it is open.
 pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let name = name_of(path.as_ref())?;
+    let name = absolute_name(path.as_ref())?;
     if volume.metadata(&name)?.is_dir() {
         return Err(error(ErrorKind::IsADirectory, &name));
     }
-    remove_named(&volume, &name)
+    remove_entry(&volume, &name)
 }
 
 /// Removes an empty directory.
 pub fn remove_dir(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let name = name_of(path.as_ref())?;
+    let name = absolute_name(path.as_ref())?;
     if !volume.descendants(&name)?.is_empty() {
         return Err(error(ErrorKind::DirectoryNotEmpty, &name));
     }
-    remove_named(&volume, &format!("{name}/"))
+    remove_entry(&volume, &format!("{name}/"))
 }
 
 /// Removes a directory and everything in it, one entry after the other.
 pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    for descendant in volume.descendants(&name_of(path.as_ref())?)?.iter().rev() {
-        remove_named(&volume, descendant)?;
+    for descendant in volume.descendants(&absolute_name(path.as_ref())?)?.iter().rev() {
+        remove_entry(&volume, descendant)?;
     }
     remove_dir(path)
 }
@@ -116,8 +118,8 @@ pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
 /// Renames a file or directory atomically. It replaces a file, or an empty directory, of the new name.
 pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let from = name_of(from.as_ref())?;
-    let to = name_of(to.as_ref())?;
+    let from = absolute_name(from.as_ref())?;
+    let to = absolute_name(to.as_ref())?;
     let is_directory = volume.metadata(&from)?.is_dir();
     volume.check_parent(&to)?;
     if from == to {
@@ -126,8 +128,8 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     if to.starts_with(&format!("{from}/")) {
         return Err(error(ErrorKind::InvalidInput, &to));
     }
-    if let Some(replaced) = volume.find(&to)? {
-        if replaced.is_dir() && !is_directory {
+    if let Some(existing_target) = volume.lookup(&to)? {
+        if existing_target.is_dir() && !is_directory {
             return Err(error(ErrorKind::IsADirectory, &to));
         }
         if is_directory && !volume.descendants(&to)?.is_empty() {
@@ -143,8 +145,8 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     })
 }
 
-fn create_named(volume: &Volume, name: &str) -> io::Result<()> {
-    if volume.find(name)?.is_some() {
+fn create_directory_entry(volume: &Volume, name: &str) -> io::Result<()> {
+    if volume.lookup(name)?.is_some() {
         return Err(error(ErrorKind::AlreadyExists, name));
     }
     volume.check_parent(name)?;
@@ -152,6 +154,6 @@ fn create_named(volume: &Volume, name: &str) -> io::Result<()> {
     volume.change(Change::Replacement, &format!("creates {name}"), |folder| folder.create(&name).map(drop))
 }
 
-fn remove_named(volume: &Volume, name: &str) -> io::Result<()> {
+fn remove_entry(volume: &Volume, name: &str) -> io::Result<()> {
     volume.change(Change::Replacement, &format!("removes {name}"), |folder| folder.remove(name))
 }

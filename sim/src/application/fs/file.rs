@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex};
 use rivven_cluster::driver::{FileBytes as _, Folder as _};
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 
-use super::volume::{Change, Metadata, Volume, error, name_of};
+use super::volume::{Change, Metadata, Volume, absolute_name, error};
 use crate::cluster::storage::folder::SimFile;
 
 /// Maximum length of a file, which is kept in memory, in bytes.
-const LENGTH_MAX: u64 = 1 << 32;
+const FILE_BYTES_MAX: u64 = 1 << 32;
 
 /// A simulated `std::fs::File`. It also implements `std::os::unix::fs::FileExt`.
 pub struct File(Arc<Handle>);
@@ -68,16 +68,16 @@ impl OpenOptions {
 
     /// Opens a file, or a directory for its sync.
     pub fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
-        self.open_named(name_of(path.as_ref())?)
+        self.open_named(absolute_name(path.as_ref())?)
     }
 
     fn open_named(&self, name: String) -> io::Result<File> {
         let volume = Volume::current()?;
-        let creates = self.create || self.create_new;
+        let may_create = self.create || self.create_new;
         let is_valid = if self.append {
             !self.truncate || self.create_new
         } else {
-            self.write || (self.read && !creates && !self.truncate)
+            self.write || (self.read && !may_create && !self.truncate)
         };
         if !is_valid {
             return Err(io::Error::new(
@@ -85,13 +85,13 @@ impl OpenOptions {
                 format!("{name}: {self:?} do not fit together"),
             ));
         }
-        let found = volume.find(&name)?;
-        let file = match &found {
+        let existing = volume.lookup(&name)?;
+        let file = match &existing {
             Some(_) if self.create_new => return Err(error(ErrorKind::AlreadyExists, &name)),
-            Some(found) if found.is_file() => Some(volume.folder.open(&name)?),
+            Some(existing) if existing.is_file() => Some(volume.folder.open(&name)?),
             Some(_) if self.is_writable() => return Err(error(ErrorKind::IsADirectory, &name)),
             Some(_) => None,
-            None if creates => {
+            None if may_create => {
                 volume.check_parent(&name)?;
                 volume.change(Change::Replacement, &format!("creates {name}"), |folder| {
                     folder.create(&name).map(drop)
@@ -103,7 +103,7 @@ impl OpenOptions {
         let file = file.map(|file| Mutex::new(file.keep_after_unlink()));
         let file =
             File(Arc::new(Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) }));
-        if self.truncate && found.is_some() {
+        if self.truncate && existing.is_some() {
             file.set_len(0)?;
         }
         Ok(file)
@@ -153,8 +153,8 @@ impl File {
     /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
         let file = self.writable_file(length)?;
-        let text = format!("sets the length of {} to {length}", self.0.name);
-        self.0.volume.change(Change::Replacement, &text, |_| lock(file).set_length(length))
+        let description = format!("sets the length of {} to {length}", self.0.name);
+        self.0.volume.change(Change::Replacement, &description, |_| lock(file).set_length(length))
     }
 
     /// Returns the kind and the length of the file.
@@ -189,7 +189,7 @@ impl File {
 
     /// Returns the file for a change that extends it to `length` at most.
     fn writable_file(&self, length: u64) -> io::Result<&Mutex<SimFile>> {
-        if length > LENGTH_MAX {
+        if length > FILE_BYTES_MAX {
             return Err(error(ErrorKind::FileTooLarge, &self.0.name));
         }
         self.regular_file(self.0.options.is_writable(), "writing")
@@ -211,8 +211,8 @@ impl FileExt for File {
         let offset = if self.0.options.append { self.metadata()?.len() } else { offset };
         let file = self.writable_file(offset.saturating_add(to_u64(bytes.len())))?;
         if !bytes.is_empty() {
-            let text = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.name);
-            self.0.volume.change(Change::Update, &text, |_| lock(file).write(offset, bytes))?;
+            let description = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.name);
+            self.0.volume.change(Change::Update, &description, |_| lock(file).write(offset, bytes))?;
         }
         Ok(bytes.len())
     }

@@ -105,8 +105,8 @@ impl Volume {
         self.context.journal.actor().is_none()
     }
 
-    /// Describes the file or directory with a [name](name_of), if there is one.
-    pub(super) fn find(&self, name: &str) -> io::Result<Option<Metadata>> {
+    /// Describes the file or directory with a [name](absolute_name), if there is one.
+    pub(super) fn lookup(&self, name: &str) -> io::Result<Option<Metadata>> {
         if name.is_empty() || self.folder.has(&format!("{name}/")) {
             return Ok(Some(Metadata { length: None }));
         }
@@ -118,7 +118,7 @@ impl Volume {
 
     /// Describes a file or directory that must exist.
     pub(super) fn metadata(&self, name: &str) -> io::Result<Metadata> {
-        self.find(name)?.ok_or_else(|| error(ErrorKind::NotFound, name))
+        self.lookup(name)?.ok_or_else(|| error(ErrorKind::NotFound, name))
     }
 
     pub(super) fn check_directory(&self, name: &str) -> io::Result<()> {
@@ -134,48 +134,48 @@ impl Volume {
         self.check_directory(name)?;
         let prefix = format!("{name}/");
         let mut names = self.folder.list()?;
-        names.retain(|other| other.starts_with(&prefix) && *other != prefix);
+        names.retain(|candidate| candidate.starts_with(&prefix) && *candidate != prefix);
         Ok(names)
     }
 
-    /// Makes one change, which `text` describes. If the process crashes during it, this does not return.
+    /// Makes one change, which `description` describes. If the process crashes during it, this does not return.
     pub(super) fn change(
         &self,
-        change: Change,
-        text: &str,
-        work: impl FnOnce(&SimFolder) -> io::Result<()>,
+        kind: Change,
+        description: &str,
+        operation: impl FnOnce(&SimFolder) -> io::Result<()>,
     ) -> io::Result<()> {
         let Volume { context, kernel, folder, is_scratch } = self;
         let journal = &context.journal;
         journal.stop_if_interrupted();
         // A process that has crashed would not run this destructor. An error could make it panic while it unwinds.
         if self.has_crashed() {
-            return if *is_scratch { work(folder) } else { Ok(()) };
+            return if *is_scratch { operation(folder) } else { Ok(()) };
         }
         // The order of destructors at an exit does not follow from the seed.
         if journal.is_quiet() {
-            return work(folder);
+            return operation(folder);
         }
         kernel.record_activity(journal.now());
-        journal.count(|tally| tally.file_changes += 1);
+        journal.update_tally(|tally| tally.file_changes += 1);
         let lane = lane_of(kernel.id);
-        if let Some(cut) = kernel.count_change(change == Change::Replacement) {
+        if let Some(cut) = kernel.record_file_change(kind == Change::Replacement) {
             // The crash decides how much of this change is carried out.
             kernel.settle();
-            drop(work(folder));
+            drop(operation(folder));
             context.messages.release(kernel.id);
             context.connections.end_process(kernel.id, cut);
             context.site.network.datagrams.mute();
-            journal.interrupt(lane, &format!("the crash interrupts this: {text}"));
+            journal.interrupt(lane, &format!("the crash interrupts this: {description}"));
             journal.stop_if_interrupted();
             return Ok(());
         }
-        let result = work(folder);
+        let result = operation(folder);
         match &result {
-            Ok(()) => journal.detail_event(lane, text),
+            Ok(()) => journal.record_detail(lane, description),
             Err(error) => {
                 lock(&context.site.node_faults).write_failed(kernel.id);
-                journal.detail_event(lane, &format!("{text}: {error}"));
+                journal.record_detail(lane, &format!("{description}: {error}"));
             }
         }
         result
@@ -183,7 +183,7 @@ impl Volume {
 }
 
 /// Returns the absolute form of a path, without a slash at its end. That of the root is empty.
-pub(super) fn name_of(path: &Path) -> io::Result<String> {
+pub(super) fn absolute_name(path: &Path) -> io::Result<String> {
     if path.as_os_str().is_empty() {
         return Err(io::Error::new(ErrorKind::NotFound, "the path is empty"));
     }

@@ -41,10 +41,10 @@ pub(super) fn check_local(context: &Context, host: u64, address: SocketAddr) -> 
 
 impl Resolve for str {
     fn resolve(&self) -> io::Result<SocketAddr> {
-        let invalid =
+        let invalid_address =
             || io::Error::new(ErrorKind::InvalidInput, format!("{self:?} is not of the form host:port"));
-        let (host, port) = self.rsplit_once(':').ok_or_else(invalid)?;
-        let port: u16 = port.parse().map_err(|_| invalid())?;
+        let (host, port) = self.rsplit_once(':').ok_or_else(invalid_address)?;
+        let port: u16 = port.parse().map_err(|_| invalid_address())?;
         (host, port).resolve()
     }
 }

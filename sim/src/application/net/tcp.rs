@@ -84,15 +84,16 @@ impl TcpStream {
     pub async fn connect<A: ToSocketAddrs>(address: A) -> io::Result<TcpStream> {
         let peer = resolve(&address)?;
         let (context, kernel) = Context::current()?;
-        let target = context.host_at(kernel.id, peer.ip()).ok_or_else(|| {
+        let target_host = context.host_at(kernel.id, peer.ip()).ok_or_else(|| {
             io::Error::new(
                 ErrorKind::HostUnreachable,
                 format!("no simulated host has the address {}", peer.ip()),
             )
         })?;
-        let stream = TcpStream { endpoint: context.connections.connect(kernel.id, target, peer), context };
+        let stream =
+            TcpStream { endpoint: context.connections.connect(kernel.id, target_host, peer), context };
         poll_fn(|cx| stream.context.connections.poll_connected(stream.endpoint.id, cx)).await?;
-        stream.context.journal.count(|tally| tally.connections += 1);
+        stream.context.journal.update_tally(|tally| tally.connections += 1);
         Ok(stream)
     }
 

@@ -28,7 +28,7 @@ pub struct UdpSocket {
     address: SocketAddr,
     peer: Mutex<Option<SocketAddr>>,
     /// Held by the one task that waits for a datagram.
-    receiver: tokio::sync::Mutex<()>,
+    receive_lock: tokio::sync::Mutex<()>,
 }
 
 impl UdpSocket {
@@ -51,7 +51,7 @@ impl UdpSocket {
             socket,
             address,
             peer: Mutex::new(None),
-            receiver: tokio::sync::Mutex::new(()),
+            receive_lock: tokio::sync::Mutex::new(()),
         })
     }
 
@@ -131,7 +131,7 @@ impl UdpSocket {
 
     /// Waits for a datagram, and returns its length and its sender. What exceeds the buffer is lost. This never fails.
     pub async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let _guard = self.receiver.lock().await;
+        let _guard = self.receive_lock.lock().await;
         let mut meta = [RecvMeta::default()];
         loop {
             poll_fn(|cx| self.socket.poll_recv(cx, &mut [IoSliceMut::new(buffer)], &mut meta)).await?;

@@ -31,15 +31,15 @@ struct MutatedBody<'a> {
 }
 
 /// Returns the text of a file with these mutants in it.
-pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
+pub fn join(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
     let mut bodies: BTreeMap<usize, MutatedBody<'_>> = BTreeMap::new();
     for mutant in mutants {
-        let range = mutant.range_in(text)?;
+        let replaced_range = mutant.replaced_range_in(source)?;
         let file = mutant.file.display();
-        let tokens: TokenStream = text.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
-        let body = match body_around(tokens, &range) {
+        let tokens: TokenStream = source.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
+        let body = match enclosing_function_body(tokens, &replaced_range) {
             Some(body) => body,
-            None if mutant.expression => range,
+            None if mutant.expression => replaced_range,
             None => {
                 return Err(format!(
                     "mutant {} cannot be selected at runtime; move it into an ordinary function",
@@ -49,38 +49,44 @@ pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
         };
         bodies.entry(body.start).or_insert(MutatedBody { body, mutants: Vec::new() }).mutants.push(mutant);
     }
-    let mut joined = String::new();
+    let mut joined_source = String::new();
     let mut copied_until = 0;
     for MutatedBody { body, mutants } in bodies.into_values() {
         let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
-        joined += &text[copied_until..body.start];
-        joined += "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
-        joined += &format!(
+        joined_source += &source[copied_until..body.start];
+        joined_source +=
+            "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
+        joined_source += &format!(
             "let id = std::env::var({MUTANT_VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| id == *it) }});\n"
         );
-        joined += "match *MUTANT {\n";
-        for (number, mutant) in mutants.iter().enumerate() {
-            let range = mutant.range_in(text)?;
-            let before = &text[body.start..range.start];
-            let after = &text[range.end..body.end];
-            joined += &format!("#[allow(warnings)] Some({number}) => {before}{}{after},\n", mutant.replace);
+        joined_source += "match *MUTANT {\n";
+        for (mutant_index, mutant) in mutants.iter().enumerate() {
+            let replaced_range = mutant.replaced_range_in(source)?;
+            let body_prefix = &source[body.start..replaced_range.start];
+            let body_suffix = &source[replaced_range.end..body.end];
+            joined_source += &format!(
+                "#[allow(warnings)] Some({mutant_index}) => {body_prefix}{}{body_suffix},\n",
+                mutant.replace
+            );
         }
-        joined += &format!("_ => {}\n}} }}", &text[body.clone()]);
+        joined_source += &format!("_ => {}\n}} }}", &source[body.clone()]);
         copied_until = body.end;
     }
-    Ok(joined + &text[copied_until..])
+    Ok(joined_source + &source[copied_until..])
 }
 
-/// Returns the position of the body of the outermost function around `range`, with its braces. `None` if there is none, or
+/// Returns the position of the body of the outermost function around `replaced_range`, with its braces. `None` if there is none, or
 /// if it cannot have several bodies.
-fn body_around(tokens: TokenStream, range: &Range<usize>) -> Option<Range<usize>> {
+fn enclosing_function_body(tokens: TokenStream, replaced_range: &Range<usize>) -> Option<Range<usize>> {
     let mut is_function = false;
     let mut needs_single_body = false;
     for token in tokens {
         match token {
-            TokenTree::Ident(word) if word == "fn" => is_function = true,
+            TokenTree::Ident(identifier) if identifier == "fn" => is_function = true,
             // The arguments are a group of their own, so an `impl` after `fn` belongs to the returned type.
-            TokenTree::Ident(word) if word == "const" || (word == "impl" && is_function) => {
+            TokenTree::Ident(identifier)
+                if identifier == "const" || (identifier == "impl" && is_function) =>
+            {
                 needs_single_body = true
             }
             TokenTree::Punct(punct) if punct.as_char() == ';' => {
@@ -89,11 +95,11 @@ fn body_around(tokens: TokenStream, range: &Range<usize>) -> Option<Range<usize>
             }
             TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
                 let body = group.span().byte_range();
-                if body.start < range.start && range.end < body.end {
+                if body.start < replaced_range.start && replaced_range.end < body.end {
                     return match (is_function, needs_single_body) {
                         (true, true) => None,
                         (true, false) => Some(body),
-                        (false, _) => body_around(group.stream(), range),
+                        (false, _) => enclosing_function_body(group.stream(), replaced_range),
                     };
                 }
                 is_function = false;
@@ -131,23 +137,23 @@ mod tests {
 
     #[test]
     fn function_gets_one_body_per_mutant_and_keeps_the_original() {
-        let text = join(TEXT, &[&mutant("72"), &mutant("75"), &mutant("76")]).unwrap();
+        let source = join(TEXT, &[&mutant("72"), &mutant("75"), &mutant("76")]).unwrap();
         assert!(
-            text.contains(
+            source.contains(
                 "(0) => { let one = '}'; self.sum + 9 },\n_ => { let one = '}'; self.sum + 72 }\n} }"
             )
         );
-        assert!(text.contains(r#"["not-75", "not-76"]"#));
-        assert!(text.contains("(0) => { fn within() -> u32 { 9 } within() + 76 }"));
-        assert!(text.contains("(1) => { fn within() -> u32 { 75 } within() + 9 }"));
-        assert_eq!(text.matches(MUTANT_VARIABLE).count(), 2, "each function selects once");
-        assert!(text.parse::<TokenStream>().is_ok());
+        assert!(source.contains(r#"["not-75", "not-76"]"#));
+        assert!(source.contains("(0) => { fn within() -> u32 { 9 } within() + 76 }"));
+        assert!(source.contains("(1) => { fn within() -> u32 { 75 } within() + 9 }"));
+        assert_eq!(source.matches(MUTANT_VARIABLE).count(), 2, "each function selects once");
+        assert!(source.parse::<TokenStream>().is_ok());
     }
 
     #[test]
     fn expression_is_selected_in_a_function_that_cannot_have_several_bodies() {
-        let text = join(TEXT, &[&Mutant { expression: true, ..mutant("74") }]).unwrap();
-        assert!(text.contains("(0) => 9,\n_ => 74\n} }].into_iter()"), "{text}");
+        let source = join(TEXT, &[&Mutant { expression: true, ..mutant("74") }]).unwrap();
+        assert!(source.contains("(0) => 9,\n_ => 74\n} }].into_iter()"), "{source}");
     }
 
     #[test]

@@ -53,13 +53,13 @@ impl Mutant {
     }
 
     /// Returns the position of the text that it replaces. A mutant that no longer fits the code is an error.
-    pub(super) fn range_in(&self, text: &str) -> Result<Range<usize>, String> {
-        let starts: Vec<usize> = text.match_indices(&self.find).map(|(start, _)| start).collect();
-        let [start] = starts[..] else {
+    pub(super) fn replaced_range_in(&self, text: &str) -> Result<Range<usize>, String> {
+        let match_starts: Vec<usize> = text.match_indices(&self.find).map(|(start, _)| start).collect();
+        let [start] = match_starts[..] else {
             return Err(format!(
                 "mutant {} no longer applies: its `find` text occurs {} times in {}, but must occur once",
                 self.id,
-                starts.len(),
+                match_starts.len(),
                 self.file.display()
             ));
         };
@@ -73,12 +73,15 @@ pub(super) fn load(file: &Path) -> Result<Vec<Mutant>, String> {
 }
 
 /// Returns the mutants with these IDs, or all if there are no IDs.
-pub(super) fn select<'a>(all: &'a [Mutant], ids: &[String]) -> Result<Vec<&'a Mutant>, String> {
+pub(super) fn select<'a>(all_mutants: &'a [Mutant], ids: &[String]) -> Result<Vec<&'a Mutant>, String> {
     if ids.is_empty() {
-        return Ok(all.iter().collect());
+        return Ok(all_mutants.iter().collect());
     }
-    let find = |id: &String| {
-        all.iter().find(|mutant| mutant.id == *id).ok_or(format!("the list has no mutant called {id}"))
+    let find_mutant = |id: &String| {
+        all_mutants
+            .iter()
+            .find(|mutant| mutant.id == *id)
+            .ok_or(format!("the list has no mutant called {id}"))
     };
-    ids.iter().map(find).collect()
+    ids.iter().map(find_mutant).collect()
 }

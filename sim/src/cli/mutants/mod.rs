@@ -32,20 +32,20 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let root = arguments.tree.as_deref().unwrap_or(super::project_root());
     // Cargo runs in the copy, where a relative path would mean another directory.
     let root = root.canonicalize().map_err(|error| format!("cannot find {}: {error}", root.display()))?;
-    let file = arguments.file.clone().unwrap_or_else(|| root.join("sim/mutants.toml"));
-    let all = list::load(&file)?;
-    let mutants = list::select(&all, &arguments.only)?;
-    let witnesses = Mutex::new(Witnesses::load(file.with_file_name("witnesses.jsonl"), &all)?);
-    let copy = tree::copy_with_mutants(&root, &all)?;
+    let list_path = arguments.file.clone().unwrap_or_else(|| root.join("sim/mutants.toml"));
+    let all_mutants = list::load(&list_path)?;
+    let mutants = list::select(&all_mutants, &arguments.only)?;
+    let witnesses = Mutex::new(Witnesses::load(list_path.with_file_name("witnesses.jsonl"), &all_mutants)?);
+    let mutated_tree = tree::copy_with_mutants(&root, &all_mutants)?;
     if arguments.prepare {
-        println!("{}", copy.display());
+        println!("{}", mutated_tree.display());
         return Ok(true);
     }
-    let runner = Runner::new(tree::build(&copy)?, arguments)?;
-    let undetected = count_failures(&mutants, |mutant| {
-        let stored = lock(&witnesses).of(mutant);
-        let witness = test_mutant(&runner, mutant, stored.as_ref(), arguments)?;
-        if arguments.renew && stored.as_ref() != Some(&witness) {
+    let runner = Runner::new(tree::build(&mutated_tree)?, arguments)?;
+    let undetected_count = count_failures(&mutants, |mutant| {
+        let stored_witness = lock(&witnesses).of(mutant);
+        let witness = test_mutant(&runner, mutant, stored_witness.as_ref(), arguments)?;
+        if arguments.renew && stored_witness.as_ref() != Some(&witness) {
             lock(&witnesses).replace(mutant, witness)?;
         }
         Ok(())
@@ -53,37 +53,37 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     if arguments.renew {
         lock(&witnesses).save()?;
     }
-    println!("{} of {} mutants are detected", mutants.len() - undetected, mutants.len());
-    if undetected > 0 && arguments.check {
+    println!("{} of {} mutants are detected", mutants.len() - undetected_count, mutants.len());
+    if undetected_count > 0 && arguments.check {
         println!("to find other witnesses, run: {} dev mutants --renew", super::cargo_run_prefix());
     }
-    Ok(undetected == 0)
+    Ok(undetected_count == 0)
 }
 
 /// Runs a check for each mutant on all cores. Prints those that fail, and returns their number.
 fn count_failures(mutants: &[&Mutant], check: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
-    let failed = Mutex::new(0);
+    let failure_count = Mutex::new(0);
     each_seed(0..to_u64(mutants.len()), (1, 1), processors(), |index| {
         let mutant = mutants[to_usize(index)];
         if let Err(error) = check(mutant) {
             println!("FAILED {}: {error}", mutant.id);
-            *lock(&failed) += 1;
+            *lock(&failure_count) += 1;
         }
         true
     });
-    failed.into_inner().unwrap_or_default()
+    failure_count.into_inner().unwrap_or_default()
 }
 
 /// Returns a run that fails with a mutant, and passes without it.
 fn test_mutant(
     runner: &Runner<'_>,
     mutant: &Mutant,
-    stored: Option<&Witness>,
+    stored_witness: Option<&Witness>,
     arguments: &Arguments,
 ) -> Result<Witness, String> {
-    let result = detect(runner, mutant, stored, arguments)?;
+    let result = detect(runner, mutant, stored_witness, arguments)?;
     let Some(witness) = Witness::of(mutant, &result) else {
-        return Err(match (arguments.check, stored) {
+        return Err(match (arguments.check, stored_witness) {
             (true, Some(_)) => "its witness no longer detects it".to_owned(),
             (true, None) => "it has no witness".to_owned(),
             (false, _) => format!("it survives {} seeds, and breaks the rule: {}", result.seeds, mutant.rule),
@@ -92,7 +92,7 @@ fn test_mutant(
     if !arguments.without_control {
         runner.check_control_run(mutant, &witness)?;
     }
-    if !arguments.check && (arguments.cost || stored != Some(&witness)) {
+    if !arguments.check && (arguments.cost || stored_witness != Some(&witness)) {
         let HuntResult { seeds, rule, processor_seconds, .. } = &result;
         let rule = rule.as_deref().unwrap_or_default();
         println!("{:<56} {seeds:>5} seeds {processor_seconds:>7.2} CPU s  {rule:.60}", mutant.id);
@@ -106,7 +106,7 @@ fn test_mutant(
         }
         if arguments.ablate {
             for kind in BTreeSet::from_iter(scenario.faults.iter().map(|window| window.fault.kind())) {
-                let verdict = if runner.search_without(mutant, kind)?.seed.is_some() {
+                let verdict = if runner.search_without_fault(mutant, kind)?.seed.is_some() {
                     "still dies"
                 } else {
                     "escapes"
@@ -122,19 +122,19 @@ fn test_mutant(
 fn detect(
     runner: &Runner<'_>,
     mutant: &Mutant,
-    stored: Option<&Witness>,
+    stored_witness: Option<&Witness>,
     arguments: &Arguments,
 ) -> Result<HuntResult, String> {
     let mut result = HuntResult::default();
     if !arguments.cost
-        && let Some(witness) = stored
+        && let Some(witness) = stored_witness
     {
         result = runner.replay(mutant, witness)?;
         if result.seed.is_none()
             && !arguments.check
             && let Witness::Scenario(scenario) = witness
         {
-            result = runner.reseed(mutant, scenario)?;
+            result = runner.run_with_other_seeds(mutant, scenario)?;
         }
     }
     if result.seed.is_some() || arguments.check { Ok(result) } else { runner.search(mutant) }

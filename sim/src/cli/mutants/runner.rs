@@ -21,7 +21,7 @@ use crate::cli::hunt::HuntResult;
 /// Maximum number of seeds for a search without one kind of fault.
 const ABLATION_SEEDS: u64 = 100;
 /// Number of seeds of a component world that count as one of a cluster. Most take about a millisecond.
-const COMPONENT_SEEDS: u64 = 200;
+const COMPONENT_SEEDS_PER_CLUSTER_SEED: u64 = 200;
 
 /// Searches for failing runs in processes of that simulator, each on one thread.
 pub(super) struct Runner<'a> {
@@ -44,8 +44,8 @@ impl Runner<'_> {
 
     /// Checks that a witness passes without any mutant. Otherwise its failure proves nothing.
     pub(super) fn check_control_run(&self, mutant: &Mutant, witness: &Witness) -> Result<(), String> {
-        let run = (mutant.world.clone(), witness.clone());
-        if lock(&self.passed_controls).contains(&run) {
+        let control_run = (mutant.world.clone(), witness.clone());
+        if lock(&self.passed_controls).contains(&control_run) {
             return Ok(());
         }
         let mut command = self.base_command(mutant);
@@ -55,23 +55,27 @@ impl Runner<'_> {
                 "its witness, seed {seed}, fails without any mutant; fix that first: {rule}"
             ));
         }
-        lock(&self.passed_controls).push(run);
+        lock(&self.passed_controls).push(control_run);
         Ok(())
     }
 
     /// Runs the plan of a scenario with other seeds.
-    pub(super) fn reseed(&self, mutant: &Mutant, scenario: &Scenario) -> Result<HuntResult, String> {
+    pub(super) fn run_with_other_seeds(
+        &self,
+        mutant: &Mutant,
+        scenario: &Scenario,
+    ) -> Result<HuntResult, String> {
         let mut command = self.mutant_command(mutant);
-        let _file = pass_plan(&mut command, scenario)?;
+        let _plan_file = attach_plan_file(&mut command, scenario)?;
         self.run(command, self.arguments.from, self.arguments.seeds.div_ceil(10))
     }
 
     /// Runs new seeds.
     pub(super) fn search(&self, mutant: &Mutant) -> Result<HuntResult, String> {
         let mut command = self.mutant_command(mutant);
-        let Arguments { from, seeds, runs, .. } = self.arguments;
+        let Arguments { from: first_seed, seeds: seed_count, runs, .. } = self.arguments;
         if !mutant.has_cluster_world() {
-            return self.run(command, 1, seeds.saturating_mul(COMPONENT_SEEDS));
+            return self.run(command, 1, seed_count.saturating_mul(COMPONENT_SEEDS_PER_CLUSTER_SEED));
         }
         command.args(["--world", &mutant.world, "--runs", &runs.to_string()]);
         if mutant.on_disk {
@@ -80,11 +84,15 @@ impl Runner<'_> {
         if let Some(kind) = mutant.fault {
             command.arg(format!("--only={kind}"));
         }
-        self.run(command, *from, *seeds)
+        self.run(command, *first_seed, *seed_count)
     }
 
     /// Runs new seeds of a cluster world without one kind of fault.
-    pub(super) fn search_without(&self, mutant: &Mutant, kind: FaultKind) -> Result<HuntResult, String> {
+    pub(super) fn search_without_fault(
+        &self,
+        mutant: &Mutant,
+        kind: FaultKind,
+    ) -> Result<HuntResult, String> {
         let mut command = self.mutant_command(mutant);
         command.args(["--world", &mutant.world, "--runs=0", "--without", kind.name()]);
         self.run(command, self.arguments.from, self.arguments.seeds.min(ABLATION_SEEDS))
@@ -114,25 +122,25 @@ impl Runner<'_> {
         match witness {
             Witness::Seed(seed) => self.run(command, *seed, 1),
             Witness::Scenario(scenario) => {
-                let _file = pass_plan(&mut command, scenario)?;
+                let _plan_file = attach_plan_file(&mut command, scenario)?;
                 self.run(command, scenario.seed, 1)
             }
         }
     }
 
     /// Runs a hunt, and stops it at the time limit, since a mutant may hang.
-    fn run(&self, mut command: Command, from: u64, seeds: u64) -> Result<HuntResult, String> {
-        command.args([format!("--from={from}"), format!("--seeds={seeds}")]);
+    fn run(&self, mut command: Command, first_seed: u64, seed_count: u64) -> Result<HuntResult, String> {
+        command.args([format!("--from={first_seed}"), format!("--seeds={seed_count}")]);
         let describe_error =
             |error: std::io::Error| format!("cannot run {}: {error}", self.simulator.display());
         let mut child = command.stdout(Stdio::piped()).spawn().map_err(describe_error)?;
-        let started = Instant::now();
-        let limit = self.arguments.minutes;
+        let started_at = Instant::now();
+        let timeout = self.arguments.minutes;
         // The output of a hunt fits into the pipe, so the child never waits for a reader.
         while child.try_wait().map_err(describe_error)?.is_none() {
-            if started.elapsed() > limit {
+            if started_at.elapsed() > timeout {
                 child.kill().and_then(|()| child.wait()).map_err(describe_error)?;
-                return Err(format!("the search was stopped after {limit:?}"));
+                return Err(format!("the search was stopped after {timeout:?}"));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -142,7 +150,7 @@ impl Runner<'_> {
 }
 
 /// Makes a hunt run the plan of a scenario. The file must outlive it.
-fn pass_plan(command: &mut Command, scenario: &Scenario) -> Result<NamedTempFile, String> {
+fn attach_plan_file(command: &mut Command, scenario: &Scenario) -> Result<NamedTempFile, String> {
     let describe_error = |error: std::io::Error| format!("cannot write a temporary file: {error}");
     let mut file = NamedTempFile::new().map_err(describe_error)?;
     file.write_all(scenario.to_line().as_bytes()).map_err(describe_error)?;

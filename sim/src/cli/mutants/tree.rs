@@ -9,30 +9,30 @@ use super::list::Mutant;
 use crate::cli::{read, write_if_changed};
 
 /// Names of the files and directories that are not copied.
-const SKIPPED: [&str; 2] = [".git", "target"];
+const SKIPPED_NAMES: [&str; 2] = [".git", "target"];
 
 /// Copies the tree at `root` with these mutants in it, and returns the path of the copy.
 ///
 /// A file that has not changed keeps its timestamp, so cargo does not build it again.
 pub(super) fn copy_with_mutants(root: &Path, mutants: &[Mutant]) -> Result<PathBuf, String> {
-    let mut by_file: BTreeMap<PathBuf, Vec<&Mutant>> = BTreeMap::new();
+    let mut mutants_by_file: BTreeMap<PathBuf, Vec<&Mutant>> = BTreeMap::new();
     for mutant in mutants {
-        by_file.entry(root.join(&mutant.file)).or_default().push(mutant);
+        mutants_by_file.entry(root.join(&mutant.file)).or_default().push(mutant);
     }
-    let mut joined = BTreeMap::new();
-    for (file, mutants) in by_file {
+    let mut mutated_sources = BTreeMap::new();
+    for (file, mutants) in mutants_by_file {
         let text = join(&read(&file)?, &mutants)?;
-        joined.insert(file, text);
+        mutated_sources.insert(file, text);
     }
-    let copy = root.join("target/mutants");
-    mirror(root, &copy, &joined)?;
-    Ok(copy)
+    let tree_copy = root.join("target/mutants");
+    mirror(root, &tree_copy, &mutated_sources)?;
+    Ok(tree_copy)
 }
 
 /// Builds the simulator of a copy, and returns its path.
-pub(super) fn build(copy: &Path) -> Result<PathBuf, String> {
+pub(super) fn build(tree_copy: &Path) -> Result<PathBuf, String> {
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(copy).args([
+    cargo.current_dir(tree_copy).args([
         "build",
         "--workspace",
         "--bin=rivven-sim",
@@ -40,38 +40,46 @@ pub(super) fn build(copy: &Path) -> Result<PathBuf, String> {
         "--target-dir=target",
     ]);
     if !cargo.status().map_err(|error| format!("cannot start cargo: {error}"))?.success() {
-        return Err(format!("the mutants in {} do not compile", copy.display()));
+        return Err(format!("the mutants in {} do not compile", tree_copy.display()));
     }
-    Ok(copy.join("target/full/rivven-sim"))
+    Ok(tree_copy.join("target/full/rivven-sim"))
 }
 
-/// Makes `to` a copy of a file or a directory, except that the files in `replaced` get another text.
-fn mirror(from: &Path, to: &Path, replaced: &BTreeMap<PathBuf, String>) -> Result<(), String> {
-    let describe_error =
-        |error: std::io::Error| format!("cannot copy {} to {}: {error}", from.display(), to.display());
-    if let Some(text) = replaced.get(from) {
-        return write_if_changed(to, text.as_bytes());
+/// Makes `destination` a copy of a file or a directory, except that the files in `replacements` get another text.
+fn mirror(source: &Path, destination: &Path, replacements: &BTreeMap<PathBuf, String>) -> Result<(), String> {
+    let describe_error = |error: std::io::Error| {
+        format!("cannot copy {} to {}: {error}", source.display(), destination.display())
+    };
+    if let Some(text) = replacements.get(source) {
+        return write_if_changed(destination, text.as_bytes());
     }
-    if !from.is_dir() {
-        return write_if_changed(to, &std::fs::read(from).map_err(describe_error)?);
+    if !source.is_dir() {
+        return write_if_changed(destination, &std::fs::read(source).map_err(describe_error)?);
     }
-    std::fs::create_dir_all(to).map_err(describe_error)?;
-    for name in names(to).map_err(describe_error)?.into_iter().filter(|name| !from.join(name).exists()) {
-        let stale = to.join(name);
-        let removed =
-            if stale.is_dir() { std::fs::remove_dir_all(stale) } else { std::fs::remove_file(stale) };
-        removed.map_err(describe_error)?;
+    std::fs::create_dir_all(destination).map_err(describe_error)?;
+    for name in entry_names(destination)
+        .map_err(describe_error)?
+        .into_iter()
+        .filter(|name| !source.join(name).exists())
+    {
+        let stale_path = destination.join(name);
+        let removal = if stale_path.is_dir() {
+            std::fs::remove_dir_all(stale_path)
+        } else {
+            std::fs::remove_file(stale_path)
+        };
+        removal.map_err(describe_error)?;
     }
-    for name in names(from).map_err(describe_error)? {
-        mirror(&from.join(&name), &to.join(&name), replaced)?;
+    for name in entry_names(source).map_err(describe_error)? {
+        mirror(&source.join(&name), &destination.join(&name), replacements)?;
     }
     Ok(())
 }
 
-fn names(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn entry_names(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let names = std::fs::read_dir(directory)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
     let mut names = names.collect::<std::io::Result<Vec<_>>>()?;
-    names.retain(|name| !SKIPPED.iter().any(|skipped| name == Path::new(skipped)));
+    names.retain(|name| !SKIPPED_NAMES.iter().any(|skipped| name == Path::new(skipped)));
     Ok(names)
 }
 

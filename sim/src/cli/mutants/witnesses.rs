@@ -54,10 +54,10 @@ impl Witnesses {
         for line in serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter() {
             let line: Line = line.map_err(|error| format!("{}: {error}", path.display()))?;
             let is_scenario = matches!(line.witness, Witness::Scenario(_));
-            let detected = mutants.iter().filter(|mutant| {
+            let detected_mutants = mutants.iter().filter(|mutant| {
                 line.mutants.contains(&mutant.id) && mutant.has_cluster_world() == is_scenario
             });
-            by_mutant.extend(detected.map(|mutant| (mutant.id.clone(), line.witness.clone())));
+            by_mutant.extend(detected_mutants.map(|mutant| (mutant.id.clone(), line.witness.clone())));
         }
         Ok(Witnesses { path, by_mutant })
     }
@@ -74,13 +74,13 @@ impl Witnesses {
 
     pub(super) fn save(&self) -> Result<(), String> {
         let mut lines: Vec<Line> = Vec::new();
-        for (mutant, witness) in &self.by_mutant {
+        for (mutant_id, witness) in &self.by_mutant {
             match lines.iter_mut().find(|line| line.witness == *witness) {
-                Some(line) => line.mutants.push(mutant.clone()),
-                None => lines.push(Line { mutants: vec![mutant.clone()], witness: witness.clone() }),
+                Some(line) => line.mutants.push(mutant_id.clone()),
+                None => lines.push(Line { mutants: vec![mutant_id.clone()], witness: witness.clone() }),
             }
         }
-        let text = |line| serde_json::to_string(line).expect("a line has only plain fields") + "\n";
-        write_if_changed(&self.path, lines.iter().map(text).collect::<String>().as_bytes())
+        let to_json_line = |line| serde_json::to_string(line).expect("a line has only plain fields") + "\n";
+        write_if_changed(&self.path, lines.iter().map(to_json_line).collect::<String>().as_bytes())
     }
 }

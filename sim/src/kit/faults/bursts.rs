@@ -19,36 +19,36 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::pick;
 
 /// Time of the first fault, in milliseconds. By then a cluster has usually formed.
-const QUIET_START: u64 = 1500;
+const FIRST_FAULT_MS: u64 = 1500;
 
 /// Shortest duration of most faults, in milliseconds.
-const DURATION_MIN: u64 = 150;
+const DURATION_MIN_MS: u64 = 150;
 /// Minimum time between two faults that must not overlap, in milliseconds.
-const SEPARATION: u64 = 300;
+const SEPARATION_MS: u64 = 300;
 
-/// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until`, in milliseconds.
-pub fn bursts(mut stream: Stream, kinds: &[FaultKind], nodes: u64, until: u64) -> Vec<Window> {
-    let possible = kinds.iter().copied().filter(|kind| nodes >= kind.nodes_min());
-    let possible: Vec<FaultKind> = possible.collect();
-    if possible.is_empty() {
+/// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until_ms`, in milliseconds.
+pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
+    let possible_kinds = kinds.iter().copied().filter(|kind| node_count >= kind.nodes_min());
+    let possible_kinds: Vec<FaultKind> = possible_kinds.collect();
+    if possible_kinds.is_empty() {
         return Vec::new();
     }
-    let kinds = random_kinds(&mut stream, &possible);
-    let mut plan = Plan::new(WorldKind::Pure, nodes, nodes, until);
-    plan.add_bursts(&mut stream, &kinds, 900);
+    let kinds = random_kinds(&mut rng, &possible_kinds);
+    let mut plan = Plan::new(WorldKind::Pure, node_count, node_count, until_ms);
+    plan.add_bursts(&mut rng, &kinds, 900);
     plan.windows
 }
 
 /// Draws a random subset of the possible kinds.
-fn random_kinds(stream: &mut Stream, possible: &[FaultKind]) -> Vec<FaultKind> {
-    let share = stream.between(150, 800);
-    let chosen = possible.iter().copied().filter(|kind| {
-        let is_on = stream.chance(share, 1000);
+fn random_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<FaultKind> {
+    let enabled_permille = rng.between(150, 800);
+    let enabled_kinds = possible_kinds.iter().copied().filter(|kind| {
+        let is_enabled = rng.chance(enabled_permille, 1000);
         // After this fault only panics can be checked. It is rare, so that it does not hide what other kinds find.
-        is_on && (*kind != FaultKind::OldDisk || stream.chance(1, 8))
+        is_enabled && (*kind != FaultKind::OldDisk || rng.chance(1, 8))
     });
-    let chosen: Vec<FaultKind> = chosen.collect();
-    if chosen.is_empty() { possible.to_vec() } else { chosen }
+    let enabled_kinds: Vec<FaultKind> = enabled_kinds.collect();
+    if enabled_kinds.is_empty() { possible_kinds.to_vec() } else { enabled_kinds }
 }
 
 /// A fault plan that is being drawn.
@@ -65,85 +65,87 @@ impl Plan {
         Plan { world, nodes, initial_voters, faults_until, windows: Vec::new() }
     }
 
-    /// Draws bursts of the kinds that `fits` accepts.
+    /// Draws bursts of the kinds that `is_allowed` accepts.
     #[cfg(feature = "quic")]
-    pub(crate) fn complete(mut self, mut stream: Stream, fits: impl Fn(FaultKind) -> bool) -> Vec<Window> {
-        let kinds = random_kinds(&mut stream, &self.kinds(fits));
-        self.add_bursts(&mut stream, &kinds, 780);
+    pub(crate) fn complete(mut self, mut rng: Stream, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<Window> {
+        let kinds = random_kinds(&mut rng, &self.kinds(is_allowed));
+        self.add_bursts(&mut rng, &kinds, 780);
         self.windows
     }
 
     /// Returns the kinds that a burst may have.
     #[cfg(feature = "quic")]
-    pub(crate) fn kinds(&self, fits: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
-        let all = FaultKind::ALL.iter().copied();
-        all.filter(|kind| !kind.is_operation() && fits(*kind) && self.nodes >= kind.nodes_min()).collect()
+    pub(crate) fn kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
+        let all_kinds = FaultKind::ALL.iter().copied();
+        all_kinds
+            .filter(|kind| !kind.is_operation() && is_allowed(*kind) && self.nodes >= kind.nodes_min())
+            .collect()
     }
 
-    /// Adds bursts in which faults begin less than `gap` milliseconds apart.
-    fn add_bursts(&mut self, stream: &mut Stream, kinds: &[FaultKind], gap: u64) {
-        let mut now = QUIET_START;
-        while now < self.faults_until {
-            let burst_ends = (now + stream.between(4000, 14_000)).min(self.faults_until);
-            while now < burst_ends {
-                self.add_some(stream, kinds, now, burst_ends);
-                now += stream.between(50, gap);
+    /// Adds bursts in which faults begin less than `gap_max_ms` milliseconds apart.
+    fn add_bursts(&mut self, rng: &mut Stream, kinds: &[FaultKind], gap_max_ms: u64) {
+        let mut now_ms = FIRST_FAULT_MS;
+        while now_ms < self.faults_until {
+            let burst_end_ms = (now_ms + rng.between(4000, 14_000)).min(self.faults_until);
+            while now_ms < burst_end_ms {
+                self.add_some(rng, kinds, now_ms, burst_end_ms);
+                now_ms += rng.between(50, gap_max_ms);
             }
-            now += stream.between(1500, 5000);
+            now_ms += rng.between(1500, 5000);
         }
     }
 
     /// Adds one fault, or the same fault for several nodes at once.
-    pub(crate) fn add_some(&mut self, stream: &mut Stream, kinds: &[FaultKind], now: u64, until: u64) {
-        let kind = *pick(stream, kinds);
-        let several = self.nodes > 1 && stream.chance(1, 6);
-        let count = if several { stream.between(2, self.nodes + 1) } else { 1 };
-        for node in subset(stream, self.nodes, count) {
-            let fault = self.draw(stream, kind, node);
-            let longest =
+    pub(crate) fn add_some(&mut self, rng: &mut Stream, kinds: &[FaultKind], now_ms: u64, burst_end_ms: u64) {
+        let kind = *pick(rng, kinds);
+        let hits_several_nodes = self.nodes > 1 && rng.chance(1, 6);
+        let victim_count = if hits_several_nodes { rng.between(2, self.nodes + 1) } else { 1 };
+        for node in random_nodes(rng, self.nodes, victim_count) {
+            let fault = self.draw(rng, kind, node);
+            let duration_max_ms =
                 if matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills) { 20_000 } else { 3500 };
             // A process that restarts within an election may be asked for its vote again.
-            let is_brief = stream.chance(1, 3) && stops_process(kind);
-            let duration = if is_brief {
-                stream.between(5, DURATION_MIN)
+            let is_brief = rng.chance(1, 3) && stops_process(kind);
+            let duration_ms = if is_brief {
+                rng.between(5, DURATION_MIN_MS)
             } else {
-                stream.between(DURATION_MIN, longest)
+                rng.between(DURATION_MIN_MS, duration_max_ms)
             };
-            let ends = (now + duration).min(until.max(now + DURATION_MIN));
-            self.add(Window { id: 0, begins: now, ends, fault });
-            if kind == FaultKind::Removal && stream.chance(2, 3) {
-                self.hinder_removal(stream, node, now, ends);
+            let ends = (now_ms + duration_ms).min(burst_end_ms.max(now_ms + DURATION_MIN_MS));
+            self.add(Window { id: 0, begins: now_ms, ends, fault });
+            if kind == FaultKind::Removal && rng.chance(2, 3) {
+                self.add_faults_during_removal(rng, node, now_ms, ends);
             }
         }
     }
 
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
-    fn hinder_removal(&mut self, stream: &mut Stream, node: u64, now: u64, ends: u64) {
-        let nodes = self.nodes;
-        let begins = now.saturating_sub(stream.between(2000, 4000)).max(QUIET_START).min(now);
-        if nodes > self.initial_voters && stream.chance(1, 2) {
+    fn add_faults_during_removal(&mut self, rng: &mut Stream, node: u64, now_ms: u64, ends: u64) {
+        let node_count = self.nodes;
+        let begins = now_ms.saturating_sub(rng.between(2000, 4000)).max(FIRST_FAULT_MS).min(now_ms);
+        if node_count > self.initial_voters && rng.chance(1, 2) {
             return self.add(Window {
                 id: 0,
                 begins,
                 ends,
-                fault: Fault::SlowSync { node: nodes, most: 5000 },
+                fault: Fault::SlowSync { node: node_count, most: 5000 },
             });
         }
-        for other in (0..(nodes - 1) / 2).map(|step| (node + step) % nodes + 1) {
-            self.add(Window { id: 0, begins, ends, fault: Fault::Isolation { node: other } });
+        for other_node in (0..(node_count - 1) / 2).map(|step| (node + step) % node_count + 1) {
+            self.add(Window { id: 0, begins, ends, fault: Fault::Isolation { node: other_node } });
         }
     }
 
     fn add(&mut self, mut window: Window) {
-        if window.ends >= self.faults_until || self.windows.iter().any(|other| collide(other, &window)) {
+        if window.ends >= self.faults_until || self.windows.iter().any(|planned| collide(planned, &window)) {
             return;
         }
         let windows = self.windows.iter().chain([&window]);
-        let taken = voters_taken(windows.clone());
-        if window.fault.kind().takes_a_voter() && taken + 1 >= to_usize(self.initial_voters) {
+        let lost_voter_count = voters_taken(windows.clone());
+        if window.fault.kind().takes_a_voter() && lost_voter_count + 1 >= to_usize(self.initial_voters) {
             return;
         }
-        if damaged_nodes(windows).len() > minority(self.initial_voters, taken) {
+        if damaged_nodes(windows).len() > minority(self.initial_voters, lost_voter_count) {
             return;
         }
         window.id = to_u64(self.windows.len()) + 1;
@@ -151,59 +153,60 @@ impl Plan {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the operations")]
-    pub(crate) fn draw(&self, stream: &mut Stream, kind: FaultKind, node: u64) -> Fault {
-        let nodes = self.nodes;
-        let other = if nodes > 1 { (node + stream.between(1, nodes) - 1) % nodes + 1 } else { node };
+    pub(crate) fn draw(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
+        let node_count = self.nodes;
+        let other_node =
+            if node_count > 1 { (node + rng.between(1, node_count) - 1) % node_count + 1 } else { node };
         match kind {
-            FaultKind::Loss => Fault::Loss { permille: stream.between(10, 400) },
-            FaultKind::Duplication => Fault::Duplication { permille: stream.between(50, 500) },
+            FaultKind::Loss => Fault::Loss { permille: rng.between(10, 400) },
+            FaultKind::Duplication => Fault::Duplication { permille: rng.between(50, 500) },
             FaultKind::Reordering => {
-                Fault::Reordering { permille: stream.between(50, 500), most: stream.between(5, 200) }
+                Fault::Reordering { permille: rng.between(50, 500), most: rng.between(5, 200) }
             }
-            FaultKind::Delay => Fault::Delay { most: stream.between(20, 300) },
-            FaultKind::Clog => Fault::Clog { from: node, to: other },
-            FaultKind::Corruption => Fault::Corruption { permille: stream.between(5, 200) },
-            FaultKind::Truncation => Fault::Truncation { permille: stream.between(5, 200) },
+            FaultKind::Delay => Fault::Delay { most: rng.between(20, 300) },
+            FaultKind::Clog => Fault::Clog { from: node, to: other_node },
+            FaultKind::Corruption => Fault::Corruption { permille: rng.between(5, 200) },
+            FaultKind::Truncation => Fault::Truncation { permille: rng.between(5, 200) },
             FaultKind::MtuBlackHole => {
                 let bytes = match self.world {
-                    WorldKind::Pure => stream.between(60, 300),
-                    WorldKind::Turmoil => stream.between(1200, 1450),
+                    WorldKind::Pure => rng.between(60, 300),
+                    WorldKind::Turmoil => rng.between(1200, 1450),
                 };
                 Fault::MtuBlackHole { bytes, node }
             }
             FaultKind::Partition => {
-                let size = stream.between(1, nodes.max(2));
-                Fault::Partition { island: subset(stream, nodes, size) }
+                let island_size = rng.between(1, node_count.max(2));
+                Fault::Partition { island: random_nodes(rng, node_count, island_size) }
             }
-            FaultKind::OneWay => Fault::OneWay { from: node, to: other },
+            FaultKind::OneWay => Fault::OneWay { from: node, to: other_node },
             FaultKind::Bridge => {
                 // The nodes form a circle. The left half begins after the bridge.
-                let half = stream.between(1, nodes.max(3) - 1);
-                let left = (0..half).map(|step| (node + step) % nodes + 1).collect();
+                let left_size = rng.between(1, node_count.max(3) - 1);
+                let left = (0..left_size).map(|step| (node + step) % node_count + 1).collect();
                 Fault::Bridge { bridge: node, left }
             }
             FaultKind::Ring => Fault::Ring,
             FaultKind::Isolation => Fault::Isolation { node },
             FaultKind::Flapping => {
-                Fault::Flapping { first: node, second: other, period: stream.between(20, 400) }
+                Fault::Flapping { first: node, second: other_node, period: rng.between(20, 400) }
             }
             FaultKind::Unreachable => Fault::Unreachable { node },
-            FaultKind::Misdelivery => Fault::Misdelivery { permille: stream.between(20, 300) },
+            FaultKind::Misdelivery => Fault::Misdelivery { permille: rng.between(20, 300) },
             FaultKind::Forgery => Fault::Forgery { node },
             FaultKind::PowerLoss => Fault::PowerLoss { node },
             FaultKind::TornWrites => Fault::TornWrites { node },
             FaultKind::ReorderedWrites => Fault::ReorderedWrites { node },
             FaultKind::Restart => Fault::Restart { node },
             FaultKind::DiskWiped => Fault::DiskWiped { node },
-            FaultKind::OldDisk => Fault::OldDisk { node, age: stream.between(100, 5000) },
+            FaultKind::OldDisk => Fault::OldDisk { node, age: rng.between(100, 5000) },
             FaultKind::WrongProgram => Fault::WrongProgram { node },
             FaultKind::Pause => Fault::Pause { node },
-            FaultKind::ClockJump => Fault::ClockJump { node, ahead: stream.between(10, 5000) },
+            FaultKind::ClockJump => Fault::ClockJump { node, ahead: rng.between(10, 5000) },
             FaultKind::ClockDrift => {
-                let ppm = i64::try_from(stream.between(100, 400_000)).unwrap_or_default();
-                Fault::ClockDrift { node, ppm: if stream.chance(1, 2) { ppm } else { -ppm } }
+                let ppm = i64::try_from(rng.between(100, 400_000)).unwrap_or_default();
+                Fault::ClockDrift { node, ppm: if rng.chance(1, 2) { ppm } else { -ppm } }
             }
-            FaultKind::SlowSync => Fault::SlowSync { node, most: stream.between(20, 1500) },
+            FaultKind::SlowSync => Fault::SlowSync { node, most: rng.between(20, 1500) },
             FaultKind::FailedSync => Fault::FailedSync { node },
             FaultKind::FullDisk => Fault::FullDisk { node },
             FaultKind::DiskFills => Fault::DiskFills { node },
@@ -218,9 +221,9 @@ impl Plan {
     }
 }
 
-/// Returns the size of the largest minority of the initial voters that remain when `taken` of them are removed or demoted.
-pub(crate) fn minority(initial_voters: u64, taken: usize) -> usize {
-    to_usize(initial_voters).saturating_sub(taken + 1) / 2
+/// Returns the size of the largest minority of the initial voters that remain when `lost_voter_count` of them are removed or demoted.
+pub(crate) fn minority(initial_voters: u64, lost_voter_count: usize) -> usize {
+    to_usize(initial_voters).saturating_sub(lost_voter_count + 1) / 2
 }
 
 /// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
@@ -234,21 +237,22 @@ pub fn voters_taken<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize 
 
 /// Returns the nodes whose disks a plan wipes, rolls back or damages.
 pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
-    let damaging = windows.into_iter().filter(|window| window.fault.kind().damages());
-    damaging.filter_map(|window| window.fault.target()).collect()
+    let damaging_windows = windows.into_iter().filter(|window| window.fault.kind().damages());
+    damaging_windows.filter_map(|window| window.fault.target()).collect()
 }
 
 /// Checks that two faults must not overlap: they are of the same kind, or both stop the same process.
 ///
 /// Faults of the same kind may overlap if they hit different nodes.
-pub(crate) fn collide(one: &Window, other: &Window) -> bool {
-    let overlap = one.ends + SEPARATION >= other.begins && other.ends + SEPARATION >= one.begins;
-    let same_kind = one.fault.kind() == other.fault.kind();
-    let same_node = one.fault.target().is_some() && one.fault.target() == other.fault.target();
-    let stops = |fault: &Fault| stops_process(fault.kind());
-    let both_stop_node = same_node && stops(&one.fault) && stops(&other.fault);
-    let is_duplicate = same_kind && (same_node || one.fault.target().is_none());
-    overlap && (both_stop_node || is_duplicate)
+pub(crate) fn collide(first: &Window, second: &Window) -> bool {
+    let is_overlapping =
+        first.ends + SEPARATION_MS >= second.begins && second.ends + SEPARATION_MS >= first.begins;
+    let is_same_kind = first.fault.kind() == second.fault.kind();
+    let is_same_node = first.fault.target().is_some() && first.fault.target() == second.fault.target();
+    let stops_node = |fault: &Fault| stops_process(fault.kind());
+    let both_stop_node = is_same_node && stops_node(&first.fault) && stops_node(&second.fault);
+    let is_duplicate = is_same_kind && (is_same_node || first.fault.target().is_none());
+    is_overlapping && (both_stop_node || is_duplicate)
 }
 
 /// Checks that the process of the node ends or pauses during the fault.
@@ -261,13 +265,13 @@ fn stops_process(kind: FaultKind) -> bool {
 }
 
 /// Draws `size` different nodes.
-fn subset(stream: &mut Stream, nodes: u64, size: u64) -> Vec<u64> {
-    let mut rest: Vec<u64> = (1..=nodes).collect();
-    for left in (size..nodes).rev() {
-        let index = stream.below(left + 1);
-        rest.remove(to_usize(index));
+fn random_nodes(rng: &mut Stream, node_count: u64, size: u64) -> Vec<u64> {
+    let mut remaining_nodes: Vec<u64> = (1..=node_count).collect();
+    for last_index in (size..node_count).rev() {
+        let index = rng.below(last_index + 1);
+        remaining_nodes.remove(to_usize(index));
     }
-    rest
+    remaining_nodes
 }
 
 impl FaultKind {

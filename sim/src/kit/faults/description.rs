@@ -10,10 +10,10 @@ impl fmt::Display for Fault {
         match self {
             Fault::Loss { permille } => write!(f, "{permille} of 1000 messages are lost"),
             Fault::Duplication { permille } => write!(f, "{permille} of 1000 messages arrive twice"),
-            Fault::Reordering { permille, most } => {
-                write!(f, "{permille} of 1000 messages are overtaken, by up to {most} ms")
+            Fault::Reordering { permille, most: delay_max_ms } => {
+                write!(f, "{permille} of 1000 messages are overtaken, by up to {delay_max_ms} ms")
             }
-            Fault::Delay { most } => write!(f, "messages are up to {most} ms late"),
+            Fault::Delay { most: delay_max_ms } => write!(f, "messages are up to {delay_max_ms} ms late"),
             Fault::Clog { from, to } => write!(f, "what node {from} sends to node {to} waits"),
             Fault::Corruption { permille } => write!(f, "{permille} of 1000 messages are corrupted"),
             Fault::Truncation { permille } => write!(f, "{permille} of 1000 messages are cut short"),
@@ -46,7 +46,9 @@ impl fmt::Display for Fault {
             Fault::Pause { node } => write!(f, "node {node} is paused"),
             Fault::ClockJump { node, ahead } => write!(f, "the clock of node {node} jumps {ahead} ms ahead"),
             Fault::ClockDrift { node, ppm } => write!(f, "the clock of node {node} drifts by {ppm} ppm"),
-            Fault::SlowSync { node, most } => write!(f, "syncs of node {node} take up to {most} ms"),
+            Fault::SlowSync { node, most: delay_max_ms } => {
+                write!(f, "syncs of node {node} take up to {delay_max_ms} ms")
+            }
             Fault::FailedSync { node } => write!(f, "a sync of node {node} fails"),
             Fault::FullDisk { node } => write!(f, "the disk of node {node} is full"),
             Fault::ReadErrors { node } => write!(f, "the disk of node {node} cannot be read"),
@@ -73,7 +75,7 @@ impl fmt::Display for Fault {
             Fault::DiskFills { node } => write!(f, "the files of node {node} cannot grow"),
             Fault::Decay => f.write_str("old records decay on several nodes"),
             Fault::UnreadableState => f.write_str("the application cannot decode its own state"),
-            Fault::Ailment { node, what } => write!(f, "node {node} {what}"),
+            Fault::Ailment { node, what: gray_failure } => write!(f, "node {node} {gray_failure}"),
             Fault::SlowMachine { node, command, query } => {
                 write!(
                     f,
@@ -84,8 +86,12 @@ impl fmt::Display for Fault {
                 &format!("step {step} of the next {transition:?} costs its {victim:?}").to_lowercase(),
             ),
             Fault::Poison => f.write_str("a command makes the state machine fail"),
-            Fault::WrongDatabase { node, by } => {
-                write!(f, "node {node} restarts with a database that is {}", format!("{by:?}").to_lowercase())
+            Fault::WrongDatabase { node, by: substitute } => {
+                write!(
+                    f,
+                    "node {node} restarts with a database that is {}",
+                    format!("{substitute:?}").to_lowercase()
+                )
             }
             Fault::FailingRestore { node } => write!(f, "node {node} cannot restore snapshots"),
             Fault::WrongFounder { node, has_other_program } => {
@@ -104,8 +110,8 @@ impl fmt::Display for Fault {
             Fault::ScaleUp => f.write_str("an operator adds a node"),
             Fault::ScaleDown { node } => write!(f, "an operator drains and removes the node on host {node}"),
             Fault::WallClock { node, ahead } => {
-                let way = if *ahead < 0 { "behind" } else { "ahead" };
-                write!(f, "the wall clock of node {node} is {} s {way}", ahead.unsigned_abs())
+                let direction = if *ahead < 0 { "behind" } else { "ahead" };
+                write!(f, "the wall clock of node {node} is {} s {direction}", ahead.unsigned_abs())
             }
         }
     }

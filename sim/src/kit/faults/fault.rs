@@ -414,21 +414,23 @@ impl Fault {
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no numbers but those of nodes")]
     pub fn has_sound_sizes(&self) -> bool {
-        const HOUR: u64 = 3_600_000;
+        const HOUR_MS: u64 = 3_600_000;
         match self {
             Fault::Loss { permille }
             | Fault::Duplication { permille }
             | Fault::Corruption { permille }
             | Fault::Truncation { permille }
             | Fault::Misdelivery { permille } => *permille <= 1000,
-            Fault::Reordering { permille, most } => *permille <= 1000 && *most <= HOUR,
-            Fault::Delay { most } => *most <= HOUR,
-            Fault::SlowMachine { command, query, .. } => *command <= HOUR && (1..=HOUR).contains(query),
-            Fault::Flapping { period, .. } => (1..=HOUR).contains(period),
-            Fault::OldDisk { age, .. } => (1..=HOUR).contains(age),
-            Fault::ClockJump { ahead, .. } => *ahead <= HOUR,
+            Fault::Reordering { permille, most: delay_max_ms } => {
+                *permille <= 1000 && *delay_max_ms <= HOUR_MS
+            }
+            Fault::Delay { most: delay_max_ms } => *delay_max_ms <= HOUR_MS,
+            Fault::SlowMachine { command, query, .. } => *command <= HOUR_MS && (1..=HOUR_MS).contains(query),
+            Fault::Flapping { period, .. } => (1..=HOUR_MS).contains(period),
+            Fault::OldDisk { age, .. } => (1..=HOUR_MS).contains(age),
+            Fault::ClockJump { ahead, .. } => *ahead <= HOUR_MS,
             Fault::ClockDrift { ppm, .. } => (-900_000..=900_000).contains(ppm),
-            Fault::SlowSync { most, .. } => (1..=HOUR).contains(most),
+            Fault::SlowSync { most: delay_max_ms, .. } => (1..=HOUR_MS).contains(delay_max_ms),
             _ => true,
         }
     }

@@ -62,11 +62,11 @@ impl Damage {
             return;
         }
         match self {
-            Damage::Corrupted(salt) => {
-                let index = to_usize((salt >> 3) % length);
-                bytes[index] ^= 1 << (salt & 7);
+            Damage::Corrupted(random) => {
+                let index = to_usize((random >> 3) % length);
+                bytes[index] ^= 1 << (random & 7);
             }
-            Damage::Truncated(salt) => bytes.truncate(to_usize(salt % length)),
+            Damage::Truncated(random) => bytes.truncate(to_usize(random % length)),
         }
     }
 }
@@ -76,23 +76,23 @@ impl Damage {
 pub struct NetworkFaults {
     choices: Choices,
     /// Delay of a message without faults, in microseconds.
-    calm_delay: core::ops::Range<u64>,
-    nodes: u64,
-    copies_for_clients: bool,
+    base_delay_micros: core::ops::Range<u64>,
+    node_count: u64,
+    can_duplicate_for_clients: bool,
     /// A host at another site, and the additional delay of its messages in microseconds.
-    distant: Option<(Host, u64)>,
+    distant_host: Option<(Host, u64)>,
     active: Vec<Window>,
 }
 
 impl NetworkFaults {
-    /// Creates a network without faults. `calm_delay` is the delay of a message in microseconds.
-    pub fn new(seed: Seed, nodes: u64, calm_delay: core::ops::Range<u64>) -> NetworkFaults {
+    /// Creates a network without faults. `base_delay_micros` is the delay of a message in microseconds.
+    pub fn new(seed: Seed, node_count: u64, base_delay_micros: core::ops::Range<u64>) -> NetworkFaults {
         NetworkFaults {
             choices: Choices::new(seed),
-            calm_delay,
-            nodes,
-            copies_for_clients: true,
-            distant: None,
+            base_delay_micros,
+            node_count,
+            can_duplicate_for_clients: true,
+            distant_host: None,
             active: Vec::new(),
         }
     }
@@ -100,14 +100,14 @@ impl NetworkFaults {
     /// Never duplicates messages between clients and nodes, because they are part of a stream in this world.
     #[must_use]
     pub fn without_copies_for_clients(mut self) -> NetworkFaults {
-        self.copies_for_clients = false;
+        self.can_duplicate_for_clients = false;
         self
     }
 
     /// Delays each message from or to one host by this many more microseconds.
     #[must_use]
     pub fn with_distant(mut self, host: Host, micros: u64) -> NetworkFaults {
-        self.distant = Some((host, micros));
+        self.distant_host = Some((host, micros));
         self
     }
 
@@ -132,68 +132,70 @@ impl NetworkFaults {
         &self.active
     }
 
-    /// Decides the fate of a message of `length` bytes that is sent at `now`, in nanoseconds.
+    /// Decides the fate of a message of `length` bytes that is sent at `now_ns`, in nanoseconds.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
-    pub fn fate(&mut self, from: Host, to: Host, length: usize, now: u64, effects: &mut Effects) -> Fate {
+    pub fn fate(&mut self, from: Host, to: Host, length: usize, now_ns: u64, effects: &mut Effects) -> Fate {
         // The key of the path's random streams. A fault prefixes it with its ID.
-        let path = from.0 * 100 + to.0;
-        let calm = self.calm_delay.clone();
-        let distance = match self.distant {
+        let path_key = from.0 * 100 + to.0;
+        let base_range = self.base_delay_micros.clone();
+        let distance_micros = match self.distant_host {
             Some((host, micros)) if (from == host) != (to == host) => micros,
             _ => 0,
         };
-        let delay = distance + self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
+        let delay = distance_micros
+            + self.choices.stream(Draw::Delay, path_key).between(base_range.start, base_range.end);
         let mut overtakes = false;
-        let mut again = None;
+        let mut duplicate_delay = None;
         let mut damage = None;
         let mut misdelivered_to = None;
         let mut extra_delay = 0;
-        let mut dropped = None;
-        let between_nodes = from.is_node() && to.is_node();
+        let mut dropped_by = None;
+        let is_between_nodes = from.is_node() && to.is_node();
         for window in &self.active {
-            let stream = self.choices.stream(Draw::Fault, window.id * 10_000 + path);
+            let rng = self.choices.stream(Draw::Fault, window.id * 10_000 + path_key);
             let kind = window.fault.kind();
             let had_effect = match &window.fault {
-                Fault::Loss { permille } if stream.chance(*permille, 1000) => {
-                    dropped = dropped.or(Some(kind));
-                    dropped == Some(kind)
+                Fault::Loss { permille } if rng.chance(*permille, 1000) => {
+                    dropped_by = dropped_by.or(Some(kind));
+                    dropped_by == Some(kind)
                 }
-                Fault::Duplication { permille } if stream.chance(*permille, 1000) => {
-                    again = (between_nodes || self.copies_for_clients)
-                        .then(|| delay + stream.between(100, 50_000));
-                    again.is_some()
+                Fault::Duplication { permille } if rng.chance(*permille, 1000) => {
+                    duplicate_delay = (is_between_nodes || self.can_duplicate_for_clients)
+                        .then(|| delay + rng.between(100, 50_000));
+                    duplicate_delay.is_some()
                 }
-                Fault::Reordering { permille, most } if stream.chance(*permille, 1000) => {
+                Fault::Reordering { permille, most: delay_max_ms } if rng.chance(*permille, 1000) => {
                     overtakes = true;
-                    extra_delay += stream.between(1, most * 1000 + 2);
+                    extra_delay += rng.between(1, delay_max_ms * 1000 + 2);
                     true
                 }
-                Fault::Delay { most } => {
-                    extra_delay += stream.below(most * 1000 + 1);
+                Fault::Delay { most: delay_max_ms } => {
+                    extra_delay += rng.below(delay_max_ms * 1000 + 1);
                     true
                 }
                 Fault::Clog { from: sender, to: receiver }
                     if from == Host(*sender) && to == Host(*receiver) =>
                 {
-                    extra_delay += (window.ends * 1000).saturating_sub(now / 1000);
+                    extra_delay += (window.ends * 1000).saturating_sub(now_ns / 1000);
                     true
                 }
-                Fault::Corruption { permille } if stream.chance(*permille, 1000) => {
-                    damage = Some(Damage::Corrupted(stream.draw()));
+                Fault::Corruption { permille } if rng.chance(*permille, 1000) => {
+                    damage = Some(Damage::Corrupted(rng.draw()));
                     true
                 }
-                Fault::Truncation { permille } if stream.chance(*permille, 1000) => {
-                    damage = Some(Damage::Truncated(stream.draw()));
+                Fault::Truncation { permille } if rng.chance(*permille, 1000) => {
+                    damage = Some(Damage::Truncated(rng.draw()));
                     true
                 }
-                Fault::Misdelivery { permille } if stream.chance(*permille, 1000) => {
-                    let third = Host(stream.between(1, self.nodes + 1));
-                    misdelivered_to = (between_nodes && third != from && third != to).then_some(third);
+                Fault::Misdelivery { permille } if rng.chance(*permille, 1000) => {
+                    let third_host = Host(rng.between(1, self.node_count + 1));
+                    misdelivered_to =
+                        (is_between_nodes && third_host != from && third_host != to).then_some(third_host);
                     misdelivered_to.is_some()
                 }
-                fault if is_cut(fault, from, to, self.nodes, length, window.begins, now) => {
-                    dropped = dropped.or(Some(kind));
-                    dropped == Some(kind)
+                fault if is_path_cut(fault, from, to, self.node_count, length, window.begins, now_ns) => {
+                    dropped_by = dropped_by.or(Some(kind));
+                    dropped_by == Some(kind)
                 }
                 _ => false,
             };
@@ -201,16 +203,30 @@ impl NetworkFaults {
                 effects.count(window.id, kind);
             }
         }
-        if let Some(kind) = dropped {
+        if let Some(kind) = dropped_by {
             return Fate::Dropped(kind);
         }
-        Fate::Delivered { delay: delay + extra_delay, overtakes, again, damage, misdelivered_to }
+        Fate::Delivered {
+            delay: delay + extra_delay,
+            overtakes,
+            again: duplicate_delay,
+            damage,
+            misdelivered_to,
+        }
     }
 }
 
 /// Checks that a fault drops all messages of this length on this path at this time.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults cut nothing")]
-fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began: u64, now: u64) -> bool {
+fn is_path_cut(
+    fault: &Fault,
+    from: Host,
+    to: Host,
+    node_count: u64,
+    length: usize,
+    began_ms: u64,
+    now_ns: u64,
+) -> bool {
     if let Fault::Isolation { node } = fault {
         return from == Host(*node) || to == Host(*node);
     }
@@ -226,21 +242,21 @@ fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began:
         Fault::Partition { island } => island.contains(&from) != island.contains(&to),
         Fault::OneWay { from: sender, to: receiver } => from == *sender && to == *receiver,
         Fault::Bridge { bridge, left } => {
-            let crosses = left.contains(&from) != left.contains(&to);
-            crosses && from != *bridge && to != *bridge
+            let crosses_halves = left.contains(&from) != left.contains(&to);
+            crosses_halves && from != *bridge && to != *bridge
         }
         Fault::Ring => {
             let distance = from.abs_diff(to);
-            distance != 1 && distance != nodes - 1
+            distance != 1 && distance != node_count - 1
         }
         Fault::Flapping { first, second, period } => {
-            let touches = [(*first, *second), (*second, *first)].contains(&(from, to));
-            let phase = (now / MILLISECOND).saturating_sub(began) / (*period).max(1);
-            touches && phase.is_multiple_of(2)
+            let is_affected_path = [(*first, *second), (*second, *first)].contains(&(from, to));
+            let phase = (now_ns / MILLISECOND).saturating_sub(began_ms) / (*period).max(1);
+            is_affected_path && phase.is_multiple_of(2)
         }
         Fault::MtuBlackHole { bytes, node } => {
-            let touches = from == *node || to == *node;
-            touches && to_u64(length) > *bytes
+            let is_affected_path = from == *node || to == *node;
+            is_affected_path && to_u64(length) > *bytes
         }
         _ => false,
     }
@@ -277,15 +293,15 @@ mod tests {
 
     #[test]
     fn each_partition_blocks_only_its_own_links() {
-        assert_eq!(dropped(Fault::OneWay { from: 2, to: 3 }), [(2, 3)]);
-        assert_eq!(dropped(Fault::Isolation { node: 1 }).len(), 10, "both ways, clients too");
-        assert_eq!(dropped(Fault::Unreachable { node: 1 }), [(0, 1), (1, 0)]);
-        assert_eq!(dropped(Fault::Partition { island: vec![1, 2] }).len(), 12);
-        assert_eq!(dropped(Fault::Bridge { bridge: 5, left: vec![1, 2] }).len(), 8);
-        assert_eq!(dropped(Fault::Ring).len(), 10);
-        assert_eq!(dropped(Fault::Flapping { first: 1, second: 2, period: 10 }), [(1, 2), (2, 1)]);
-        assert_eq!(dropped(Fault::MtuBlackHole { node: 4, bytes: 999 }).len(), 8);
-        assert_eq!(dropped(Fault::MtuBlackHole { node: 4, bytes: 1000 }), []);
+        assert_eq!(dropped_by(Fault::OneWay { from: 2, to: 3 }), [(2, 3)]);
+        assert_eq!(dropped_by(Fault::Isolation { node: 1 }).len(), 10, "both ways, clients too");
+        assert_eq!(dropped_by(Fault::Unreachable { node: 1 }), [(0, 1), (1, 0)]);
+        assert_eq!(dropped_by(Fault::Partition { island: vec![1, 2] }).len(), 12);
+        assert_eq!(dropped_by(Fault::Bridge { bridge: 5, left: vec![1, 2] }).len(), 8);
+        assert_eq!(dropped_by(Fault::Ring).len(), 10);
+        assert_eq!(dropped_by(Fault::Flapping { first: 1, second: 2, period: 10 }), [(1, 2), (2, 1)]);
+        assert_eq!(dropped_by(Fault::MtuBlackHole { node: 4, bytes: 999 }).len(), 8);
+        assert_eq!(dropped_by(Fault::MtuBlackHole { node: 4, bytes: 1000 }), []);
     }
 
     #[test]
@@ -311,11 +327,11 @@ mod tests {
     #[test]
     fn corruption_alters_or_truncates_a_message() {
         let original = vec![7; 20];
-        for salt in 0..500 {
+        for random in 0..500 {
             let mut bytes = original.clone();
-            Damage::Corrupted(salt * 77).apply(&mut bytes);
+            Damage::Corrupted(random * 77).apply(&mut bytes);
             assert_eq!(bytes.iter().zip(&original).filter(|(a, b)| a != b).count(), 1);
-            Damage::Truncated(salt * 77).apply(&mut bytes);
+            Damage::Truncated(random * 77).apply(&mut bytes);
             assert!(bytes.len() < 20);
         }
     }

@@ -13,12 +13,12 @@ use crate::kit::faults::Cut;
 pub(super) struct Disk<R> {
     records: Vec<R>,
     /// Number of records, from the first one on, that survive a loss of power.
-    durable: usize,
+    durable_count: usize,
 }
 
 impl<R> Default for Disk<R> {
     fn default() -> Disk<R> {
-        Disk { records: Vec::new(), durable: 0 }
+        Disk { records: Vec::new(), durable_count: 0 }
     }
 }
 
@@ -31,23 +31,23 @@ impl<R> Disk<R> {
         self.records.push(record);
     }
 
-    /// Marks the first `records` records as durable, because a sync has ended that covered them.
-    pub(super) fn synced(&mut self, records: usize) {
-        assert!(records <= self.records.len(), "a sync covers records that are not there");
-        self.durable = self.durable.max(records);
+    /// Marks the first `record_count` records as durable, because a sync has ended that covered them.
+    pub(super) fn mark_durable(&mut self, record_count: usize) {
+        assert!(record_count <= self.records.len(), "a sync covers records that are not there");
+        self.durable_count = self.durable_count.max(record_count);
     }
 
     /// Returns the number of records that a loss of power can destroy.
-    pub(super) fn at_risk(&self) -> usize {
-        self.records.len() - self.durable
+    pub(super) fn unsynced_count(&self) -> usize {
+        self.records.len() - self.durable_count
     }
 
-    /// Removes the last `lost` records, because the node lost power.
-    pub(super) fn lose(&mut self, lost: usize) {
-        assert!(lost <= self.at_risk(), "a loss of power takes durable records");
-        self.records.truncate(self.records.len() - lost);
+    /// Removes the last `lost_count` records, because the node lost power.
+    pub(super) fn lose_last(&mut self, lost_count: usize) {
+        assert!(lost_count <= self.unsynced_count(), "a loss of power takes durable records");
+        self.records.truncate(self.records.len() - lost_count);
         // The page cache is gone, so the remaining records are on the disk itself.
-        self.durable = self.records.len();
+        self.durable_count = self.records.len();
     }
 
     /// Removes the records that are lost when the process ends.
@@ -55,22 +55,22 @@ impl<R> Disk<R> {
     /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`Cut::Lost`]),
     /// all from a random one on ([`Cut::Torn`]), or a random subset ([`Cut::Reordered`]).
     pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) {
-        let durable = self.durable;
-        let at_risk = self.at_risk();
+        let durable_count = self.durable_count;
+        let unsynced_count = self.unsynced_count();
         match cut {
             Cut::Killed => {}
-            Cut::Lost => self.lose(at_risk),
+            Cut::Lost => self.lose_last(unsynced_count),
             Cut::Torn => {
-                let kept = rng.below(to_u64(at_risk).saturating_add(1));
-                self.lose(at_risk - to_usize(kept));
+                let kept_count = rng.below(to_u64(unsynced_count).saturating_add(1));
+                self.lose_last(unsynced_count - to_usize(kept_count));
             }
             Cut::Reordered => {
                 let mut index = 0;
                 self.records.retain(|_| {
                     index += 1;
-                    index <= durable || rng.chance(1, 2)
+                    index <= durable_count || rng.chance(1, 2)
                 });
-                self.durable = self.records.len();
+                self.durable_count = self.records.len();
             }
         }
     }
@@ -88,8 +88,8 @@ mod tests {
         for record in 1..=9 {
             disk.write(record);
         }
-        disk.synced(4);
-        disk.synced(2);
+        disk.mark_durable(4);
+        disk.mark_durable(2);
         disk
     }
 

@@ -38,9 +38,9 @@ fn lane_of(host: Host) -> Lane {
 }
 
 /// Draws the start of a process.
-pub(super) fn start(trace: &Trace, now: u64, node: u64, records: usize) {
+pub(super) fn start(trace: &Trace, now: u64, node: u64, record_count: usize) {
     trace.draw(|picture| {
-        let text = format!("a process starts with {records} records");
+        let text = format!("a process starts with {record_count} records");
         picture.event(now, Lane::Node(node), Kind::Start, text);
     });
 }
@@ -66,7 +66,7 @@ pub(super) fn deadline(trace: &Trace, now: u64, node: u64) {
 }
 
 /// Draws an output that the protocol translates into no action.
-pub(super) fn idle_output(trace: &Trace, now: u64, node: u64, text: String) {
+pub(super) fn output_without_action(trace: &Trace, now: u64, node: u64, text: String) {
     trace.draw(|picture| picture.event(now, Lane::Node(node), Kind::Output, text));
 }
 
@@ -100,16 +100,26 @@ pub(super) fn send(trace: &Trace, now: u64, message: Message, to: u64, input: &i
 }
 
 /// Draws a reply that a node sends to a client.
-pub(super) fn reply(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
+pub(super) fn reply(trace: &Trace, now: u64, message: Message, request_id: RequestId, reply: &impl Debug) {
     trace.draw(|picture| {
-        picture.sends(now, message.to(Host::CLIENTS), format!("reply to request {}: {}", to.0, brief(reply)));
+        picture.sends(
+            now,
+            message.to(Host::CLIENTS),
+            format!("reply to request {}: {}", request_id.0, brief(reply)),
+        );
     });
 }
 
 /// Draws the arrival of a reply at the client.
-pub(super) fn reply_arrival(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
+pub(super) fn reply_arrival(
+    trace: &Trace,
+    now: u64,
+    message: Message,
+    request_id: RequestId,
+    reply: &impl Debug,
+) {
     trace.draw(|picture| {
-        let text = format!("request {} is answered: {}", to.0, brief(reply));
+        let text = format!("request {} is answered: {}", request_id.0, brief(reply));
         picture.arrives(now, message.to(Host::CLIENTS), text);
     });
 }

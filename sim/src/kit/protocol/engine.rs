@@ -18,7 +18,7 @@ use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
 
 /// Maximum number of events at one instant. A run with more is stuck.
-const EVENTS_AT_ONCE_MAX: u64 = 1_000_000;
+const EVENTS_PER_INSTANT_MAX: u64 = 1_000_000;
 
 /// Result of a run.
 #[derive(Clone, Debug, Default)]
@@ -45,19 +45,20 @@ pub struct Report {
 
 /// Runs a scenario. Records all events in `trace`, unless it is [off](Trace::off).
 pub fn run<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Trace) -> Report {
-    run_with(protocol, scenario, trace, None)
+    run_with_reseed(protocol, scenario, trace, None)
 }
 
-/// Runs a scenario as [`run`] does. `redraw` is a time and the seed for all random draws from then on.
-pub(super) fn run_with<P: Protocol>(
+/// Runs a scenario as [`run`] does. `reseed` is a time and the seed for all random draws from then on.
+pub(super) fn run_with_reseed<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
     trace: Trace,
-    redraw: Option<(Duration, Seed)>,
+    reseed: Option<(Duration, Seed)>,
 ) -> Report {
     let mut run = Run::new(protocol.clone(), scenario, trace);
-    let verdict = caught(|| run.play(redraw));
-    let verdict = verdict.unwrap_or_else(|text| Err(Violation::new(Violation::PANIC, text)));
+    let verdict = caught(|| run.run_to_end(reseed));
+    let verdict =
+        verdict.unwrap_or_else(|panic_message| Err(Violation::new(Violation::PANIC, panic_message)));
     Report {
         violation: verdict.err(),
         simulated: Duration::from_nanos(run.world.now),
@@ -96,13 +97,13 @@ pub(super) struct Run<'a, P: Protocol> {
     pub(super) trace: Trace,
     pub(super) report: Report,
     /// Number of messages that were sent so far.
-    messages: u64,
+    message_count: u64,
 }
 
 impl<P: Protocol> Run<'_, P> {
     fn new(protocol: P, scenario: &Scenario, trace: Trace) -> Run<'_, P> {
         let setting = protocol.setting();
-        let seed = scenario.root();
+        let seed = scenario.root_seed();
         Run {
             network: Network::new(seed.child("network", 0), scenario.nodes, &setting),
             protocol,
@@ -114,11 +115,11 @@ impl<P: Protocol> Run<'_, P> {
             choices: Choices::new(seed.child("choices", 0)),
             trace,
             report: Report::default(),
-            messages: 0,
+            message_count: 0,
         }
     }
 
-    fn play(&mut self, redraw: Option<(Duration, Seed)>) -> Verdict {
+    fn run_to_end(&mut self, reseed: Option<(Duration, Seed)>) -> Verdict {
         for node in 1..=self.scenario.nodes {
             self.queue.push(0, Event::Start { node });
         }
@@ -127,15 +128,15 @@ impl<P: Protocol> Run<'_, P> {
             self.queue.push(window.ends * MILLISECOND, Event::Fault { fault_index, begins: false });
         }
         self.queue.push(0, Event::Request { number: 1 });
-        let ends = self.setting.ends * MILLISECOND;
-        if let Some((at, seed)) = redraw {
+        let end_ns = self.setting.ends * MILLISECOND;
+        if let Some((at, seed)) = reseed {
             let at = saturating_u64(at.as_nanos());
-            self.play_until(at.min(ends))?;
+            self.run_until(at.min(end_ns))?;
             self.redraw(seed);
         }
-        self.play_until(ends + 1)?;
-        self.world.now = ends;
-        self.check_end_of_run()
+        self.run_until(end_ns + 1)?;
+        self.world.now = end_ns;
+        self.check_final_invariants()
     }
 
     /// Replaces the seed of all later random draws: those of the network, the disks and the clients, and the seeds of
@@ -146,14 +147,14 @@ impl<P: Protocol> Run<'_, P> {
         self.choices = Choices::new(seed.child("choices", 0));
     }
 
-    /// Processes all events that are due before `until`, in nanoseconds.
-    fn play_until(&mut self, until: u64) -> Verdict {
-        let mut at_once = 0;
-        while self.queue.next_at().is_some_and(|at| at < until) {
+    /// Processes all events that are due before `until_ns`, in nanoseconds.
+    fn run_until(&mut self, until_ns: u64) -> Verdict {
+        let mut events_at_this_instant = 0;
+        while self.queue.next_at().is_some_and(|at| at < until_ns) {
             let Some((at, event)) = self.queue.pop() else { break };
-            at_once = if at == self.world.now { at_once + 1 } else { 0 };
+            events_at_this_instant = if at == self.world.now { events_at_this_instant + 1 } else { 0 };
             assert!(
-                at_once < EVENTS_AT_ONCE_MAX,
+                events_at_this_instant < EVENTS_PER_INSTANT_MAX,
                 "time does not advance; `handle_timeout` must move or clear the deadline"
             );
             self.world.now = at;
@@ -170,14 +171,14 @@ impl<P: Protocol> Run<'_, P> {
                 self.request(number);
                 Ok(())
             }
-            Event::Reply { message, to, reply } => {
-                drawing::reply_arrival(&self.trace, self.world.now, message, to, &reply);
-                self.reply(to, reply);
+            Event::Reply { message, to: request_id, reply } => {
+                drawing::reply_arrival(&self.trace, self.world.now, message, request_id, &reply);
+                self.receive_reply(request_id, reply);
                 Ok(())
             }
             Event::Fault { fault_index, begins } => self.toggle_fault(fault_index, begins),
             Event::PowerLoss { node, fault_index } => {
-                if self.world.node(node).pending_crash == Some(fault_index) {
+                if self.world.node(node).pending_power_loss == Some(fault_index) {
                     self.stop(node, fault_index);
                 }
                 Ok(())
@@ -190,9 +191,9 @@ impl<P: Protocol> Run<'_, P> {
         let now = self.world.now;
         let mut rng = self.seed.stream("request", number);
         let interval = &self.setting.request_interval;
-        let next = now + rng.between(interval.start, interval.end) * MILLISECOND;
-        if next < self.setting.requests_until * MILLISECOND {
-            self.queue.push(next, Event::Request { number: number + 1 });
+        let next_request_at = now + rng.between(interval.start, interval.end) * MILLISECOND;
+        if next_request_at < self.setting.requests_until * MILLISECOND {
+            self.queue.push(next_request_at, Event::Request { number: number + 1 });
         }
         let id = RequestId(self.report.requests + 1);
         let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut rng) else { return };
@@ -202,10 +203,11 @@ impl<P: Protocol> Run<'_, P> {
         self.send(Host::CLIENTS, to, input);
     }
 
-    fn reply(&mut self, to: RequestId, reply: P::Reply) {
+    fn receive_reply(&mut self, request_id: RequestId, reply: P::Reply) {
         let now = self.world.now();
-        if let Some(request) = self.world.unanswered(to) {
-            self.trace.record_text(now.as_nanos(), format_args!("reply to request {}: {reply:?}", to.0));
+        if let Some(request) = self.world.unanswered_request_mut(request_id) {
+            self.trace
+                .record_text(now.as_nanos(), format_args!("reply to request {}: {reply:?}", request_id.0));
             request.reply = Some((now, reply));
             self.report.replies += 1;
         }
@@ -213,23 +215,23 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Returns the next message number, with the sender.
     pub(super) fn message(&mut self, from: Host) -> Message {
-        self.messages += 1;
-        Message { number: self.messages, from }
+        self.message_count += 1;
+        Message { number: self.message_count, from }
     }
 
     /// Checks the rules for the end of a run: those of the protocol, linearizability, and liveness.
-    fn check_end_of_run(&mut self) -> Verdict {
+    fn check_final_invariants(&mut self) -> Verdict {
         self.protocol.check_end(&self.world)?;
         match registers::check(registers::calls(&self.protocol, &self.world)) {
             Ok(verdict) => verdict?,
             Err(Undecided { .. }) => self.report.undecided = true,
         }
-        let recovered_by = self.setting.recovered_by * MILLISECOND;
+        let recovered_by_ns = self.setting.recovered_by * MILLISECOND;
         for (number, request) in (1..).zip(&self.world.requests) {
-            if request.reply.is_none() && request.called.as_nanos() >= recovered_by {
-                let at = request.called;
+            if request.reply.is_none() && request.called.as_nanos() >= recovered_by_ns {
+                let sent_at = request.called;
                 let input = &request.input;
-                let what = format!("request {number}, sent at {at}, was never answered: {input:?}");
+                let what = format!("request {number}, sent at {sent_at}, was never answered: {input:?}");
                 return Err(Violation::new(Violation::LIVENESS, what));
             }
         }

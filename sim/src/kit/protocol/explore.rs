@@ -26,7 +26,7 @@ use crate::kit::runtime::panics::caught;
 use crate::kit::search::explore::{self, Fingerprint, SmallWorld};
 
 /// Number of random draws from which the possible requests of a client are collected.
-const DRAWS: u64 = 8;
+const REQUEST_SAMPLES: u64 = 8;
 
 /// A protocol whose states can be cloned and hashed, as [`explore()`] requires.
 ///
@@ -74,15 +74,15 @@ pub fn explore<P: Explorable>(protocol: &P, nodes: u64, limits: Limits, states_m
     assert!((1..=NODES_MAX).contains(&nodes), "{nodes} nodes; a world has 1 to {NODES_MAX}");
     if limits.requests > 1 {
         // A bug that needs fewer requests has a shorter explanation.
-        let fewer = Limits { requests: limits.requests - 1, ..limits };
-        let explored = explore(protocol, nodes, fewer, states_max);
+        let smaller_limits = Limits { requests: limits.requests - 1, ..limits };
+        let explored = explore(protocol, nodes, smaller_limits, states_max);
         if explored.violation.is_some() {
             return explored;
         }
     }
     let state = State::new(protocol, nodes, limits);
     let Explored { states, steps, is_all, violation } = explore::explore(&state, states_max);
-    let violation = violation.map(|(path, text)| (state.describe_path(&path), text));
+    let violation = violation.map(|(path, message)| (state.describe_path(&path), message));
     Explored { states, steps, is_all, violation }
 }
 
@@ -119,9 +119,9 @@ struct Packet<I> {
 
 impl<I: Hash> Packet<I> {
     fn new(from: u64, to: u64, input: I) -> Rc<Packet<I>> {
-        let mut state = Fingerprint::default();
-        (from, to, &input).hash(&mut state);
-        Rc::new(Packet { from, to, input, hash: state.finish() })
+        let mut hasher = Fingerprint::default();
+        (from, to, &input).hash(&mut hasher);
+        Rc::new(Packet { from, to, input, hash: hasher.finish() })
     }
 }
 
@@ -140,16 +140,16 @@ struct State<P: Protocol> {
     /// Messages in the network, sorted by path.
     in_flight: Vec<Rc<Packet<Input<P>>>>,
     /// Syncs in progress, by node, and then in the order in which they began.
-    syncs: Vec<PendingSync<Input<P>>>,
-    remaining: Limits,
+    pending_syncs: Vec<PendingSync<Input<P>>>,
+    remaining_limits: Limits,
 }
 
 impl<P: Explorable> Clone for State<P> {
     fn clone(&self) -> State<P> {
         // The other fields of a node belong to the plan of faults. There is none here, so they keep their first values.
-        let copy = |node: &Node<P>| Node {
+        let clone_node = |node: &Node<P>| Node {
             running: node.running.clone(),
-            started: node.started,
+            process_count: node.process_count,
             disk: node.disk.clone(),
             clock: node.clock,
             ..Node::new()
@@ -157,26 +157,36 @@ impl<P: Explorable> Clone for State<P> {
         let World { now, nodes, requests } = &self.world;
         State {
             protocol: self.protocol.clone(),
-            world: World { now: *now, nodes: nodes.iter().map(copy).collect(), requests: requests.clone() },
+            world: World {
+                now: *now,
+                nodes: nodes.iter().map(clone_node).collect(),
+                requests: requests.clone(),
+            },
             in_flight: self.in_flight.clone(),
-            syncs: self.syncs.clone(),
-            remaining: self.remaining,
+            pending_syncs: self.pending_syncs.clone(),
+            remaining_limits: self.remaining_limits,
         }
     }
 }
 
 impl<P: Explorable> State<P> {
     fn new(protocol: &P, nodes: u64, limits: Limits) -> State<P> {
-        let allow = |kind: FaultKind, limit: u8| if protocol.survives(kind) { limit } else { 0 };
+        let limit_if_tolerated = |kind: FaultKind, limit: u8| if protocol.survives(kind) { limit } else { 0 };
         let remaining = Limits {
-            losses: allow(FaultKind::Loss, limits.losses),
-            copies: allow(FaultKind::Duplication, limits.copies),
-            kills: allow(FaultKind::Restart, limits.kills),
-            power_losses: allow(FaultKind::PowerLoss, limits.power_losses),
+            losses: limit_if_tolerated(FaultKind::Loss, limits.losses),
+            copies: limit_if_tolerated(FaultKind::Duplication, limits.copies),
+            kills: limit_if_tolerated(FaultKind::Restart, limits.kills),
+            power_losses: limit_if_tolerated(FaultKind::PowerLoss, limits.power_losses),
             ..limits
         };
         let world = World::new((0..nodes).map(|_| Node::new()).collect());
-        State { protocol: protocol.clone(), world, in_flight: Vec::new(), syncs: Vec::new(), remaining }
+        State {
+            protocol: protocol.clone(),
+            world,
+            in_flight: Vec::new(),
+            pending_syncs: Vec::new(),
+            remaining_limits: remaining,
+        }
     }
 
     fn nodes(&self) -> u64 {
@@ -185,16 +195,16 @@ impl<P: Explorable> State<P> {
 
     /// Returns the requests that a client may send next, without duplicates.
     fn requests(&self) -> Vec<Rc<Packet<Input<P>>>> {
-        if self.remaining.requests == 0 {
+        if self.remaining_limits.requests == 0 {
             return Vec::new();
         }
-        let number = to_u64(self.world.requests.len()) + 1;
+        let request_number = to_u64(self.world.requests.len()) + 1;
         let draw = |draw: u64| {
-            let mut rng = Seed::new(number).stream("request", draw);
-            let (to, input) = self.protocol.request(RequestId(number), self.nodes(), &mut rng)?;
+            let mut rng = Seed::new(request_number).stream("request", draw);
+            let (to, input) = self.protocol.request(RequestId(request_number), self.nodes(), &mut rng)?;
             Some(Packet::new(0, to, input))
         };
-        let mut requests: Vec<_> = (0..DRAWS).filter_map(draw).collect();
+        let mut requests: Vec<_> = (0..REQUEST_SAMPLES).filter_map(draw).collect();
         requests.sort_by_key(|request| request.hash);
         requests.dedup_by_key(|request| request.hash);
         requests
@@ -207,61 +217,69 @@ impl<P: Explorable> State<P> {
 
     /// Returns the messages that may arrive next. If the protocol needs messages in order, only the first one of each
     /// path may.
-    fn next_messages(&self) -> Vec<u64> {
-        let overtakes = self.protocol.survives(FaultKind::Reordering);
-        let mut next: Vec<&Rc<Packet<Input<P>>>> = self.in_flight.iter().collect();
-        next.dedup_by_key(|packet| (packet.from, packet.to, if overtakes { packet.hash } else { 0 }));
-        next.into_iter().map(|packet| packet.hash).collect()
+    fn deliverable_messages(&self) -> Vec<u64> {
+        let may_reorder = self.protocol.survives(FaultKind::Reordering);
+        let mut packets: Vec<&Rc<Packet<Input<P>>>> = self.in_flight.iter().collect();
+        packets.dedup_by_key(|packet| (packet.from, packet.to, if may_reorder { packet.hash } else { 0 }));
+        packets.into_iter().map(|packet| packet.hash).collect()
     }
 
     /// Returns the time of the earliest timer, and all nodes that have a timer at that time.
     fn next_timers(&self) -> Option<(u64, Vec<u64>)> {
-        let due = |(number, node): (u64, &Node<P>)| {
-            let due = node.running.as_ref()?.due()?;
-            Some((node.clock.world(due).max(self.world.now), number))
+        let due = |(node_number, node): (u64, &Node<P>)| {
+            let due = node.running.as_ref()?.next_deadline()?;
+            Some((node.clock.world(due).max(self.world.now), node_number))
         };
         let timers: Vec<(u64, u64)> = (1..).zip(&self.world.nodes).filter_map(due).collect();
-        let first = timers.iter().map(|(at, _)| *at).min()?;
-        Some((first, timers.into_iter().filter(|(at, _)| *at == first).map(|(_, node)| node).collect()))
+        let earliest_at = timers.iter().map(|(at, _)| *at).min()?;
+        Some((
+            earliest_at,
+            timers.into_iter().filter(|(at, _)| *at == earliest_at).map(|(_, node)| node).collect(),
+        ))
     }
 
     /// Returns the time for the next request or answer.
     ///
     /// Each time is later than the one before. So two calls overlap in the history only if the second one began before
     /// the first one was answered.
-    fn client_time(&self) -> Instant {
-        let answered = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
-        let events = to_u64(self.world.requests.len() + answered);
-        Instant::from_nanos(self.world.now + events)
+    fn next_client_time(&self) -> Instant {
+        let answered_count = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
+        let client_event_count = to_u64(self.world.requests.len() + answered_count);
+        Instant::from_nanos(self.world.now + client_event_count)
     }
 
     /// Carries out an event, and checks the rules.
-    fn carry_out(&mut self, event: Event) -> Verdict {
+    fn apply(&mut self, event: Event) -> Verdict {
         match event {
             Event::Start => (1..=self.nodes()).try_for_each(|node| self.start(node))?,
             Event::Request(hash) => {
                 let request = self.request(hash);
-                let called = self.client_time();
-                self.remaining.requests -= 1;
-                self.world.requests.push(Request { input: request.input.clone(), called, reply: None });
-                self.world.assert_has(request.to);
+                let called_at = self.next_client_time();
+                self.remaining_limits.requests -= 1;
+                self.world.requests.push(Request {
+                    input: request.input.clone(),
+                    called: called_at,
+                    reply: None,
+                });
+                self.world.assert_node_exists(request.to);
                 self.handle(request.to, request.input.clone())?;
             }
             Event::Arrive(hash) | Event::Repeat(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
             Event::Sync(node) => {
-                let index = self.syncs.iter().position(|sync| sync.node == node);
-                let PendingSync { records, input, .. } = self.syncs.remove(index.expect("it has begun"));
-                self.world.node(node).disk.synced(records);
+                let index = self.pending_syncs.iter().position(|sync| sync.node == node);
+                let PendingSync { records, input, .. } =
+                    self.pending_syncs.remove(index.expect("it has begun"));
+                self.world.node(node).disk.mark_durable(records);
                 self.handle(node, input)?;
             }
-            Event::Timer(node) => self.fire(node)?,
+            Event::Timer(node) => self.fire_timer(node)?,
             Event::Kill(node) => {
-                self.remaining.kills -= 1;
+                self.remaining_limits.kills -= 1;
                 self.start(node)?;
             }
-            Event::PowerLoss(node, lost) => {
-                self.remaining.power_losses -= 1;
-                self.world.node(node).disk.lose(lost);
+            Event::PowerLoss(node, lost_count) => {
+                self.remaining_limits.power_losses -= 1;
+                self.world.node(node).disk.lose_last(lost_count);
                 self.start(node)?;
             }
         }
@@ -272,7 +290,8 @@ impl<P: Explorable> State<P> {
     fn check_history(&self) -> Verdict {
         // The check does not give up on so few calls.
         registers::check(registers::calls(&self.protocol, &self.world)).unwrap_or(Ok(()))?;
-        let is_quiet = self.in_flight.is_empty() && self.syncs.is_empty() && self.next_timers().is_none();
+        let is_quiet =
+            self.in_flight.is_empty() && self.pending_syncs.is_empty() && self.next_timers().is_none();
         if is_quiet && self.requests().is_empty() {
             // The check may change the protocol. It gets a clone, so that this does not affect runs that continue from
             // here.
@@ -285,98 +304,98 @@ impl<P: Explorable> State<P> {
     fn deliver(&mut self, event: Event, hash: u64) -> Verdict {
         let index = self.in_flight.iter().position(|packet| packet.hash == hash).expect("it is on its way");
         if matches!(event, Event::Repeat(_)) {
-            self.remaining.copies -= 1;
+            self.remaining_limits.copies -= 1;
             let packet = Rc::clone(&self.in_flight[index]);
             return self.handle(packet.to, packet.input.clone());
         }
         let packet = self.in_flight.remove(index);
         if matches!(event, Event::Lose(_)) {
-            self.remaining.losses -= 1;
+            self.remaining_limits.losses -= 1;
             return Ok(());
         }
         self.handle(packet.to, packet.input.clone())
     }
 
     /// Starts a process. The syncs and timers of the previous one are gone.
-    fn start(&mut self, number: u64) -> Verdict {
+    fn start(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
         let nodes = self.nodes();
-        self.syncs.retain(|sync| sync.node != number);
-        self.world.node(number).start(&self.protocol, number, nodes, now, Seed::new(0));
-        self.drain(number)
+        self.pending_syncs.retain(|sync| sync.node != node_number);
+        self.world.node(node_number).start(&self.protocol, node_number, nodes, now, Seed::new(0));
+        self.drain(node_number)
     }
 
-    fn handle(&mut self, number: u64, input: Input<P>) -> Verdict {
-        let (running, now) = self.running(number);
+    fn handle(&mut self, node_number: u64, input: Input<P>) -> Verdict {
+        let (running, now) = self.running(node_number);
         running.machine.handle(now, input);
-        self.drain(number)
+        self.drain(node_number)
     }
 
-    fn fire(&mut self, number: u64) -> Verdict {
-        self.remaining.timers -= 1;
+    fn fire_timer(&mut self, node_number: u64) -> Verdict {
+        self.remaining_limits.timers -= 1;
         self.world.now = self.next_timers().map_or(self.world.now, |(at, _)| at);
-        let (running, now) = self.running(number);
-        match running.take_due(now) {
+        let (running, now) = self.running(node_number);
+        match running.take_due_timer(now) {
             Some(input) => running.machine.handle(now, input),
             None => running.machine.handle_timeout(now),
         }
-        self.drain(number)
+        self.drain(node_number)
     }
 
     /// Returns the process of a node, and the time on its clock.
-    fn running(&mut self, number: u64) -> (&mut Running<P>, Instant) {
+    fn running(&mut self, node_number: u64) -> (&mut Running<P>, Instant) {
         let now = self.world.now;
-        let node = self.world.node(number);
-        let local = node.clock.local(now);
-        (node.running.as_mut().expect("the next process starts at once"), local)
+        let node = self.world.node(node_number);
+        let local_now = node.clock.local(now);
+        (node.running.as_mut().expect("the next process starts at once"), local_now)
     }
 
     /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
     ///
     /// Messages from the node to itself are handled here, too, because they arrive at once.
-    fn drain(&mut self, number: u64) -> Verdict {
+    fn drain(&mut self, node_number: u64) -> Verdict {
         let mut self_messages = VecDeque::new();
         for _ in 0..OUTPUTS_MAX {
-            let (running, _) = self.running(number);
+            let (running, _) = self.running(node_number);
             if let Some(output) = running.machine.poll() {
-                for action in self.protocol.actions(number, output) {
-                    self.perform(number, action, &mut self_messages);
+                for action in self.protocol.actions(node_number, output) {
+                    self.perform(node_number, action, &mut self_messages);
                 }
                 continue;
             }
             self.protocol.check(&self.world)?;
             let Some(input) = self_messages.pop_front() else { return Ok(()) };
-            let (running, now) = self.running(number);
+            let (running, now) = self.running(node_number);
             running.machine.handle(now, input);
         }
-        panic_on_endless_outputs(number)
+        panic_on_endless_outputs(node_number)
     }
 
-    fn perform(&mut self, number: u64, action: ActionOf<P>, self_messages: &mut VecDeque<Input<P>>) {
+    fn perform(&mut self, node_number: u64, action: ActionOf<P>, self_messages: &mut VecDeque<Input<P>>) {
         match action {
-            Action::Send { to, input } if to == number => self_messages.push_back(input),
+            Action::Send { to, input } if to == node_number => self_messages.push_back(input),
             Action::Send { to, input } => {
-                self.world.assert_has(to);
-                self.in_flight.push(Packet::new(number, to, input));
+                self.world.assert_node_exists(to);
+                self.in_flight.push(Packet::new(node_number, to, input));
                 // If messages may overtake each other, their order does not matter. Sorting them makes equal states
                 // look equal.
-                let overtakes = self.protocol.survives(FaultKind::Reordering);
-                let key = |packet: &Rc<Packet<_>>| if overtakes { packet.hash } else { 0 };
-                self.in_flight.sort_by_key(|packet| (packet.from, packet.to, key(packet)));
+                let may_reorder = self.protocol.survives(FaultKind::Reordering);
+                let order_key = |packet: &Rc<Packet<_>>| if may_reorder { packet.hash } else { 0 };
+                self.in_flight.sort_by_key(|packet| (packet.from, packet.to, order_key(packet)));
             }
-            Action::Write(record) => self.world.node(number).disk.write(record),
+            Action::Write(record) => self.world.node(node_number).disk.write(record),
             Action::Sync(input) => {
-                let records = self.world.records(number).len();
-                self.syncs.push(PendingSync { node: number, records, input });
-                self.syncs.sort_by_key(|sync| sync.node);
+                let records = self.world.records(node_number).len();
+                self.pending_syncs.push(PendingSync { node: node_number, records, input });
+                self.pending_syncs.sort_by_key(|sync| sync.node);
             }
             Action::Wait { after, input } => {
-                let (running, now) = self.running(number);
-                running.wait(now + after, input);
+                let (running, now) = self.running(node_number);
+                running.set_timer(now + after, input);
             }
             Action::Reply { to, reply } => {
-                let now = self.client_time();
-                if let Some(request) = self.world.unanswered(to) {
+                let now = self.next_client_time();
+                if let Some(request) = self.world.unanswered_request_mut(to) {
                     request.reply = Some((now, reply));
                 }
             }
@@ -390,16 +409,16 @@ impl<P: Explorable> State<P> {
         let describe_event = |event: &Event| {
             let text = state.describe(*event);
             // The last event breaks a rule.
-            let _ = caught(|| state.carry_out(*event));
+            let _ = caught(|| state.apply(*event));
             text
         };
         path.iter().map(describe_event).collect()
     }
 
     fn describe(&self, event: Event) -> String {
-        let message = |hash: u64, fate: &str| {
+        let describe_message = |hash: u64, outcome: &str| {
             let packet = self.in_flight.iter().find(|packet| packet.hash == hash).expect("it is on its way");
-            format!("a message from node {} to node {} {fate}: {:?}", packet.from, packet.to, packet.input)
+            format!("a message from node {} to node {} {outcome}: {:?}", packet.from, packet.to, packet.input)
         };
         match event {
             Event::Start => "all nodes start".to_owned(),
@@ -408,9 +427,9 @@ impl<P: Explorable> State<P> {
                 let number = self.world.requests.len() + 1;
                 format!("request {number} arrives at node {}: {:?}", request.to, request.input)
             }
-            Event::Arrive(hash) => message(hash, "arrives"),
-            Event::Repeat(hash) => message(hash, "arrives, and will arrive again"),
-            Event::Lose(hash) => message(hash, "is lost"),
+            Event::Arrive(hash) => describe_message(hash, "arrives"),
+            Event::Repeat(hash) => describe_message(hash, "arrives, and will arrive again"),
+            Event::Lose(hash) => describe_message(hash, "is lost"),
             Event::Sync(node) => format!("a sync of node {node} ends"),
             Event::Timer(node) => format!("a timer of node {node} fires"),
             Event::Kill(node) => format!("node {node} is killed, and starts again"),
@@ -418,8 +437,8 @@ impl<P: Explorable> State<P> {
             Event::PowerLoss(node, 1) => {
                 format!("node {node} loses power and its last record, and starts again")
             }
-            Event::PowerLoss(node, lost) => {
-                format!("node {node} loses power and its last {lost} records, and starts again")
+            Event::PowerLoss(node, lost_count) => {
+                format!("node {node} loses power and its last {lost_count} records, and starts again")
             }
         }
     }
@@ -432,20 +451,22 @@ impl<P: Explorable> SmallWorld for State<P> {
         if self.world.processes().next().is_none() {
             return vec![Event::Start];
         }
-        let remaining = self.remaining;
+        let remaining = self.remaining_limits;
         let mut events = Vec::new();
-        let tears = self.protocol.survives(FaultKind::TornWrites);
-        for (number, node) in (1..).zip(&self.world.nodes) {
+        let has_torn_writes = self.protocol.survives(FaultKind::TornWrites);
+        for (node_number, node) in (1..).zip(&self.world.nodes) {
             if remaining.kills > 0 {
-                events.push(Event::Kill(number));
+                events.push(Event::Kill(node_number));
             }
             if remaining.power_losses > 0 {
-                let at_risk = node.disk.at_risk();
-                let lost_min = if tears { 0 } else { at_risk };
-                events.extend((lost_min..=at_risk).map(|lost| Event::PowerLoss(number, lost)));
+                let unsynced_count = node.disk.unsynced_count();
+                let lost_min = if has_torn_writes { 0 } else { unsynced_count };
+                events.extend(
+                    (lost_min..=unsynced_count).map(|lost_count| Event::PowerLoss(node_number, lost_count)),
+                );
             }
-            if self.syncs.iter().any(|sync| sync.node == number) {
-                events.push(Event::Sync(number));
+            if self.pending_syncs.iter().any(|sync| sync.node == node_number) {
+                events.push(Event::Sync(node_number));
             }
         }
         if let Some((_, nodes)) = self.next_timers()
@@ -453,7 +474,7 @@ impl<P: Explorable> SmallWorld for State<P> {
         {
             events.extend(nodes.into_iter().map(Event::Timer));
         }
-        for hash in self.next_messages() {
+        for hash in self.deliverable_messages() {
             if remaining.losses > 0 {
                 events.push(Event::Lose(hash));
             }
@@ -467,8 +488,8 @@ impl<P: Explorable> SmallWorld for State<P> {
     }
 
     fn happen(&mut self, event: &Event) {
-        let verdict = caught(|| self.carry_out(*event));
-        let verdict = verdict.unwrap_or_else(|text| Err(Violation::new(Violation::PANIC, text)));
+        let verdict = caught(|| self.apply(*event));
+        let verdict = verdict.unwrap_or_else(|message| Err(Violation::new(Violation::PANIC, message)));
         if let Err(violation) = verdict {
             // The search expects a panic for a broken rule. `resume_unwind` prints no message on standard error.
             resume_unwind(Box::new(violation.to_string()));
@@ -476,23 +497,23 @@ impl<P: Explorable> SmallWorld for State<P> {
     }
 
     fn fingerprint(&self) -> u64 {
-        let mut state = Fingerprint::default();
-        (&self.protocol, self.remaining, self.world.now, &self.syncs).hash(&mut state);
+        let mut hasher = Fingerprint::default();
+        (&self.protocol, self.remaining_limits, self.world.now, &self.pending_syncs).hash(&mut hasher);
         for node in &self.world.nodes {
-            (node.started, &node.disk).hash(&mut state);
+            (node.process_count, &node.disk).hash(&mut hasher);
             let Some(running) = &node.running else { continue };
-            (node.clock.local(self.world.now), &running.machine, running.timers.len()).hash(&mut state);
+            (node.clock.local(self.world.now), &running.machine, running.timers.len()).hash(&mut hasher);
             for ((due, _), input) in &running.timers {
-                (due, input).hash(&mut state);
+                (due, input).hash(&mut hasher);
             }
         }
-        self.in_flight.len().hash(&mut state);
+        self.in_flight.len().hash(&mut hasher);
         for packet in &self.in_flight {
-            packet.hash.hash(&mut state);
+            packet.hash.hash(&mut hasher);
         }
         for Request { input, called, reply } in &self.world.requests {
-            (input, called, reply).hash(&mut state);
+            (input, called, reply).hash(&mut hasher);
         }
-        state.finish()
+        hasher.finish()
     }
 }

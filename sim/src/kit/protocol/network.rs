@@ -44,11 +44,15 @@ impl Network {
         if from == to {
             return Some(Delivery { at: now, duplicate_at: None });
         }
-        let Fate::Delivered { delay, overtakes, again, .. } = self.faults.fate(from, to, 0, now, effects)
+        let Fate::Delivered { delay, overtakes, again: duplicate_delay, .. } =
+            self.faults.fate(from, to, 0, now, effects)
         else {
             return None;
         };
         let at = self.arrivals.schedule((from, to), now + delay * MICROSECOND, overtakes);
-        Some(Delivery { at, duplicate_at: again.map(|again| now + again * MICROSECOND) })
+        Some(Delivery {
+            at,
+            duplicate_at: duplicate_delay.map(|duplicate_delay| now + duplicate_delay * MICROSECOND),
+        })
     }
 }

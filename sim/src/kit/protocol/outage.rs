@@ -24,34 +24,34 @@ impl<P: Protocol> Run<'_, P> {
         self.network.set(window, begins);
         let Some(node) = window.fault.target() else { return Ok(()) };
         if begins {
-            self.begin(node, fault_index, window);
+            self.begin_node_fault(node, fault_index, window);
             return Ok(());
         }
-        self.end(node, fault_index, window)
+        self.end_node_fault(node, fault_index, window)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds hit the network")]
-    fn begin(&mut self, number: u64, fault_index: usize, window: &Window) {
+    fn begin_node_fault(&mut self, node_number: u64, fault_index: usize, window: &Window) {
         let now = self.world.now;
-        let node = self.world.node(number);
+        let node = self.world.node(node_number);
         match &window.fault {
-            Fault::Restart { .. } => return self.stop(number, fault_index),
+            Fault::Restart { .. } => return self.stop(node_number, fault_index),
             Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
-                node.pending_crash = Some(fault_index);
-                let half = (window.ends - window.begins) * MILLISECOND / 2;
-                let event = Event::PowerLoss { node: number, fault_index };
-                return self.queue.push(now + half.min(WRITE_WAIT_MAX), event);
+                node.pending_power_loss = Some(fault_index);
+                let half_duration = (window.ends - window.begins) * MILLISECOND / 2;
+                let event = Event::PowerLoss { node: node_number, fault_index };
+                return self.queue.push(now + half_duration.min(WRITE_WAIT_MAX), event);
             }
             Fault::Pause { .. } => {
                 if let Some(running) = &mut node.running {
-                    running.paused.get_or_insert_default();
+                    running.events_while_paused.get_or_insert_default();
                 }
             }
             Fault::ClockJump { ahead, .. } => node.clock.jump(now, ahead * MILLISECOND),
             Fault::ClockDrift { ppm, .. } => node.clock.drift(now, *ppm),
             Fault::SlowSync { .. } => {
                 // Its effect is counted later, at each slow sync.
-                node.slow_sync = Some(fault_index);
+                node.slow_sync_fault = Some(fault_index);
                 return;
             }
             _ => return,
@@ -59,62 +59,63 @@ impl<P: Protocol> Run<'_, P> {
         if node.running.is_some() {
             self.report.effects.count(window.id, window.fault.kind());
         }
-        self.set_timer(number);
+        self.schedule_wakeup(node_number);
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds are over when they have begun")]
-    fn end(&mut self, number: u64, fault_index: usize, window: &Window) -> Verdict {
+    fn end_node_fault(&mut self, node_number: u64, fault_index: usize, window: &Window) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(number);
+        let node = self.world.node(node_number);
         match &window.fault {
             Fault::Restart { .. }
             | Fault::PowerLoss { .. }
             | Fault::TornWrites { .. }
             | Fault::ReorderedWrites { .. } => {
-                if node.pending_crash == Some(fault_index) {
-                    node.pending_crash = None;
+                if node.pending_power_loss == Some(fault_index) {
+                    node.pending_power_loss = None;
                 }
-                node.down.remove(&fault_index);
-                return self.start(number);
+                node.crash_faults.remove(&fault_index);
+                return self.start(node_number);
             }
             Fault::Pause { .. } => {
-                let waiting = node.running.as_mut().and_then(|running| running.paused.take());
-                for event in waiting.into_iter().flatten() {
-                    self.dispatch(number, event)?;
+                let queued_events =
+                    node.running.as_mut().and_then(|running| running.events_while_paused.take());
+                for event in queued_events.into_iter().flatten() {
+                    self.dispatch(node_number, event)?;
                 }
             }
             Fault::ClockDrift { .. } => {
                 node.clock.drift(now, 0);
-                self.set_timer(number);
+                self.schedule_wakeup(node_number);
             }
-            Fault::SlowSync { .. } => node.slow_sync = None,
+            Fault::SlowSync { .. } => node.slow_sync_fault = None,
             _ => {}
         }
         Ok(())
     }
 
     /// Triggers a pending loss of power after every second write on average, while the record may not be durable yet.
-    pub(super) fn maybe_schedule_power_loss(&mut self, number: u64) {
-        let Some(fault_index) = self.world.node(number).pending_crash else { return };
+    pub(super) fn maybe_schedule_power_loss(&mut self, node_number: u64) {
+        let Some(fault_index) = self.world.node(node_number).pending_power_loss else { return };
         let rng = self.choices.stream(Draw::PowerLoss, self.scenario.faults[fault_index].id);
         if rng.chance(1, 2) {
             let delay = rng.below(self.setting.sync_micros.end) * MICROSECOND;
-            self.queue.push(self.world.now + delay, Event::PowerLoss { node: number, fault_index });
+            self.queue.push(self.world.now + delay, Event::PowerLoss { node: node_number, fault_index });
         }
     }
 
     /// Stops the process of a node, and keeps the node down until the fault ends.
-    pub(super) fn stop(&mut self, number: u64, fault_index: usize) {
+    pub(super) fn stop(&mut self, node_number: u64, fault_index: usize) {
         let window = &self.scenario.faults[fault_index];
         let kind = window.fault.kind();
         let cut = if kind == FaultKind::Restart { Cut::Killed } else { window.fault.power_cut() };
-        self.trace.record_text(self.world.now, format_args!("node {number} stops"));
-        let node = self.world.node(number);
-        node.pending_crash = None;
-        node.down.insert(fault_index);
+        self.trace.record_text(self.world.now, format_args!("node {node_number} stops"));
+        let node = self.world.node(node_number);
+        node.pending_power_loss = None;
+        node.crash_faults.insert(fault_index);
         node.disk.cut(cut, self.choices.stream(Draw::PowerLoss, window.id));
         if node.running.take().is_some() {
-            self.trace.draw(|picture| picture.stops(self.world.now, number));
+            self.trace.draw(|picture| picture.stops(self.world.now, node_number));
             self.report.effects.count(window.id, kind);
         }
     }

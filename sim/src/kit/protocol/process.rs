@@ -15,139 +15,139 @@ pub(super) const OUTPUTS_MAX: u64 = 100_000;
 
 impl<P: Protocol> Run<'_, P> {
     /// Starts the process of a node, unless it is running or a fault keeps the node down.
-    pub(super) fn start(&mut self, number: u64) -> Verdict {
+    pub(super) fn start(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(number);
-        if node.running.is_some() || !node.down.is_empty() {
+        let node = self.world.node(node_number);
+        if node.running.is_some() || !node.crash_faults.is_empty() {
             return Ok(());
         }
-        let records = node.disk.records().len();
-        self.trace.record_text(now, format_args!("node {number} starts with {records} records"));
-        drawing::start(&self.trace, now, number, records);
-        node.start(&self.protocol, number, self.scenario.nodes, now, self.seed);
-        self.drain(number)
+        let record_count = node.disk.records().len();
+        self.trace.record_text(now, format_args!("node {node_number} starts with {record_count} records"));
+        drawing::start(&self.trace, now, node_number, record_count);
+        node.start(&self.protocol, node_number, self.scenario.nodes, now, self.seed);
+        self.drain(node_number)
     }
 
     /// Passes an event to the process of a node. Queues it while the process is paused, and drops it if the node is
     /// down.
-    pub(super) fn dispatch(&mut self, number: u64, event: NodeEvent<P>) -> Verdict {
-        let node = self.world.node(number);
+    pub(super) fn dispatch(&mut self, node_number: u64, event: NodeEvent<P>) -> Verdict {
+        let node = self.world.node(node_number);
         let Some(running) = &mut node.running else { return Ok(()) };
-        if let Some(waiting) = &mut running.paused {
-            waiting.push(event);
+        if let Some(queued_events) = &mut running.events_while_paused {
+            queued_events.push(event);
             return Ok(());
         }
         match event {
-            NodeEvent::Input { message, input } => self.handle(number, Cause::Message(message), input),
-            NodeEvent::Synced { process, records, input } => {
-                if process != node.started {
+            NodeEvent::Input { message, input } => self.handle(node_number, Cause::Message(message), input),
+            NodeEvent::Synced { process: process_number, records, input } => {
+                if process_number != node.process_count {
                     return Ok(());
                 }
-                node.disk.synced(records);
-                self.handle(number, Cause::Sync, input)
+                node.disk.mark_durable(records);
+                self.handle(node_number, Cause::Sync, input)
             }
-            NodeEvent::Timer { process, at } => {
-                if process != node.started || running.wakes_at != Some(at) {
+            NodeEvent::Timer { process: process_number, at } => {
+                if process_number != node.process_count || running.wakes_at != Some(at) {
                     return Ok(());
                 }
                 running.wakes_at = None;
-                self.timer(number)
+                self.fire_timer(node_number)
             }
         }
     }
 
-    fn handle(&mut self, number: u64, cause: Cause, input: Input<P>) -> Verdict {
+    fn handle(&mut self, node_number: u64, cause: Cause, input: Input<P>) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(number);
+        let node = self.world.node(node_number);
         let Some(running) = &mut node.running else { return Ok(()) };
-        self.trace.record_text(now, format_args!("node {number} <- {input:?}"));
-        drawing::input(&self.trace, now, number, cause, &input);
+        self.trace.record_text(now, format_args!("node {node_number} <- {input:?}"));
+        drawing::input(&self.trace, now, node_number, cause, &input);
         running.machine.handle(node.clock.local(now), input);
-        self.drain(number)
+        self.drain(node_number)
     }
 
     /// Handles the first timer that is due. If more are due, it schedules another event for the same time.
-    fn timer(&mut self, number: u64) -> Verdict {
+    fn fire_timer(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(number);
-        let local = node.clock.local(now);
+        let node = self.world.node(node_number);
+        let local_now = node.clock.local(now);
         let Some(running) = &mut node.running else { return Ok(()) };
-        if let Some(input) = running.take_due(local) {
-            return self.handle(number, Cause::Timer, input);
+        if let Some(input) = running.take_due_timer(local_now) {
+            return self.handle(node_number, Cause::Timer, input);
         }
-        if running.machine.deadline().is_some_and(|deadline| deadline <= local) {
-            self.trace.record_text(now, format_args!("node {number} has a timeout"));
-            drawing::deadline(&self.trace, now, number);
-            running.machine.handle_timeout(local);
+        if running.machine.deadline().is_some_and(|deadline| deadline <= local_now) {
+            self.trace.record_text(now, format_args!("node {node_number} has a timeout"));
+            drawing::deadline(&self.trace, now, node_number);
+            running.machine.handle_timeout(local_now);
         }
-        self.drain(number)
+        self.drain(node_number)
     }
 
     /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
-    fn drain(&mut self, number: u64) -> Verdict {
+    fn drain(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
         for _ in 0..OUTPUTS_MAX {
-            let Some(running) = &mut self.world.node(number).running else { return Ok(()) };
+            let Some(running) = &mut self.world.node(node_number).running else { return Ok(()) };
             let Some(output) = running.machine.poll() else {
                 let protocol = &self.protocol;
                 let machine = &running.machine;
-                self.trace.draw(|picture| picture.runs(now, number, protocol.describe(machine)));
-                self.set_timer(number);
+                self.trace.draw(|picture| picture.runs(now, node_number, protocol.describe(machine)));
+                self.schedule_wakeup(node_number);
                 return self.protocol.check(&self.world);
             };
-            self.trace.record_text(now, format_args!("node {number} -> {output:?}"));
+            self.trace.record_text(now, format_args!("node {node_number} -> {output:?}"));
             let text = drawing::describe(&self.trace, &output);
-            let actions = self.protocol.actions(number, output);
+            let actions = self.protocol.actions(node_number, output);
             if actions.is_empty()
                 && let Some(text) = text
             {
-                drawing::idle_output(&self.trace, now, number, text);
+                drawing::output_without_action(&self.trace, now, node_number, text);
             }
             for action in actions {
-                self.perform(number, action);
+                self.perform(node_number, action);
             }
         }
-        panic_on_endless_outputs(number)
+        panic_on_endless_outputs(node_number)
     }
 
     /// Schedules the event for the earliest timer of a node. This is needed after each step and each change of its
     /// clock.
-    pub(super) fn set_timer(&mut self, number: u64) {
+    pub(super) fn schedule_wakeup(&mut self, node_number: u64) {
         let now = self.world.now;
-        let node = self.world.node(number);
+        let node = self.world.node(node_number);
         let Some(running) = &mut node.running else { return };
-        let at = running.due().map(|due| node.clock.world(due).max(now));
-        if running.wakes_at != at
-            && let Some(at) = at
+        let wakes_at = running.next_deadline().map(|due| node.clock.world(due).max(now));
+        if running.wakes_at != wakes_at
+            && let Some(wakes_at) = wakes_at
         {
-            let event = NodeEvent::Timer { process: node.started, at };
-            self.queue.push(at, Event::Node { node: number, event });
+            let event = NodeEvent::Timer { process: node.process_count, at: wakes_at };
+            self.queue.push(wakes_at, Event::Node { node: node_number, event });
         }
-        running.wakes_at = at;
+        running.wakes_at = wakes_at;
     }
 
-    fn perform(&mut self, number: u64, action: ActionOf<P>) {
+    fn perform(&mut self, node_number: u64, action: ActionOf<P>) {
         let now = self.world.now;
-        drawing::action(&self.trace, now, number, &action);
+        drawing::action(&self.trace, now, node_number, &action);
         match action {
-            Action::Send { to, input } => self.send(Host(number), to, input),
+            Action::Send { to, input } => self.send(Host(node_number), to, input),
             Action::Write(record) => {
-                self.world.node(number).disk.write(record);
-                self.maybe_schedule_power_loss(number);
+                self.world.node(node_number).disk.write(record);
+                self.maybe_schedule_power_loss(node_number);
             }
-            Action::Sync(input) => self.sync(number, input),
+            Action::Sync(input) => self.sync(node_number, input),
             Action::Wait { after, input } => {
-                let node = self.world.node(number);
+                let node = self.world.node(node_number);
                 let due = node.clock.local(now) + after;
                 if let Some(running) = &mut node.running {
-                    running.wait(due, input);
+                    running.set_timer(due, input);
                 }
             }
             Action::Reply { to, reply } => {
-                let message = self.message(Host(number));
+                let message = self.message(Host(node_number));
                 drawing::reply(&self.trace, now, message, to, &reply);
                 if let Some(delivery) =
-                    self.network.send(Host(number), Host::CLIENTS, now, &mut self.report.effects)
+                    self.network.send(Host(node_number), Host::CLIENTS, now, &mut self.report.effects)
                 {
                     self.queue.push(delivery.at, Event::Reply { message, to, reply });
                 }
@@ -158,7 +158,7 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Sends a message or a request to a node.
     pub(super) fn send(&mut self, from: Host, to: u64, input: Input<P>) {
-        self.world.assert_has(to);
+        self.world.assert_node_exists(to);
         let now = self.world.now;
         let message = self.message(from);
         drawing::send(&self.trace, now, message, to, &input);
@@ -171,24 +171,27 @@ impl<P: Protocol> Run<'_, P> {
         }
     }
 
-    fn sync(&mut self, number: u64, input: Input<P>) {
+    fn sync(&mut self, node_number: u64, input: Input<P>) {
         let now = self.world.now;
         let range = &self.setting.sync_micros;
-        let mut micros = self.choices.stream(Draw::Disk, number).between(range.start, range.end);
-        let node = self.world.node(number);
-        if let Some(fault_index) = node.slow_sync
-            && let Window { id, fault: Fault::SlowSync { most, .. }, .. } = &self.scenario.faults[fault_index]
+        let mut duration_micros =
+            self.choices.stream(Draw::Disk, node_number).between(range.start, range.end);
+        let node = self.world.node(node_number);
+        if let Some(fault_index) = node.slow_sync_fault
+            && let Window { id, fault: Fault::SlowSync { most: delay_max_ms, .. }, .. } =
+                &self.scenario.faults[fault_index]
         {
-            micros += self.choices.choose(Draw::Fault, *id, most * 1000);
+            duration_micros += self.choices.choose(Draw::Fault, *id, delay_max_ms * 1000);
             self.report.effects.count(*id, FaultKind::SlowSync);
         }
-        node.last_sync = (now + micros * MICROSECOND).max(node.last_sync + 1);
-        let event = NodeEvent::Synced { process: node.started, records: node.disk.records().len(), input };
-        self.queue.push(node.last_sync, Event::Node { node: number, event });
+        node.last_sync_ends_at = (now + duration_micros * MICROSECOND).max(node.last_sync_ends_at + 1);
+        let event =
+            NodeEvent::Synced { process: node.process_count, records: node.disk.records().len(), input };
+        self.queue.push(node.last_sync_ends_at, Event::Node { node: node_number, event });
     }
 }
 
 /// Ends the run with a panic, because the machine of a node never runs out of outputs.
-pub(super) fn panic_on_endless_outputs(number: u64) -> ! {
-    panic!("node {number} has more than {OUTPUTS_MAX} outputs; does `poll` remove what it returns?")
+pub(super) fn panic_on_endless_outputs(node_number: u64) -> ! {
+    panic!("node {node_number} has more than {OUTPUTS_MAX} outputs; does `poll` remove what it returns?")
 }

@@ -12,12 +12,12 @@ pub(super) type Call = (Range<u64>, RegisterCall);
 /// Returns all requests that are calls of registers.
 pub(super) fn calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
     let calls = world.requests.iter().filter_map(|request| {
-        let (returned, reply) = match &request.reply {
+        let (returned_at, reply) = match &request.reply {
             Some((at, reply)) => (at.as_nanos(), Some(reply)),
             None => (u64::MAX, None),
         };
         let call = protocol.register(&request.input, reply)?;
-        Some((request.called.as_nanos()..returned, call))
+        Some((request.called.as_nanos()..returned_at, call))
     });
     calls.collect()
 }
@@ -28,23 +28,25 @@ pub(super) fn calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
 /// as if it had not. Such writes are left out, because they are common when nodes crash, and each of them doubles the
 /// search.
 pub(super) fn check(mut calls: Vec<Call>) -> Result<Verdict, Undecided> {
-    let mut seen = BTreeSet::new();
-    let mut compared = BTreeSet::new();
+    let mut read_values = BTreeSet::new();
+    let mut compared_keys = BTreeSet::new();
     for (_, RegisterCall { key, action }) in &calls {
         match action {
             RegisterAction::Read { found } => {
                 if let Some(Some(value)) = found {
-                    seen.insert((key.clone(), value.clone()));
+                    read_values.insert((key.clone(), value.clone()));
                 }
             }
             // Any write may be the reason why the comparison failed, so all writes of this register stay.
-            RegisterAction::CompareAndSet { .. } => drop(compared.insert(key.clone())),
+            RegisterAction::CompareAndSet { .. } => drop(compared_keys.insert(key.clone())),
             RegisterAction::Write { .. } => {}
         }
     }
-    calls.retain(|(time, RegisterCall { key, action })| match action {
+    calls.retain(|(interval, RegisterCall { key, action })| match action {
         RegisterAction::Write { value } => {
-            time.end < u64::MAX || compared.contains(key) || seen.contains(&(key.clone(), value.clone()))
+            interval.end < u64::MAX
+                || compared_keys.contains(key)
+                || read_values.contains(&(key.clone(), value.clone()))
         }
         RegisterAction::Read { .. } | RegisterAction::CompareAndSet { .. } => true,
     });

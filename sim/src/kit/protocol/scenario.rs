@@ -87,7 +87,7 @@ impl Scenario {
         if scenario.format != FORMAT {
             return Err(ScenarioError::Format(scenario.format));
         }
-        scenario.check(protocol).map_err(ScenarioError::Invalid)?;
+        scenario.validate(protocol).map_err(ScenarioError::Invalid)?;
         Ok(scenario)
     }
 
@@ -104,11 +104,11 @@ impl Scenario {
     }
 
     /// Returns the seed from which all seeds of the run are derived.
-    pub(super) fn root(&self) -> Seed {
+    pub(super) fn root_seed(&self) -> Seed {
         Seed::new(self.seed).child("protocol run", 0)
     }
 
-    fn check<P: Protocol>(&self, protocol: &P) -> Result<(), String> {
+    fn validate<P: Protocol>(&self, protocol: &P) -> Result<(), String> {
         let setting = protocol.setting();
         if !setting.nodes.contains(&self.nodes) {
             return Err(format!("it has {} nodes, but the protocol allows {:?}", self.nodes, setting.nodes));
@@ -126,9 +126,9 @@ impl Scenario {
                 return Err(format!("fault {id}: a number is outside its range"));
             }
             if begins >= ends || *ends > setting.faults_until {
-                let latest = setting.faults_until;
+                let latest_end_ms = setting.faults_until;
                 return Err(format!(
-                    "fault {id} lasts from {begins} to {ends} ms; it must end by {latest} ms"
+                    "fault {id} lasts from {begins} to {ends} ms; it must end by {latest_end_ms} ms"
                 ));
             }
             if !ids.insert(id) || *id > u64::from(u32::MAX) {
@@ -140,7 +140,7 @@ impl Scenario {
 }
 
 impl Shrink for Scenario {
-    const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] = &[without_a_node];
+    const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] = &[without_last_node];
 
     fn faults(&self) -> &[Window] {
         &self.faults
@@ -151,7 +151,7 @@ impl Shrink for Scenario {
     }
 }
 
-fn without_a_node(scenario: &Scenario) -> Option<Scenario> {
+fn without_last_node(scenario: &Scenario) -> Option<Scenario> {
     let mut smaller = scenario.clone();
     smaller.nodes = scenario.nodes.checked_sub(1).filter(|nodes| *nodes > 0)?;
     smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.nodes));

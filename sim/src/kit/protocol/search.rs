@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use rivven_cluster::primitives::lock;
 
-use super::engine::run_with;
+use super::engine::run_with_reseed;
 use super::{Answer, Protocol, Question, Report, Scenario, Trace, Violation, run};
 use crate::kit::faults::Effects;
 use crate::kit::search::inevitable::search;
@@ -74,16 +74,17 @@ impl Summary {
     /// The result is empty after fewer than 500 seeds, which may be too few to reach every mark.
     #[must_use]
     pub fn missed_marks(&self) -> Vec<&'static str> {
-        let missed = self.marks.iter().filter(|(_, count)| **count == 0 && self.seeds >= COVERING_SEEDS);
-        missed.map(|(mark, _)| *mark).collect()
+        let missed_marks =
+            self.marks.iter().filter(|(_, count)| **count == 0 && self.seeds >= COVERING_SEEDS);
+        missed_marks.map(|(mark, _)| *mark).collect()
     }
 }
 
-/// Runs many seeds in parallel. Calls `each` after every run, and stops early if it returns `false`.
+/// Runs many seeds in parallel. Calls `on_run` after every run, and stops early if it returns `false`.
 pub fn sweep<P: Protocol + Sync>(
     protocol: &P,
     seeds: impl Into<Seeds>,
-    each: impl Fn(&Scenario, &Report) -> bool + Sync,
+    on_run: impl Fn(&Scenario, &Report) -> bool + Sync,
 ) -> Summary {
     let Seeds { range, shard, jobs } = seeds.into();
     let marks = protocol.marks().iter().map(|mark| (*mark, 0)).collect();
@@ -92,7 +93,7 @@ pub fn sweep<P: Protocol + Sync>(
         let scenario = Scenario::draw(protocol, seed);
         let report = run(protocol, &scenario, Trace::off());
         lock(&summary).add(seed, &report);
-        each(&scenario, &report)
+        on_run(&scenario, &report)
     });
     let mut summary = summary.into_inner().unwrap_or_default();
     summary.violations.sort_by_key(|(seed, _)| *seed);
@@ -109,13 +110,13 @@ pub fn shrink<P: Protocol>(
 ) -> Option<Shrunk<Scenario, Violation>> {
     let violation = run(protocol, scenario, Trace::off()).violation?;
     let rule = violation.rule.clone();
-    let nodes = protocol.setting().nodes;
+    let allowed_node_counts = protocol.setting().nodes;
     let fails = |scenario: &Scenario| {
-        if !nodes.contains(&scenario.nodes) {
+        if !allowed_node_counts.contains(&scenario.nodes) {
             return None;
         }
         let report = run(protocol, scenario, Trace::off());
-        let violation = report.violation.filter(|found| found.rule == rule)?;
+        let violation = report.violation.filter(|violation| violation.rule == rule)?;
         Some((violation, report.simulated))
     };
     Some(shrink_any(scenario, violation, runs_max, &fails))
@@ -133,8 +134,8 @@ pub fn inevitable<P: Protocol + Sync>(
     let report = run(protocol, scenario, Trace::off());
     let rule = report.violation?.rule;
     let violates = |at: Duration, attempt: u64| {
-        let seed = scenario.root().child("other luck", attempt);
-        let report = run_with(protocol, scenario, Trace::off(), Some((at, seed)));
+        let seed = scenario.root_seed().child("other luck", attempt);
+        let report = run_with_reseed(protocol, scenario, Trace::off(), Some((at, seed)));
         report.violation.is_some_and(|violation| violation.rule == rule)
     };
     Some(search(report.simulated, question, &violates))

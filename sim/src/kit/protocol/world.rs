@@ -137,9 +137,9 @@ impl<P: Protocol> World<P> {
 
     /// Returns all running processes, including paused ones.
     pub fn processes(&self) -> impl Iterator<Item = Process<'_, P::Machine>> {
-        (1..).zip(&self.nodes).filter_map(|(number, node)| {
+        (1..).zip(&self.nodes).filter_map(|(node_number, node)| {
             let machine = &node.running.as_ref()?.machine;
-            Some(Process { node: number, machine, now: node.clock.local(self.now) })
+            Some(Process { node: node_number, machine, now: node.clock.local(self.now) })
         })
     }
 
@@ -164,7 +164,7 @@ impl<P: Protocol> World<P> {
     }
 
     /// Returns a request, or `None` if it was already answered. Only the first answer counts.
-    pub(super) fn unanswered(&mut self, id: RequestId) -> Option<&mut Request<P>> {
+    pub(super) fn unanswered_request_mut(&mut self, id: RequestId) -> Option<&mut Request<P>> {
         let index = usize::try_from(id.0).ok().and_then(|id| id.checked_sub(1));
         let Some(request) = index.and_then(|index| self.requests.get_mut(index)) else {
             panic!("a node answers request {}, which no client has sent", id.0);
@@ -173,11 +173,11 @@ impl<P: Protocol> World<P> {
     }
 
     /// Asserts that the receiver of a message exists.
-    pub(super) fn assert_has(&self, node: u64) {
-        let nodes = self.nodes.len();
+    pub(super) fn assert_node_exists(&self, node: u64) {
+        let node_count = self.nodes.len();
         assert!(
-            usize::try_from(node).is_ok_and(|node| (1..=nodes).contains(&node)),
-            "a message goes to node {node}, but there are {nodes} nodes"
+            usize::try_from(node).is_ok_and(|node| (1..=node_count).contains(&node)),
+            "a message goes to node {node}, but there are {node_count} nodes"
         );
     }
 
@@ -194,40 +194,40 @@ fn index_of(node: u64) -> usize {
 pub(super) struct Node<P: Protocol> {
     pub(super) running: Option<Running<P>>,
     /// Number of processes that were started so far.
-    pub(super) started: u64,
+    pub(super) process_count: u64,
     pub(super) disk: Disk<P::Record>,
     /// Time at which the last sync ends, in nanoseconds since the start of the run. Syncs end in the order in which
     /// they began.
-    pub(super) last_sync: u64,
+    pub(super) last_sync_ends_at: u64,
     pub(super) clock: Skew,
     /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
-    pub(super) down: BTreeSet<usize>,
+    pub(super) crash_faults: BTreeSet<usize>,
     /// Loss of power that has begun, and waits for a write before it stops the node.
-    pub(super) pending_crash: Option<usize>,
+    pub(super) pending_power_loss: Option<usize>,
     /// Fault that slows down syncs.
-    pub(super) slow_sync: Option<usize>,
+    pub(super) slow_sync_fault: Option<usize>,
 }
 
 impl<P: Protocol> Node<P> {
     pub(super) fn new() -> Node<P> {
         Node {
             running: None,
-            started: 0,
+            process_count: 0,
             disk: Disk::default(),
-            last_sync: 0,
+            last_sync_ends_at: 0,
             clock: Skew::start(0),
-            down: BTreeSet::new(),
-            pending_crash: None,
-            slow_sync: None,
+            crash_faults: BTreeSet::new(),
+            pending_power_loss: None,
+            slow_sync_fault: None,
         }
     }
 
     /// Starts a process. The seed of each process is derived from `seed`.
-    pub(super) fn start(&mut self, protocol: &P, node: u64, nodes: u64, now: u64, seed: Seed) {
-        self.started += 1;
+    pub(super) fn start(&mut self, protocol: &P, node: u64, node_count: u64, now: u64, seed: Seed) {
+        self.process_count += 1;
         self.clock.restart(now);
-        let seed = seed.child("node", node).child("process", self.started);
-        let machine = protocol.start(&Start { node, nodes, records: self.disk.records(), seed });
+        let seed = seed.child("node", node).child("process", self.process_count);
+        let machine = protocol.start(&Start { node, nodes: node_count, records: self.disk.records(), seed });
         self.running = Some(Running::new(machine));
     }
 }
@@ -238,32 +238,38 @@ pub(super) struct Running<P: Protocol> {
     pub(super) machine: P::Machine,
     /// Inputs of its timers, by due time on the clock of the process, and then by the order in which they were set.
     pub(super) timers: SortedMap<(Instant, u64), Input<P>>,
-    pub(super) timers_set: u64,
+    pub(super) last_timer_sequence: u64,
     /// Time of the queued event for the next timer, in nanoseconds since the start of the run.
     pub(super) wakes_at: Option<u64>,
     /// Events that wait until the process resumes. `None` if it is not paused.
-    pub(super) paused: Option<Vec<NodeEvent<P>>>,
+    pub(super) events_while_paused: Option<Vec<NodeEvent<P>>>,
 }
 
 impl<P: Protocol> Running<P> {
     pub(super) fn new(machine: P::Machine) -> Running<P> {
-        Running { machine, timers: SortedMap::new(), timers_set: 0, wakes_at: None, paused: None }
+        Running {
+            machine,
+            timers: SortedMap::new(),
+            last_timer_sequence: 0,
+            wakes_at: None,
+            events_while_paused: None,
+        }
     }
 
     /// Sets a timer. The process gets the input when its clock shows `due`.
-    pub(super) fn wait(&mut self, due: Instant, input: Input<P>) {
-        self.timers_set += 1;
-        self.timers.insert((due, self.timers_set), input);
+    pub(super) fn set_timer(&mut self, due: Instant, input: Input<P>) {
+        self.last_timer_sequence += 1;
+        self.timers.insert((due, self.last_timer_sequence), input);
     }
 
     /// Returns the time on the clock of the process at which the next timer or the deadline of the machine is due.
-    pub(super) fn due(&self) -> Option<Instant> {
-        let first = self.timers.first_key_value().map(|((due, _), _)| *due);
-        first.into_iter().chain(self.machine.deadline()).min()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let first_timer_at = self.timers.first_key_value().map(|((due, _), _)| *due);
+        first_timer_at.into_iter().chain(self.machine.deadline()).min()
     }
 
     /// Removes the first timer that is due at `now`, and returns its input.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<Input<P>> {
+    pub(super) fn take_due_timer(&mut self, now: Instant) -> Option<Input<P>> {
         self.timers.pop_first_if(|(due, _), _| *due <= now).map(|(_, timer)| timer)
     }
 }

@@ -12,18 +12,20 @@ use rustls::time_provider::TimeProvider;
 
 thread_local! {
     /// Simulated time in nanoseconds, if another scheduler than turmoil runs on this thread.
-    static TIME: Cell<Option<u64>> = const { Cell::new(None) };
+    static SIMULATED_NANOS: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Sets the simulated time of this thread, in nanoseconds. turmoil's time no longer counts on it.
 #[cfg(feature = "application")]
 pub(crate) fn set_sim_nanos(now: u64) {
-    TIME.set(Some(now));
+    SIMULATED_NANOS.set(Some(now));
 }
 
 /// Returns the simulated time since the start of the run, in nanoseconds. It is 0 outside of a simulation.
 pub(crate) fn sim_nanos() -> u64 {
-    TIME.get().unwrap_or_else(|| saturating_u64(turmoil::sim_elapsed().unwrap_or_default().as_nanos()))
+    SIMULATED_NANOS
+        .get()
+        .unwrap_or_else(|| saturating_u64(turmoil::sim_elapsed().unwrap_or_default().as_nanos()))
 }
 
 /// Time on the wall clock when a run begins, in seconds after [`WALL_ORIGIN_UNIX`].

@@ -33,15 +33,18 @@ pub(crate) fn begin(seed: Seed) {
 /// signatures take random numbers from the operating system.
 pub fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
-    let crypto =
-        CryptoProvider { secure_random: &Seeded, kx_groups: vec![&SeededX25519], ..ring::default_provider() };
+    let crypto = CryptoProvider {
+        secure_random: &SeededRandom,
+        kx_groups: vec![&SeededX25519],
+        ..ring::default_provider()
+    };
     Arc::new(crypto)
 }
 
 #[derive(Debug)]
-struct Seeded;
+struct SeededRandom;
 
-impl SecureRandom for Seeded {
+impl SecureRandom for SeededRandom {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
         STREAM.with_borrow_mut(|stream| {
             stream.as_mut().ok_or(GetRandomFailed)?.fill(bytes);
@@ -56,9 +59,9 @@ struct SeededX25519;
 
 impl SupportedKxGroup for SeededX25519 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        let mut private = [0; 32];
-        Seeded.fill(&mut private)?;
-        Ok(Box::new(Exchange { private, public: x25519(private, X25519_BASEPOINT_BYTES) }))
+        let mut private_key = [0; 32];
+        SeededRandom.fill(&mut private_key)?;
+        Ok(Box::new(KeyExchange { private_key, public_key: x25519(private_key, X25519_BASEPOINT_BYTES) }))
     }
 
     fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
@@ -70,15 +73,16 @@ impl SupportedKxGroup for SeededX25519 {
     }
 }
 
-struct Exchange {
-    private: [u8; 32],
-    public: [u8; 32],
+struct KeyExchange {
+    private_key: [u8; 32],
+    public_key: [u8; 32],
 }
 
-impl ActiveKeyExchange for Exchange {
-    fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
-        let peer = <[u8; 32]>::try_from(peer).map_err(|_| Error::from(PeerMisbehaved::InvalidKeyShare))?;
-        Ok(SharedSecret::from(&x25519(self.private, peer)[..]))
+impl ActiveKeyExchange for KeyExchange {
+    fn complete(self: Box<Self>, peer_public_key: &[u8]) -> Result<SharedSecret, Error> {
+        let peer_public_key = <[u8; 32]>::try_from(peer_public_key)
+            .map_err(|_| Error::from(PeerMisbehaved::InvalidKeyShare))?;
+        Ok(SharedSecret::from(&x25519(self.private_key, peer_public_key)[..]))
     }
 
     fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
@@ -90,6 +94,6 @@ impl ActiveKeyExchange for Exchange {
     }
 
     fn pub_key(&self) -> &[u8] {
-        &self.public
+        &self.public_key
     }
 }

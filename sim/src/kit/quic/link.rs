@@ -29,14 +29,14 @@ pub(super) struct LinkSocket {
     mailbox: SimSocket,
     datagrams: Datagrams,
     plan: Arc<Plan>,
-    link: Arc<UdpSocket>,
+    turmoil_socket: Arc<UdpSocket>,
     arrivals: Mutex<Arrivals>,
 }
 
 /// Receives the packets that turmoil has delivered.
 struct Arrivals {
     /// Completes when a packet can be read.
-    next: Pin<Box<dyn Future<Output = io::Result<()>> + Send>>,
+    readable: Pin<Box<dyn Future<Output = io::Result<()>> + Send>>,
     buffer: Vec<u8>,
 }
 
@@ -48,38 +48,39 @@ impl LinkSocket {
         datagrams: Datagrams,
         plan: Arc<Plan>,
     ) -> io::Result<LinkSocket> {
-        let any: IpAddr =
+        let wildcard_address: IpAddr =
             if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         // A node opens its sockets synchronously.
-        let Poll::Ready(link) =
-            pin!(UdpSocket::bind((any, port))).poll(&mut Context::from_waker(Waker::noop()))
+        let Poll::Ready(turmoil_socket) =
+            pin!(UdpSocket::bind((wildcard_address, port))).poll(&mut Context::from_waker(Waker::noop()))
         else {
             unreachable!("turmoil binds a socket at once");
         };
-        let link = Arc::new(link?);
-        let mailbox = SimSocket::bind(address, link.local_addr()?.port(), datagrams.clone())?;
-        let arrivals = Arrivals { next: readable(&link), buffer: vec![0; PACKET_BYTES_MAX] };
-        Ok(LinkSocket { mailbox, datagrams, plan, link, arrivals: Mutex::new(arrivals) })
+        let turmoil_socket = Arc::new(turmoil_socket?);
+        let mailbox = SimSocket::bind(address, turmoil_socket.local_addr()?.port(), datagrams.clone())?;
+        let arrivals =
+            Arrivals { readable: wait_readable(&turmoil_socket), buffer: vec![0; PACKET_BYTES_MAX] };
+        Ok(LinkSocket { mailbox, datagrams, plan, turmoil_socket, arrivals: Mutex::new(arrivals) })
     }
 
     /// Puts a packet that turmoil has delivered into the mailbox.
     ///
     /// Ignores a packet that is too short. Any socket of the simulation can have sent it, not only a [`LinkSocket`].
     fn accept(&self, from: SocketAddr, packet: &[u8]) {
-        let Some((sent, packet)) = packet.split_first_chunk::<8>() else { return };
-        let Some((delay, datagram)) = packet.split_first_chunk::<8>() else { return };
-        let sent = u64::from_le_bytes(*sent);
-        let delay = u64::from_le_bytes(*delay);
+        let Some((sent_at_ns, packet)) = packet.split_first_chunk::<8>() else { return };
+        let Some((delay_micros, datagram)) = packet.split_first_chunk::<8>() else { return };
+        let sent_at_ns = u64::from_le_bytes(*sent_at_ns);
+        let delay_micros = u64::from_le_bytes(*delay_micros);
         // The hosts run one after the other in each tick, so a datagram can arrive before the time when it was sent.
-        let due = sent.max(sim_nanos()).saturating_add(delay.saturating_mul(1000));
-        self.datagrams.deliver(from, self.mailbox.address, due, datagram);
+        let due_at_ns = sent_at_ns.max(sim_nanos()).saturating_add(delay_micros.saturating_mul(1000));
+        self.datagrams.deliver(from, self.mailbox.address, due_at_ns, datagram);
     }
 }
 
-/// Waits until `link` has a packet to read. While the future waits, it holds turmoil's lock, so all other reads fail.
-fn readable(link: &Arc<UdpSocket>) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
-    let link = Arc::clone(link);
-    Box::pin(async move { link.readable().await })
+/// Waits until `turmoil_socket` has a packet to read. While the future waits, it holds turmoil's lock, so all other reads fail.
+fn wait_readable(turmoil_socket: &Arc<UdpSocket>) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+    let turmoil_socket = Arc::clone(turmoil_socket);
+    Box::pin(async move { turmoil_socket.readable().await })
 }
 
 impl AsyncUdpSocket for LinkSocket {
@@ -96,9 +97,9 @@ impl AsyncUdpSocket for LinkSocket {
         let now = sim_nanos();
         self.plan.advance(now);
         let to = transmit.destination;
-        self.datagrams.send(self.mailbox.address, to, transmit.contents, |delay, datagram| {
-            let packet = [&now.to_le_bytes()[..], &delay.to_le_bytes(), datagram].concat();
-            let _ = self.link.try_send_to(&packet, to);
+        self.datagrams.send(self.mailbox.address, to, transmit.contents, |delay_micros, datagram| {
+            let packet = [&now.to_le_bytes()[..], &delay_micros.to_le_bytes(), datagram].concat();
+            let _ = self.turmoil_socket.try_send_to(&packet, to);
         });
         Ok(())
     }
@@ -110,11 +111,11 @@ impl AsyncUdpSocket for LinkSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut arrivals = lock(&self.arrivals);
-        while arrivals.next.as_mut().poll(cx).is_ready() {
-            while let Ok((length, from)) = self.link.try_recv_from(&mut arrivals.buffer) {
+        while arrivals.readable.as_mut().poll(cx).is_ready() {
+            while let Ok((length, from)) = self.turmoil_socket.try_recv_from(&mut arrivals.buffer) {
                 self.accept(from, &arrivals.buffer[..length]);
             }
-            arrivals.next = readable(&self.link);
+            arrivals.readable = wait_readable(&self.turmoil_socket);
         }
         self.mailbox.poll_recv(cx, bufs, meta)
     }

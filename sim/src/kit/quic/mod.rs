@@ -88,7 +88,7 @@ use crate::kit::trace::Trace;
 const LATENCY_MICROS: Range<u64> = 300..3000;
 
 /// Maximum number of datagrams that wait to be read from a socket. turmoil delivers all datagrams of a tick at once.
-const WAITING_MAX: usize = 4096;
+const SOCKET_QUEUE_MAX: usize = 4096;
 
 /// Opens QUIC endpoints on the hosts of one simulation.
 ///
@@ -103,9 +103,9 @@ pub struct Network {
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
     /// Number of endpoints and client configurations so far. Each has its own random numbers.
-    configured: Arc<Mutex<u64>>,
+    config_count: Arc<Mutex<u64>>,
     /// Seeds the random numbers of TLS when the first endpoint is opened.
-    start: Arc<Once>,
+    tls_seeded: Arc<Once>,
 }
 
 impl Network {
@@ -120,16 +120,16 @@ impl Network {
     pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> Network {
         let seed = Seed::new(seed);
         let hosts = hosts.into_iter().map(Into::into).collect::<Arc<[String]>>();
-        let nodes = to_u64(hosts.len());
-        assert!(nodes <= NODES_MAX_LARGE, "{nodes} hosts exceed the limit of {NODES_MAX_LARGE}");
+        let host_count = to_u64(hosts.len());
+        assert!(host_count <= NODES_MAX_LARGE, "{host_count} hosts exceed the limit of {NODES_MAX_LARGE}");
         let network_faults =
-            Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), nodes, LATENCY_MICROS)));
+            Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), host_count, LATENCY_MICROS)));
         let effects = Arc::default();
         let trace = Arc::new(Mutex::new(Trace::new(None, None)));
         let datagrams = Datagrams::new(Arc::clone(&network_faults), Arc::clone(&effects), Arc::clone(&trace));
         let plan = Arc::new(Plan::new(network_faults, Arc::clone(&trace)));
-        let start = Arc::new(Once::new());
-        Network { seed, hosts, datagrams, plan, effects, trace, configured: Arc::default(), start }
+        let tls_seeded = Arc::new(Once::new());
+        Network { seed, hosts, datagrams, plan, effects, trace, config_count: Arc::default(), tls_seeded }
     }
 
     /// Adds a fault that is active `during` this range, in milliseconds since the start of the simulation.
@@ -141,22 +141,23 @@ impl Network {
     pub fn with_fault(self, during: Range<u64>, fault: Fault) -> Network {
         assert!(affects_datagrams(fault.kind()), "{} is not a datagram fault", fault.kind());
         assert!(fault.has_sound_sizes(), "a number of {fault:?} is out of range");
-        let nodes = 1..=self.nodes();
+        let host_numbers = 1..=self.host_count();
         assert!(
-            fault.nodes().iter().all(|node| nodes.contains(node)),
-            "{fault:?} names a host that is not among {nodes:?}"
+            fault.nodes().iter().all(|node| host_numbers.contains(node)),
+            "{fault:?} names a host that is not among {host_numbers:?}"
         );
         self.plan.add(during.start, during.end, fault);
         self
     }
 
-    /// Adds bursts of random faults, derived from the seed. All of them end by `until` milliseconds after the start.
+    /// Adds bursts of random faults, derived from the seed. All of them end by `until_ms` milliseconds after the start.
     #[must_use]
-    pub fn with_random_faults(self, until: u64) -> Network {
-        let plan = faults::bursts::Plan::new(WorldKind::Turmoil, self.nodes(), self.nodes(), until);
+    pub fn with_random_faults(self, until_ms: u64) -> Network {
+        let plan =
+            faults::bursts::Plan::new(WorldKind::Turmoil, self.host_count(), self.host_count(), until_ms);
         // Which kinds are drawn and then dropped determines the faults of a seed, so this set must not change.
-        let is_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
-        let mut faults = plan.complete(self.seed.stream("plan", 0), is_drawn);
+        let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
+        let mut faults = plan.complete(self.seed.stream("plan", 0), may_be_drawn);
         faults.retain(|window| affects_datagrams(window.fault.kind()));
         for window in faults {
             self.plan.add(window.begins, window.ends, window.fault);
@@ -179,7 +180,7 @@ impl Network {
         builder
             .rng_seed(self.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
-            .udp_capacity(WAITING_MAX)
+            .udp_capacity(SOCKET_QUEUE_MAX)
             .max_message_latency(Duration::ZERO);
         builder
     }
@@ -197,8 +198,9 @@ impl Network {
     ///
     /// If it is called outside of a simulation.
     pub async fn endpoint(&self, host: &str, port: u16) -> io::Result<Endpoint> {
-        let number = (1..).zip(&*self.hosts).find(|(_, name)| *name == host).map(|(number, _)| number);
-        let number = number.ok_or_else(|| {
+        let host_number =
+            (1..).zip(&*self.hosts).find(|(_, name)| *name == host).map(|(host_number, _)| host_number);
+        let host_number = host_number.ok_or_else(|| {
             let reason = format!("{host} is not among the hosts of the network: {}", self.hosts.join(", "));
             io::Error::new(io::ErrorKind::NotFound, reason)
         })?;
@@ -206,7 +208,7 @@ impl Network {
         let (server, client) = tls::configure(self.seed, &self.hosts)?;
         let server = self.server_config(server)?;
         let client = self.client_config(client)?;
-        let config = tls::endpoint_config(self.seed, number, self.next_number());
+        let config = tls::endpoint_config(self.seed, host_number, self.next_config_number());
         let runtime = Arc::new(TokioRuntime);
         let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
         endpoint.set_default_client_config(client);
@@ -228,7 +230,7 @@ impl Network {
     ///
     /// If the configuration has no cipher suite for QUIC.
     pub fn client_config(&self, tls: rustls::ClientConfig) -> io::Result<quinn::ClientConfig> {
-        tls::client_config(self.seed, self.next_number(), tls)
+        tls::client_config(self.seed, self.next_config_number(), tls)
     }
 
     /// Returns the hash of all datagrams and faults so far. It is the same in each run of a seed.
@@ -245,10 +247,10 @@ impl Network {
 
     /// Opens a socket on the current turmoil host, whose name is `host`. One that the network lacks meets the faults of clients.
     pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        for (number, name) in (1..).zip(&*self.hosts) {
-            self.datagrams.register_host(turmoil::lookup(name.as_str()), Host(number));
+        for (host_number, name) in (1..).zip(&*self.hosts) {
+            self.datagrams.register_host(turmoil::lookup(name.as_str()), Host(host_number));
         }
-        self.start.call_once(|| entropy::begin(self.seed));
+        self.tls_seeded.call_once(|| entropy::begin(self.seed));
         Ok(Arc::new(LinkSocket::bind(
             turmoil::lookup(host),
             port,
@@ -257,14 +259,14 @@ impl Network {
         )?))
     }
 
-    fn nodes(&self) -> u64 {
+    fn host_count(&self) -> u64 {
         to_u64(self.hosts.len())
     }
 
-    fn next_number(&self) -> u64 {
-        let mut configured = lock(&self.configured);
-        *configured += 1;
-        *configured
+    fn next_config_number(&self) -> u64 {
+        let mut config_count = lock(&self.config_count);
+        *config_count += 1;
+        *config_count
     }
 }
 

@@ -13,44 +13,44 @@ use crate::kit::trace::{Record, Trace};
 pub(super) struct Plan {
     network_faults: Arc<Mutex<NetworkFaults>>,
     trace: Arc<Mutex<Trace>>,
-    switches: Mutex<Switches>,
+    schedule: Mutex<Schedule>,
 }
 
 #[derive(Default)]
-struct Switches {
+struct Schedule {
     /// Starts and ends of faults that are still to come, by time in milliseconds.
-    queue: Queue<Switch>,
+    queue: Queue<FaultChange>,
     /// Number of faults that were added. It is also the ID of the last one.
     faults: u64,
 }
 
 /// The start or the end of a fault.
-struct Switch {
+struct FaultChange {
     window: Window,
     begins: bool,
 }
 
 impl Plan {
     pub(super) fn new(network_faults: Arc<Mutex<NetworkFaults>>, trace: Arc<Mutex<Trace>>) -> Plan {
-        Plan { network_faults, trace, switches: Mutex::default() }
+        Plan { network_faults, trace, schedule: Mutex::default() }
     }
 
-    /// Adds a fault that lasts from `begins` to `ends`, in milliseconds.
-    pub(super) fn add(&self, begins: u64, ends: u64, fault: Fault) {
-        let mut switches = lock(&self.switches);
-        switches.faults += 1;
-        let window = Window { id: switches.faults, begins, ends, fault };
-        switches.queue.push(begins, Switch { window: window.clone(), begins: true });
-        switches.queue.push(ends, Switch { window, begins: false });
+    /// Adds a fault that lasts from `begins_ms` to `ends_ms`, in milliseconds.
+    pub(super) fn add(&self, begins_ms: u64, ends_ms: u64, fault: Fault) {
+        let mut schedule = lock(&self.schedule);
+        schedule.faults += 1;
+        let window = Window { id: schedule.faults, begins: begins_ms, ends: ends_ms, fault };
+        schedule.queue.push(begins_ms, FaultChange { window: window.clone(), begins: true });
+        schedule.queue.push(ends_ms, FaultChange { window, begins: false });
     }
 
-    /// Starts and ends all faults that are due at `now`, in nanoseconds.
-    pub(super) fn advance(&self, now: u64) {
-        let mut switches = lock(&self.switches);
-        while switches.queue.next_at().is_some_and(|at| at <= now / MILLISECOND) {
-            let Some((at, Switch { window, begins })) = switches.queue.pop() else { return };
+    /// Starts and ends all faults that are due at `now_ns`, in nanoseconds.
+    pub(super) fn advance(&self, now_ns: u64) {
+        let mut schedule = lock(&self.schedule);
+        while schedule.queue.next_at().is_some_and(|at_ms| at_ms <= now_ns / MILLISECOND) {
+            let Some((at_ms, FaultChange { window, begins })) = schedule.queue.pop() else { return };
             let record = Record::Fault { id: window.id, fault: &window.fault, begins };
-            lock(&self.trace).record(at * MILLISECOND, &record);
+            lock(&self.trace).record(at_ms * MILLISECOND, &record);
             lock(&self.network_faults).set(&window, begins);
         }
     }

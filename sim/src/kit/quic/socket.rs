@@ -27,7 +27,7 @@ use crate::kit::faults::{Effects, Fate, Host, NetworkFaults};
 use crate::kit::trace::{Record, Trace};
 
 /// First port that is tried for a socket that is bound to port 0.
-const FIRST_PORT: u16 = 40_000;
+const EPHEMERAL_PORT_MIN: u16 = 40_000;
 
 /// The network that all sockets of a run share: its faults, its trace, and the datagrams in flight.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub(crate) struct Datagrams {
 #[derive(Default)]
 struct SocketTable {
     hosts: SortedMap<IpAddr, Host>,
-    bound: BTreeSet<SocketAddr>,
+    bound_addresses: BTreeSet<SocketAddr>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
     /// Sequence number of the last datagram.
     last_sequence: u64,
@@ -54,7 +54,7 @@ struct SocketTable {
 #[derive(Default)]
 struct Mailbox {
     /// Sender and bytes of each datagram, by its due time and its sequence number.
-    arriving: SortedMap<(u64, u64), (SocketAddr, Vec<u8>)>,
+    in_flight: SortedMap<(u64, u64), (SocketAddr, Vec<u8>)>,
     /// Wakes the task that waits for the next datagram.
     waker: Option<Waker>,
 }
@@ -86,42 +86,44 @@ impl Datagrams {
         drop_process();
         let mut sockets = lock(&self.sockets);
         sockets.is_muted = false;
-        sockets.bound.retain(|bound| bound.ip() != address);
+        sockets.bound_addresses.retain(|bound| bound.ip() != address);
     }
 
     /// Decides whether and when a datagram arrives, and adds it to the trace.
     ///
-    /// Calls `carry` for each copy that arrives, with its delay in microseconds.
+    /// Calls `on_delivery` for each copy that arrives, with its delay in microseconds.
     pub(super) fn send(
         &self,
         from: SocketAddr,
         to: SocketAddr,
         datagram: &[u8],
-        mut carry: impl FnMut(u64, &[u8]),
+        mut on_delivery: impl FnMut(u64, &[u8]),
     ) {
         let (source, destination) = {
             let sockets = lock(&self.sockets);
             if sockets.is_muted {
                 return;
             }
-            let host =
+            let host_of =
                 |address: SocketAddr| sockets.hosts.get(&address.ip()).copied().unwrap_or(Host::CLIENTS);
-            (host(from), host(to))
+            (host_of(from), host_of(to))
         };
         let length = datagram.len();
-        let bytes = xxh3_64(datagram);
+        let bytes_hash = xxh3_64(datagram);
         let now = sim_nanos();
         let fate =
             lock(&self.network_faults).fate(source, destination, length, now, &mut lock(&self.effects));
-        let record = Record::Datagram { from: source, to: destination, length, bytes, fate };
+        let record = Record::Datagram { from: source, to: destination, length, bytes: bytes_hash, fate };
         lock(&self.trace).record(now, &record);
-        let Fate::Delivered { delay, again, damage, .. } = fate else { return };
+        let Fate::Delivered { delay: delay_micros, again: duplicate_delay, damage, .. } = fate else {
+            return;
+        };
         let mut datagram = datagram.to_vec();
         if let Some(damage) = damage {
             damage.apply(&mut datagram);
         }
-        for delay in [again, Some(delay)].into_iter().flatten() {
-            carry(delay, &datagram);
+        for delay_micros in [duplicate_delay, Some(delay_micros)].into_iter().flatten() {
+            on_delivery(delay_micros, &datagram);
         }
     }
 
@@ -131,7 +133,7 @@ impl Datagrams {
         sockets.last_sequence += 1;
         let due = (due, sockets.last_sequence);
         let mailbox = sockets.mailboxes.entry(to).or_default();
-        mailbox.arriving.insert(due, (from, datagram.to_vec()));
+        mailbox.in_flight.insert(due, (from, datagram.to_vec()));
         if let Some(waker) = mailbox.waker.take() {
             waker.wake();
         }
@@ -146,13 +148,14 @@ impl Datagrams {
 
     fn bind(&self, ip: IpAddr, port: u16) -> io::Result<SocketAddr> {
         let mut sockets = lock(&self.sockets);
-        let free = |port: &u16| !sockets.bound.contains(&SocketAddr::new(ip, *port));
-        let port = if port == 0 { (FIRST_PORT..u16::MAX).find(free) } else { Some(port).filter(free) };
+        let is_free = |port: &u16| !sockets.bound_addresses.contains(&SocketAddr::new(ip, *port));
+        let port =
+            if port == 0 { (EPHEMERAL_PORT_MIN..u16::MAX).find(is_free) } else { Some(port).filter(is_free) };
         let address = SocketAddr::new(ip, port.ok_or(io::ErrorKind::AddrInUse)?);
-        sockets.bound.insert(address);
+        sockets.bound_addresses.insert(address);
         // Datagrams that were due while no socket was bound to the address are lost.
         let mailbox = sockets.mailboxes.entry(address).or_default();
-        mailbox.arriving = mailbox.arriving.split_off(&(sim_nanos(), 0));
+        mailbox.in_flight = mailbox.in_flight.split_off(&(sim_nanos(), 0));
         Ok(address)
     }
 }
@@ -184,8 +187,8 @@ impl AsyncUdpSocket for SimSocket {
         let from = self.address;
         let to = transmit.destination;
         let now = sim_nanos();
-        self.datagrams.send(from, to, transmit.contents, |delay, datagram| {
-            self.datagrams.deliver(from, to, now + delay * 1000, datagram);
+        self.datagrams.send(from, to, transmit.contents, |delay_micros, datagram| {
+            self.datagrams.deliver(from, to, now + delay_micros * 1000, datagram);
         });
         Ok(())
     }
@@ -199,21 +202,21 @@ impl AsyncUdpSocket for SimSocket {
         let mut sockets = lock(&self.datagrams.sockets);
         let mailbox = sockets.mailboxes.entry(self.address).or_default();
         let now = sim_nanos();
-        let Some((&(due, number), _)) = mailbox.arriving.first_key_value() else {
+        let Some((&(due_at, sequence), _)) = mailbox.in_flight.first_key_value() else {
             mailbox.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        if due > now {
+        if due_at > now {
             mailbox.waker = Some(cx.waker().clone());
             let mut timer = lock(&self.timer);
-            timer.as_mut().reset(Instant::now() + Duration::from_nanos(due - now));
+            timer.as_mut().reset(Instant::now() + Duration::from_nanos(due_at - now));
             // If the timer has already fired, wake quinn, so that it polls again.
             if timer.as_mut().poll(cx).is_ready() {
                 cx.waker().wake_by_ref();
             }
             return Poll::Pending;
         }
-        let (from, datagram) = mailbox.arriving.remove(&(due, number)).expect("it is the first");
+        let (from, datagram) = mailbox.in_flight.remove(&(due_at, sequence)).expect("it is the first");
         let length = datagram.len().min(bufs[0].len());
         bufs[0][..length].copy_from_slice(&datagram[..length]);
         meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };
@@ -232,7 +235,7 @@ impl AsyncUdpSocket for SimSocket {
 
 impl Drop for SimSocket {
     fn drop(&mut self) {
-        lock(&self.datagrams.sockets).bound.remove(&self.address);
+        lock(&self.datagrams.sockets).bound_addresses.remove(&self.address);
     }
 }
 

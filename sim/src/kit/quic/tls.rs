@@ -24,7 +24,7 @@ const CONNECTION_ID_BYTES: usize = 8;
 
 /// Creates an Ed25519 key pair, and returns it with its private key.
 pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'static>)> {
-    let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &secret(seed, "certificate", 0)].concat());
+    let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &derive_secret(seed, "certificate", 0)].concat());
     Ok((KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(io::Error::other)?, key))
 }
 
@@ -54,13 +54,13 @@ pub(super) fn configure(
 
 /// Configures an endpoint.
 ///
-/// All processes of `host` have the same key for stateless resets. So a restarted process can reset the connections
+/// All processes of `host_number` have the same key for stateless resets. So a restarted process can reset the connections
 /// between its peers and the previous process.
-pub(super) fn endpoint_config(seed: Seed, host: u64, endpoint: u64) -> EndpointConfig {
-    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &secret(seed, "quic resets", host));
+pub(super) fn endpoint_config(seed: Seed, host_number: u64, endpoint_number: u64) -> EndpointConfig {
+    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_secret(seed, "quic resets", host_number));
     let mut config = EndpointConfig::new(Arc::new(reset_key));
-    config.rng_seed(Some(secret(seed, "quic endpoint", endpoint)));
-    let ids = seed.stream("quic connection ids", endpoint);
+    config.rng_seed(Some(derive_secret(seed, "quic endpoint", endpoint_number)));
+    let ids = seed.stream("quic connection ids", endpoint_number);
     config.cid_generator(move || Box::new(SeededConnectionIds(ids.clone())));
     config
 }
@@ -68,7 +68,7 @@ pub(super) fn endpoint_config(seed: Seed, host: u64, endpoint: u64) -> EndpointC
 pub(super) fn server_config(seed: Seed, mut tls: rustls::ServerConfig) -> io::Result<quinn::ServerConfig> {
     tls.time_provider = Arc::new(SimWall);
     let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
-    let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&secret(seed, "quic tokens", 0));
+    let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&derive_secret(seed, "quic tokens", 0));
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(token_key));
     config.time_source(Arc::new(SimWall));
     Ok(config)
@@ -76,18 +76,18 @@ pub(super) fn server_config(seed: Seed, mut tls: rustls::ServerConfig) -> io::Re
 
 pub(super) fn client_config(
     seed: Seed,
-    number: u64,
+    config_number: u64,
     mut tls: rustls::ClientConfig,
 ) -> io::Result<quinn::ClientConfig> {
     tls.time_provider = Arc::new(SimWall);
     let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    let ids = Mutex::new(SeededConnectionIds(seed.stream("quic initial ids", number)));
+    let ids = Mutex::new(SeededConnectionIds(seed.stream("quic initial ids", config_number)));
     config.initial_dst_cid_provider(Arc::new(move || lock(&ids).generate_cid()));
     Ok(config)
 }
 
-fn secret(seed: Seed, name: &str, index: u64) -> [u8; 32] {
+fn derive_secret(seed: Seed, name: &str, index: u64) -> [u8; 32] {
     let mut bytes = [0; 32];
     seed.stream(name, index).fill(&mut bytes);
     bytes

@@ -29,13 +29,13 @@ impl Picture {
     /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
     pub fn sends(&mut self, at: u64, message: MessageId, text: String) {
         let event = self.push(at / 1000, message.from, Kind::Sent, truncate(text, TEXT_MAX));
-        self.send(event, (message.from, message.to, message.number));
+        self.begin_arrow(event, (message.from, message.to, message.number));
     }
 
     /// Adds the arrival of a message. A second arrival is drawn as the arrival of a copy.
     pub fn arrives(&mut self, at: u64, message: MessageId, text: String) {
         let event = self.push(at / 1000, message.to, Kind::Arrived, truncate(text, TEXT_MAX));
-        self.arrive(event, (message.from, message.to, message.number));
+        self.end_arrow(event, (message.from, message.to, message.number));
     }
 
     /// Adds the state of a running node, if it has changed.

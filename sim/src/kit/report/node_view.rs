@@ -49,7 +49,7 @@ pub struct NodeView {
     pub text: String,
 }
 
-fn number(value: u64) -> i64 {
+fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
@@ -85,8 +85,8 @@ impl NodeView {
             Some(soft_state) => node_view.set_soft_state(soft_state),
         }
         if let Some(indexes) = node.indexes() {
-            node_view.commit = number(indexes.commit.value());
-            node_view.applied = number(indexes.applied.value());
+            node_view.commit = saturating_i64(indexes.commit.value());
+            node_view.applied = saturating_i64(indexes.applied.value());
             let _ = write!(node_view.text, "log to {}, durable to {}", indexes.last, indexes.persisted);
         }
         if let Some(members) = node.membership() {
@@ -110,38 +110,38 @@ impl NodeView {
             raft::Role::Candidate => Role::Candidate,
             raft::Role::Leader => Role::Leader,
         };
-        self.term = number(soft_state.term.value());
-        self.leader = soft_state.leader.map_or(0, |leader| number(leader.value()));
+        self.term = saturating_i64(soft_state.term.value());
+        self.leader = soft_state.leader.map_or(0, |leader| saturating_i64(leader.value()));
     }
 
     fn add_replicas<S: StateMachine>(&mut self, node: &Node<S>) {
         let Some(replicas) = node.replicas() else { return };
-        let mut more = 0;
+        let mut omitted_count = 0;
         for (index, (partition, replica)) in replicas.iter().enumerate() {
-            let record = &replica.view().partition;
+            let partition_metadata = &replica.view().partition;
             let high_watermark = replica.high_watermark();
             let log = replica.log();
             if index == 0 {
-                self.epoch = number(record.leader_epoch.value());
-                self.high_watermark = number(high_watermark.value());
+                self.epoch = saturating_i64(partition_metadata.leader_epoch.value());
+                self.high_watermark = saturating_i64(high_watermark.value());
             }
             if index >= PARTITIONS_MAX {
-                more += 1;
+                omitted_count += 1;
                 continue;
             }
-            let leads = if replica.leads().is_some() { "leads " } else { "" };
-            let in_sync: Vec<String> = record.in_sync.iter().map(ToString::to_string).collect();
+            let leader_prefix = if replica.leads().is_some() { "leads " } else { "" };
+            let in_sync: Vec<String> = partition_metadata.in_sync.iter().map(ToString::to_string).collect();
             let _ = write!(
                 self.text,
-                "\n{partition}: {leads}epoch {}, high watermark {high_watermark}, log {} to {}, in sync {}",
-                record.leader_epoch,
+                "\n{partition}: {leader_prefix}epoch {}, high watermark {high_watermark}, log {} to {}, in sync {}",
+                partition_metadata.leader_epoch,
                 log.start,
                 log.end,
                 in_sync.join(" ")
             );
         }
-        if more > 0 {
-            let _ = write!(self.text, "\nand {more} more partitions");
+        if omitted_count > 0 {
+            let _ = write!(self.text, "\nand {omitted_count} more partitions");
         }
     }
 }

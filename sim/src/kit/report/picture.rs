@@ -97,7 +97,7 @@ pub(super) struct Band {
 ///
 /// For requests of clients and their answers, the number identifies the request. The sender of such an answer is always
 /// [`Lane::World`]. Messages of [other protocols](super::in_words) have numbers of their own.
-pub(super) type Key = (Lane, Lane, u64);
+pub(super) type MessageKey = (Lane, Lane, u64);
 
 /// The picture of a run so far.
 #[derive(Clone, Debug)]
@@ -108,11 +108,11 @@ pub struct Picture {
     events_max: usize,
     pub(super) arrows: Vec<Arrow>,
     /// Arrows that have not arrived, by message.
-    open: SortedMap<Key, VecDeque<usize>>,
+    open_arrows: SortedMap<MessageKey, VecDeque<usize>>,
     /// The last arrow that arrived, by message. Further arrivals are copies of it.
-    arrived: SortedMap<Key, usize>,
+    last_arrived_arrows: SortedMap<MessageKey, usize>,
     /// Client request that arrives with the next input.
-    expected: Option<Key>,
+    expected_request: Option<MessageKey>,
     pub(super) bands: Vec<Band>,
     pub(super) node_views: SortedMap<Lane, Vec<(u64, NodeView)>>,
 }
@@ -126,9 +126,9 @@ impl Picture {
             first: 0,
             events_max: events_max.max(1),
             arrows: Vec::new(),
-            open: SortedMap::new(),
-            arrived: SortedMap::new(),
-            expected: None,
+            open_arrows: SortedMap::new(),
+            last_arrived_arrows: SortedMap::new(),
+            expected_request: None,
             bands: Vec::new(),
             node_views: SortedMap::new(),
         }
@@ -150,12 +150,12 @@ impl Picture {
     #[must_use]
     pub fn lines(&self, from: u64, to: u64) -> Vec<String> {
         let events = self.events.iter().filter(|event| (from..to).contains(&event.at));
-        let line = |event: &Event| {
+        let format_line = |event: &Event| {
             let seconds = event.at / 1_000_000;
             let micros = event.at % 1_000_000;
             format!("{seconds:>4}.{micros:06} s  {:<9} {:<8} {}", event.lane, event.kind.name(), event.text)
         };
-        events.map(line).collect()
+        events.map(format_line).collect()
     }
 
     /// Adds a record of a trace. `at` is its simulated time in nanoseconds.
@@ -167,15 +167,15 @@ impl Picture {
             Record::Start { node, process, refused } => {
                 let text = refused.map_or_else(
                     || format!("process {process} starts"),
-                    |why| format!("process {process} does not start: {why}"),
+                    |reason| format!("process {process} does not start: {reason}"),
                 );
                 self.push(at, Lane::Node(*node), Kind::Start, text);
             }
-            Record::Input { node, input, .. } => self.input(at, *node, input),
+            Record::Input { node, input, .. } => self.add_input(at, *node, input),
             Record::Timeout { node, .. } => {
                 self.push(at, Lane::Node(*node), Kind::Timeout, "a deadline has come".to_owned());
             }
-            Record::Output { node, output } => self.output(at, *node, output),
+            Record::Output { node, output } => self.add_output(at, *node, output),
             Record::Fault { id, fault, begins } => self.fault(at, *id, fault, *begins),
             Record::Outcome { client, operation, outcome } => {
                 let text = format!("command {operation}: {outcome}");
@@ -207,44 +207,44 @@ impl Picture {
     pub fn client_sends(&mut self, at: u64, client: u64, node: u64, request_id: u64, what: &impl Debug) {
         let text = format!("to node {node}: {}", words::brief(what));
         let event = self.push(at / 1000, Lane::Client(client), Kind::Sent, text);
-        self.send(event, (Lane::Client(client), Lane::Node(node), request_id));
+        self.begin_arrow(event, (Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Announces that the next input of the node is this request.
     pub fn client_reaches(&mut self, client: u64, node: u64, request_id: u64) {
-        self.expected = Some((Lane::Client(client), Lane::Node(node), request_id));
+        self.expected_request = Some((Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Marks the last event, an output of a node, as the answer to this request.
     pub fn client_is_answered(&mut self, client: u64, request_id: u64) {
         if self.events() > 0 {
-            self.send(self.events() - 1, (Lane::World, Lane::Client(client), request_id));
+            self.begin_arrow(self.events() - 1, (Lane::World, Lane::Client(client), request_id));
         }
     }
 
     /// Adds the result that the client gets. It ends an arrow if a node has answered.
     pub fn client_hears(&mut self, at: u64, client: u64, request_id: u64, what: &impl Debug) {
         let event = self.push(at / 1000, Lane::Client(client), Kind::Arrived, words::brief(what));
-        self.arrive(event, (Lane::World, Lane::Client(client), request_id));
+        self.end_arrow(event, (Lane::World, Lane::Client(client), request_id));
     }
 
-    fn input(&mut self, at: u64, node: u64, input: &Input) {
+    fn add_input(&mut self, at: u64, node: u64, input: &Input) {
         let lane = Lane::Node(node);
-        let expected = self.expected.take();
-        let key = arrival_key(lane, input).or(expected);
-        let (kind, text) = words::input(input);
+        let expected_request = self.expected_request.take();
+        let key = arrival_key(lane, input).or(expected_request);
+        let (kind, text) = words::describe_input(input);
         let event = self.push(at, lane, kind, text);
         if let Some(key) = key {
-            self.arrive(event, key);
+            self.end_arrow(event, key);
         }
     }
 
-    fn output(&mut self, at: u64, node: u64, output: &Output) {
+    fn add_output(&mut self, at: u64, node: u64, output: &Output) {
         let lane = Lane::Node(node);
-        let (kind, text) = words::output(output);
+        let (kind, text) = words::describe_output(output);
         let event = self.push(at, lane, kind, text);
         if let Some(key) = sending_key(lane, output) {
-            self.send(event, key);
+            self.begin_arrow(event, key);
         }
     }
 
@@ -273,21 +273,21 @@ impl Picture {
         self.first + self.events.len() - 1
     }
 
-    pub(super) fn send(&mut self, from: usize, key: Key) {
-        self.open.entry(key).or_default().push_back(self.arrows.len());
+    pub(super) fn begin_arrow(&mut self, from: usize, key: MessageKey) {
+        self.open_arrows.entry(key).or_default().push_back(self.arrows.len());
         let (_, to, _) = key;
         self.arrows.push(Arrow { from, to, end: End::Open });
     }
 
     /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
-    pub(super) fn arrive(&mut self, event: usize, key: Key) {
-        if let Some(arrow) = self.open.get_mut(&key).and_then(VecDeque::pop_front) {
+    pub(super) fn end_arrow(&mut self, event: usize, key: MessageKey) {
+        if let Some(arrow) = self.open_arrows.get_mut(&key).and_then(VecDeque::pop_front) {
             self.arrows[arrow].end = End::Arrived(event);
-            self.arrived.insert(key, arrow);
-            if self.open.get(&key).is_some_and(VecDeque::is_empty) {
-                self.open.remove(&key);
+            self.last_arrived_arrows.insert(key, arrow);
+            if self.open_arrows.get(&key).is_some_and(VecDeque::is_empty) {
+                self.open_arrows.remove(&key);
             }
-        } else if let Some(arrow) = self.arrived.get(&key) {
+        } else if let Some(arrow) = self.last_arrived_arrows.get(&key) {
             let copy = Arrow { end: End::Copied(event), ..self.arrows[*arrow] };
             self.arrows.push(copy);
         }
@@ -296,27 +296,31 @@ impl Picture {
 
 /// Identifies the message in an input, if it comes from another node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else comes from another node")]
-fn arrival_key(lane: Lane, input: &Input) -> Option<Key> {
+fn arrival_key(lane: Lane, input: &Input) -> Option<MessageKey> {
     match input {
-        Input::Message { from, message } => Some((node(*from), lane, xxh3_64(&codec::encode(message)))),
-        Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => Some((node(*from), lane, xxh3_64(bytes))),
+        Input::Message { from, message } => Some((node_lane(*from), lane, xxh3_64(&codec::encode(message)))),
+        Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => {
+            Some((node_lane(*from), lane, xxh3_64(bytes)))
+        }
         _ => None,
     }
 }
 
 /// Identifies the message in an output, if it goes to another node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else goes to another node")]
-fn sending_key(lane: Lane, output: &Output) -> Option<Key> {
+fn sending_key(lane: Lane, output: &Output) -> Option<MessageKey> {
     match output {
         Output::Send { to: Peer::Node(to), message } => {
-            Some((lane, node(*to), xxh3_64(&codec::encode(message))))
+            Some((lane, node_lane(*to), xxh3_64(&codec::encode(message))))
         }
-        Output::Gossip(swim::Output::Datagram { to, bytes }) => Some((lane, node(to.id?), xxh3_64(bytes))),
+        Output::Gossip(swim::Output::Datagram { to, bytes }) => {
+            Some((lane, node_lane(to.id?), xxh3_64(bytes)))
+        }
         _ => None,
     }
 }
 
-fn node(id: NodeId) -> Lane {
+fn node_lane(id: NodeId) -> Lane {
     Lane::Node(id.value())
 }
 

@@ -73,11 +73,11 @@ pub(super) fn truncate(mut text: String, length_max: usize) -> String {
 
 /// Describes an input of a node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
-pub(super) fn input(input: &Input) -> (Kind, String) {
+pub(super) fn describe_input(input: &Input) -> (Kind, String) {
     match input {
         Input::Message { from, message } => (Kind::Arrived, format!("from node {from}: {}", brief(message))),
         Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => {
-            (Kind::Arrived, format!("from node {from}: {}", datagram(bytes)))
+            (Kind::Arrived, format!("from node {from}: {}", describe_datagram(bytes)))
         }
         Input::Gossip(input) => (Kind::Input, format!("gossip: {}", brief(input))),
         Input::Request { id, from, request } => {
@@ -89,11 +89,11 @@ pub(super) fn input(input: &Input) -> (Kind, String) {
 
 /// Describes an output of a node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
-pub(super) fn output(output: &Output) -> (Kind, String) {
+pub(super) fn describe_output(output: &Output) -> (Kind, String) {
     match output {
         Output::Send { to, message } => (Kind::Sent, format!("to {to:?}: {}", brief(message))),
         Output::Gossip(swim::Output::Datagram { to, bytes }) => {
-            (Kind::Sent, format!("to {}: {}", brief(to), datagram(bytes)))
+            (Kind::Sent, format!("to {}: {}", brief(to), describe_datagram(bytes)))
         }
         Output::Gossip(output) => (Kind::Output, format!("gossip: {}", brief(output))),
         Output::Reply { id, reply } => (Kind::Sent, format!("reply to request {id}: {}", brief(reply))),
@@ -101,7 +101,7 @@ pub(super) fn output(output: &Output) -> (Kind, String) {
     }
 }
 
-fn datagram(bytes: &[u8]) -> String {
+fn describe_datagram(bytes: &[u8]) -> String {
     let kind = swim::Kind::of_datagram(bytes);
     let kind = kind.map_or_else(|| "datagram".to_owned(), |kind| format!("{kind:?}"));
     format!("{kind}, {} bytes", bytes.len())

@@ -14,9 +14,9 @@ impl Arrivals {
         if overtakes {
             return at;
         }
-        let last = self.0.entry(path).or_default();
-        *last = at.max(*last + 1);
-        *last
+        let last_arrival = self.0.entry(path).or_default();
+        *last_arrival = at.max(*last_arrival + 1);
+        *last_arrival
     }
 }
 

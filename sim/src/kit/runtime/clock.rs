@@ -10,7 +10,7 @@ const MILLION: i128 = 1_000_000;
 #[derive(Clone, Copy, Debug)]
 pub struct Skew {
     /// World time of the last change of the rate or the offset.
-    since: u64,
+    changed_at: u64,
     /// Time on the node's clock at that moment, in nanoseconds.
     local_nanos: u64,
     /// Drift: how much faster than the world's clock it runs, in parts per million.
@@ -20,38 +20,39 @@ pub struct Skew {
 impl Skew {
     /// Creates a clock that shows zero at `now` and has no drift.
     pub fn start(now: u64) -> Skew {
-        Skew { since: now, local_nanos: 0, ppm: 0 }
+        Skew { changed_at: now, local_nanos: 0, ppm: 0 }
     }
 
     /// Resets the clock to zero at `now`, for a new process. The drift stays, since the hardware is the same.
     pub fn restart(&mut self, now: u64) {
-        *self = Skew { since: now, local_nanos: 0, ppm: self.ppm };
+        *self = Skew { changed_at: now, local_nanos: 0, ppm: self.ppm };
     }
 
     /// Returns the time on the node's clock.
     pub fn local(&self, now: u64) -> Instant {
-        let passed = i128::from(now.saturating_sub(self.since));
-        let local_nanos = i128::from(self.local_nanos) + passed * (MILLION + i128::from(self.ppm)) / MILLION;
+        let elapsed_nanos = i128::from(now.saturating_sub(self.changed_at));
+        let local_nanos =
+            i128::from(self.local_nanos) + elapsed_nanos * (MILLION + i128::from(self.ppm)) / MILLION;
         Instant::from_nanos(saturating_u64(local_nanos))
     }
 
     /// Returns the earliest world time at which the node's clock shows `instant`.
     pub fn world(&self, instant: Instant) -> u64 {
-        let ahead = i128::from(instant.as_nanos().saturating_sub(self.local_nanos));
+        let ahead_nanos = i128::from(instant.as_nanos().saturating_sub(self.local_nanos));
         let rate = MILLION + i128::from(self.ppm);
-        let passed = (ahead * MILLION + rate - 1) / rate;
-        self.since.saturating_add(saturating_u64(passed))
+        let elapsed_nanos = (ahead_nanos * MILLION + rate - 1) / rate;
+        self.changed_at.saturating_add(saturating_u64(elapsed_nanos))
     }
 
     /// Changes the drift from `now` on.
     pub fn drift(&mut self, now: u64, ppm: i64) {
-        *self = Skew { since: now, local_nanos: self.local(now).as_nanos(), ppm };
+        *self = Skew { changed_at: now, local_nanos: self.local(now).as_nanos(), ppm };
     }
 
     /// Moves the clock ahead by this number of nanoseconds.
-    pub fn jump(&mut self, now: u64, ahead: u64) {
-        let local_nanos = self.local(now).as_nanos().saturating_add(ahead);
-        *self = Skew { since: now, local_nanos, ppm: self.ppm };
+    pub fn jump(&mut self, now: u64, ahead_nanos: u64) {
+        let local_nanos = self.local(now).as_nanos().saturating_add(ahead_nanos);
+        *self = Skew { changed_at: now, local_nanos, ppm: self.ppm };
     }
 }
 

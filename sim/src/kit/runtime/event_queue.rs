@@ -9,7 +9,7 @@ pub struct Queue<T> {
     heap: BinaryHeap<Reverse<Entry>>,
     events: Vec<Option<T>>,
     /// Unused slots of `events`.
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
     /// Sequence number of the last event that was added.
     last_sequence: u64,
 }
@@ -24,14 +24,14 @@ struct Entry {
 
 impl<T> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { heap: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), last_sequence: 0 }
+        Queue { heap: BinaryHeap::new(), events: Vec::new(), free_slots: Vec::new(), last_sequence: 0 }
     }
 }
 
 impl<T> Queue<T> {
     /// Adds an event that happens at `at`.
     pub fn push(&mut self, at: u64, event: T) {
-        let slot = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() - 1
         });
@@ -49,7 +49,7 @@ impl<T> Queue<T> {
     /// Removes and returns the next event, with its time.
     pub fn pop(&mut self) -> Option<(u64, T)> {
         let Reverse(Entry { at, slot, .. }) = self.heap.pop()?;
-        self.free.push(slot);
+        self.free_slots.push(slot);
         let event = self.events[slot].take().expect("each slot in the heap holds an event");
         Some((at, event))
     }

@@ -30,10 +30,10 @@ struct Inner {
 struct State {
     rng: Stream,
     /// The thread that runs.
-    running: u64,
+    running_thread: u64,
     /// Threads that have not ended.
     threads: BTreeSet<u64>,
-    last: u64,
+    last_thread: u64,
     /// Text of the first panic of a thread.
     panic: Option<String>,
 }
@@ -42,9 +42,9 @@ impl State {
     /// Gives the turn to a random thread, and returns its number.
     fn next(&mut self) -> u64 {
         let index = below(&mut self.rng, self.threads.len());
-        let next = self.threads.iter().nth(index);
-        self.running = next.copied().unwrap_or_default();
-        self.running
+        let next_thread = self.threads.iter().nth(index);
+        self.running_thread = next_thread.copied().unwrap_or_default();
+        self.running_thread
     }
 }
 
@@ -54,30 +54,30 @@ impl Turns {
     pub fn new(rng: Stream) -> Turns {
         THREAD_NUMBER.set(0);
         let threads = BTreeSet::from([0]);
-        let state = State { rng, running: 0, threads, last: 0, panic: None };
+        let state = State { rng, running_thread: 0, threads, last_thread: 0, panic: None };
         Turns(Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new() }))
     }
 
     /// Offers the turn to the other threads. In one of three cases a random thread goes on.
     pub fn pass(&self) {
         let mut state = lock(&self.0.state);
-        let switches = state.threads.len() > 1 && state.rng.chance(1, 3);
-        if !switches {
+        let should_switch = state.threads.len() > 1 && state.rng.chance(1, 3);
+        if !should_switch {
             return;
         }
-        let next = state.next();
-        if next != THREAD_NUMBER.get() {
+        let next_thread = state.next();
+        if next_thread != THREAD_NUMBER.get() {
             drop(state);
             self.await_turn();
         }
     }
 
-    /// Lets the other threads go on until `is_over`, which they must bring about.
-    pub fn wait_until(&self, is_over: impl Fn() -> bool) {
-        while !is_over() {
+    /// Lets the other threads go on until `is_done`, which they must bring about.
+    pub fn wait_until(&self, is_done: impl Fn() -> bool) {
+        while !is_done() {
             assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");
-            let next = lock(&self.0.state).next();
-            if next != THREAD_NUMBER.get() {
+            let next_thread = lock(&self.0.state).next();
+            if next_thread != THREAD_NUMBER.get() {
                 self.await_turn();
             }
         }
@@ -94,27 +94,27 @@ impl Turns {
     ///
     /// Panics if the system cannot start a thread.
     pub fn start(&self, work: impl FnOnce() + Send + 'static) {
-        let number = {
+        let thread_number = {
             let mut state = lock(&self.0.state);
-            state.last += 1;
-            let number = state.last;
-            state.threads.insert(number);
-            number
+            state.last_thread += 1;
+            let thread_number = state.last_thread;
+            state.threads.insert(thread_number);
+            thread_number
         };
         let turns = self.clone();
-        let run = move || {
-            THREAD_NUMBER.set(number);
+        let thread_main = move || {
+            THREAD_NUMBER.set(thread_number);
             turns.await_turn();
             let panic = caught(work).err();
             let mut state = lock(&turns.0.state);
             if let Some(panic) = panic {
                 state.panic.get_or_insert(panic);
             }
-            state.threads.remove(&number);
+            state.threads.remove(&thread_number);
             state.next();
             turns.0.changed.notify_all();
         };
-        std::thread::Builder::new().spawn(run).expect("the system can start a thread");
+        std::thread::Builder::new().spawn(thread_main).expect("the system can start a thread");
     }
 
     /// Returns the text of the first panic of a thread that was started.
@@ -126,7 +126,7 @@ impl Turns {
     fn await_turn(&self) {
         self.0.changed.notify_all();
         let mut state = lock(&self.0.state);
-        while state.running != THREAD_NUMBER.get() {
+        while state.running_thread != THREAD_NUMBER.get() {
             state = unpoisoned(self.0.changed.wait(state));
         }
     }

@@ -56,13 +56,13 @@ impl Fingerprint {
 
 impl Hasher for Fingerprint {
     fn write(&mut self, bytes: &[u8]) {
-        let (words, rest) = bytes.as_chunks();
+        let (words, tail) = bytes.as_chunks();
         for word in words.iter() {
             self.mix(u64::from_le_bytes(*word));
         }
-        if !rest.is_empty() {
+        if !tail.is_empty() {
             let mut word = [0; 8];
-            word[..rest.len()].copy_from_slice(rest);
+            word[..tail.len()].copy_from_slice(tail);
             self.mix(u64::from_le_bytes(word));
         }
     }
@@ -109,43 +109,43 @@ pub struct Explored<E> {
 struct Frame<W: SmallWorld> {
     world: W,
     /// Events that have not been tried from this state.
-    untried: Vec<W::Event>,
+    untried_events: Vec<W::Event>,
 }
 
 impl<W: SmallWorld> Frame<W> {
     fn new(world: W) -> Frame<W> {
-        let untried = world.events();
-        Frame { world, untried }
+        let untried_events = world.events();
+        Frame { world, untried_events }
     }
 }
 
 /// Tries all orders of events, until a rule is broken or `states_max` states were seen.
 #[must_use]
 pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> {
-    let mut seen = BTreeSet::from([world.fingerprint()]);
+    let mut visited = BTreeSet::from([world.fingerprint()]);
     let mut explored = Explored { states: 1, steps: 0, is_all: false, violation: None };
     let mut path: Vec<W::Event> = Vec::new();
     let mut stack = vec![Frame::new(world.clone())];
     while let Some(frame) = stack.last_mut() {
-        let Some(event) = frame.untried.pop() else {
+        let Some(event) = frame.untried_events.pop() else {
             stack.pop();
             path.pop();
             continue;
         };
-        let mut next = frame.world.clone();
+        let mut next_world = frame.world.clone();
         explored.steps += 1;
-        if let Some(text) = try_event(&mut next, &event) {
+        if let Some(message) = try_event(&mut next_world, &event) {
             path.push(event);
-            explored.violation = Some(shorten(world, path, text));
+            explored.violation = Some(shrink_path(world, path, message));
             return explored;
         }
-        if seen.insert(next.fingerprint()) {
+        if visited.insert(next_world.fingerprint()) {
             explored.states += 1;
             if explored.states >= states_max {
                 return explored;
             }
             path.push(event);
-            stack.push(Frame::new(next));
+            stack.push(Frame::new(next_world));
         }
     }
     explored.is_all = true;
@@ -158,23 +158,27 @@ fn try_event<W: SmallWorld>(world: &mut W, event: &W::Event) -> Option<String> {
 }
 
 /// Removes events one by one, as long as a rule is still broken.
-fn shorten<W: SmallWorld>(world: &W, mut path: Vec<W::Event>, mut text: String) -> (Vec<W::Event>, String) {
+fn shrink_path<W: SmallWorld>(
+    world: &W,
+    mut path: Vec<W::Event>,
+    mut message: String,
+) -> (Vec<W::Event>, String) {
     let mut index = 0;
     while index < path.len() {
-        let mut shorter = path.clone();
-        shorter.remove(index);
-        match replay(world, &shorter) {
-            Some((length, other)) => {
-                shorter.truncate(length);
-                path = shorter;
-                text = other;
+        let mut shorter_path = path.clone();
+        shorter_path.remove(index);
+        match replay(world, &shorter_path) {
+            Some((length, shorter_message)) => {
+                shorter_path.truncate(length);
+                path = shorter_path;
+                message = shorter_message;
                 // Events that were needed before may be unnecessary after this removal.
                 index = 0;
             }
             None => index += 1,
         }
     }
-    (path, text)
+    (path, message)
 }
 
 /// Replays events. Returns the number of events up to a violation, and its message.
@@ -182,12 +186,12 @@ fn shorten<W: SmallWorld>(world: &W, mut path: Vec<W::Event>, mut text: String) 
 /// Returns `None` if one of the events is not possible, or no rule is broken.
 fn replay<W: SmallWorld>(world: &W, path: &[W::Event]) -> Option<(usize, String)> {
     let mut world = world.clone();
-    for (number, event) in path.iter().enumerate() {
+    for (index, event) in path.iter().enumerate() {
         if !world.events().contains(event) {
             return None;
         }
-        if let Some(text) = try_event(&mut world, event) {
-            return Some((number + 1, text));
+        if let Some(message) = try_event(&mut world, event) {
+            return Some((index + 1, message));
         }
     }
     None

@@ -38,7 +38,7 @@ use crate::kit::rule::Rule;
 pub const PIECES: u32 = 4;
 
 /// Width of the plot in characters.
-const WIDTH: u64 = 50;
+const PLOT_WIDTH: u64 = 50;
 
 /// Maximum number of events that are described.
 const EVENTS_MAX: usize = 40;
@@ -123,17 +123,17 @@ pub fn search(
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Answer {
     let times = (0..=question.intervals).map(|index| end * index / question.intervals.max(1));
-    let mut shares = play_all(&times.collect::<Vec<_>>(), question, violates);
-    let mut step = highest_step(&shares, question.draws);
+    let mut shares = count_failures(&times.collect::<Vec<_>>(), question, violates);
+    let mut step = steepest_rise(&shares, question.draws);
     for _ in 0..question.cuts {
         let Some((before, after)) = step else { break };
         let width = after.at - before.at;
         let times: Vec<Duration> = (1..PIECES).map(|index| before.at + width * index / PIECES).collect();
-        let between = play_all(&times, question, violates);
-        let parts: Vec<Share> = [&[before], &between[..], &[after]].concat();
-        shares.extend(between);
-        match highest_step(&parts, question.draws) {
-            Some(higher) => step = Some(higher),
+        let inner_shares = count_failures(&times, question, violates);
+        let subdivided_shares: Vec<Share> = [&[before], &inner_shares[..], &[after]].concat();
+        shares.extend(inner_shares);
+        match steepest_rise(&subdivided_shares, question.draws) {
+            Some(narrower_step) => step = Some(narrower_step),
             // The rise is spread over the parts, and none of them rises by more than chance.
             None => break,
         }
@@ -153,7 +153,7 @@ impl Answer {
             "share of {draws} runs that violate the same invariant if the random choices change from this time on:\n"
         );
         for share in &self.shares {
-            let bar = "█".repeat(to_usize(share.failed * WIDTH / draws.max(1)));
+            let bar = "█".repeat(to_usize(share.failed * PLOT_WIDTH / draws.max(1)));
             let seconds = share.at.as_secs_f64();
             let percent = self.percent(*share);
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
@@ -183,8 +183,8 @@ impl Answer {
             let _ = writeln!(text, "  {line}");
         }
         if lines.len() > EVENTS_MAX {
-            let more = lines.len() - EVENTS_MAX;
-            let _ = writeln!(text, "  and {more} more events; more --cuts name fewer");
+            let omitted_count = lines.len() - EVENTS_MAX;
+            let _ = writeln!(text, "  and {omitted_count} more events; more --cuts name fewer");
         }
     }
 
@@ -194,38 +194,39 @@ impl Answer {
 }
 
 /// Returns the neighbours between which the share rises most, if by more than chance. Of equal rises, the first counts.
-fn highest_step(shares: &[Share], draws: u64) -> Option<(Share, Share)> {
-    let rises = shares.windows(2).map(|pair| (pair[0], pair[1]));
+fn steepest_rise(shares: &[Share], draws: u64) -> Option<(Share, Share)> {
+    let neighbours = shares.windows(2).map(|pair| (pair[0], pair[1]));
     let rise = |(before, after): &(Share, Share)| after.failed.saturating_sub(before.failed);
-    rises.rev().max_by_key(rise).filter(|(before, after)| is_beyond_chance(*before, *after, draws))
+    neighbours.rev().max_by_key(rise).filter(|(before, after)| is_significant_rise(*before, *after, draws))
 }
 
 /// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
 /// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
-fn is_beyond_chance(before: Share, after: Share, draws: u64) -> bool {
-    let wide = u128::from;
-    let rise = wide(after.failed.saturating_sub(before.failed));
-    let both = wide(before.failed + after.failed);
-    let all = 2 * wide(draws);
-    rise * rise * all > 9 * both * all.saturating_sub(both)
+fn is_significant_rise(before: Share, after: Share, draws: u64) -> bool {
+    let to_u128 = u128::from;
+    let rise = to_u128(after.failed.saturating_sub(before.failed));
+    let failed_runs = to_u128(before.failed + after.failed);
+    let total_runs = 2 * to_u128(draws);
+    rise * rise * total_runs > 9 * failed_runs * total_runs.saturating_sub(failed_runs)
 }
 
 /// Counts the failing runs for each time, with several runs in parallel.
-fn play_all(
+fn count_failures(
     times: &[Duration],
     question: &Question,
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Vec<Share> {
-    let failed: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
-    each_seed(0..to_u64(times.len()) * question.draws, (1, 1), question.jobs, |run| {
-        let index = to_usize(run / question.draws);
-        if violates(times[index], run % question.draws) {
-            failed[index].fetch_add(1, Ordering::Relaxed);
+    let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
+    each_seed(0..to_u64(times.len()) * question.draws, (1, 1), question.jobs, |run_number| {
+        let time_index = to_usize(run_number / question.draws);
+        if violates(times[time_index], run_number % question.draws) {
+            failure_counts[time_index].fetch_add(1, Ordering::Relaxed);
         }
         true
     });
-    let share = |(at, failed): (&Duration, AtomicU64)| Share { at: *at, failed: failed.into_inner() };
-    times.iter().zip(failed).map(share).collect()
+    let to_share =
+        |(at, failure_counts): (&Duration, AtomicU64)| Share { at: *at, failed: failure_counts.into_inner() };
+    times.iter().zip(failure_counts).map(to_share).collect()
 }
 
 #[cfg(test)]
@@ -239,13 +240,13 @@ mod tests {
     #[test]
     fn the_highest_step_is_the_first_of_the_largest_rises() {
         let shares = [share(0, 1), share(1, 0), share(2, 9), share(3, 7), share(4, 16), share(5, 20)];
-        assert_eq!(highest_step(&shares, 20), Some((share(1, 0), share(2, 9))));
+        assert_eq!(steepest_rise(&shares, 20), Some((share(1, 0), share(2, 9))));
     }
 
     #[test]
     fn statistically_insignificant_rise_is_not_a_step() {
-        assert_eq!(highest_step(&[share(0, 14), share(1, 17), share(2, 20)], 20), None);
-        assert_eq!(highest_step(&[share(0, 60), share(1, 60)], 60), None);
-        assert_eq!(highest_step(&[share(0, 0), share(1, 60)], 60), Some((share(0, 0), share(1, 60))));
+        assert_eq!(steepest_rise(&[share(0, 14), share(1, 17), share(2, 20)], 20), None);
+        assert_eq!(steepest_rise(&[share(0, 60), share(1, 60)], 60), None);
+        assert_eq!(steepest_rise(&[share(0, 0), share(1, 60)], 60), Some((share(0, 0), share(1, 60))));
     }
 }

@@ -19,7 +19,7 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
     let (shard_number, shard_count) = shard;
     let seeds = Mutex::new(seeds);
     let is_done = AtomicBool::new(false);
-    let run = || {
+    let worker = || {
         while !is_done.load(Ordering::Relaxed) {
             let Some(seed) = lock(&seeds).next() else { return };
             if seed % shard_count == shard_number % shard_count && !work(seed) {
@@ -29,7 +29,7 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
     };
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            scope.spawn(run);
+            scope.spawn(worker);
         }
     });
 }
@@ -40,9 +40,13 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
 ///
 /// A message for the user.
 pub fn parse_shard(text: &str) -> Result<(u64, u64), String> {
-    let parts = text.split_once('/').and_then(|(i, n)| Some((i.parse().ok()?, n.parse().ok()?)));
+    let parts = text.split_once('/').and_then(|(shard_number, shard_count)| {
+        Some((shard_number.parse().ok()?, shard_count.parse().ok()?))
+    });
     match parts {
-        Some((i, n)) if 1 <= i && i <= n => Ok((i, n)),
+        Some((shard_number, shard_count)) if 1 <= shard_number && shard_number <= shard_count => {
+            Ok((shard_number, shard_count))
+        }
         Some(_) | None => Err(format!("{text:?} is no part: say 1/4 for the first of four")),
     }
 }

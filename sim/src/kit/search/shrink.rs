@@ -10,7 +10,7 @@ use rivven_cluster::primitives::{saturating_u64, to_usize};
 use crate::kit::faults::Window;
 
 /// Shortest duration of a fault that is tried, in milliseconds.
-const WINDOW_MIN: u64 = 20;
+const DURATION_MIN_MS: u64 = 20;
 
 /// The smallest scenario that was found.
 #[derive(Clone, Debug)]
@@ -71,18 +71,20 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     pub(crate) fn shrink(mut self, scenario: &S, violation: V) -> Shrunk<S, V> {
         let mut best = Shrunk { scenario: scenario.clone(), violation, runs: 1 };
         if (self.keep)(&best) {
-            self.end_at_the_violation(&mut best);
-            self.drop_faults(&mut best);
-            self.repeat(&mut best, S::REDUCTIONS.len(), &|scenario, index| S::REDUCTIONS[index](scenario));
-            let faults = best.scenario.faults().len();
-            self.repeat(&mut best, faults, &halved);
-            self.drop_faults(&mut best);
+            self.remove_faults_after_violation(&mut best);
+            self.remove_fault_groups(&mut best);
+            self.apply_while_failing(&mut best, S::REDUCTIONS.len(), &|scenario, index| {
+                S::REDUCTIONS[index](scenario)
+            });
+            let fault_count = best.scenario.faults().len();
+            self.apply_while_failing(&mut best, fault_count, &with_halved_fault);
+            self.remove_fault_groups(&mut best);
         }
         best
     }
 
     /// Adopts the first candidate that breaks the same rule as the best scenario, and returns its index.
-    fn try_first(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
+    fn adopt_first_failing(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
         let is_new = |scenario: &S| *scenario != best.scenario && scenario.is_within_budget();
         let candidates = candidates
             .into_iter()
@@ -105,55 +107,60 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     }
 
     /// Removes the faults that begin after the violation, because they cannot have caused it.
-    fn end_at_the_violation(&mut self, best: &mut Shrunk<S, V>) {
+    fn remove_faults_after_violation(&mut self, best: &mut Shrunk<S, V>) {
         best.runs += 1;
         let Some((_, simulated)) = (self.fail)(core::slice::from_ref(&best.scenario)).remove(0) else {
             return;
         };
-        let now = saturating_u64(simulated.as_millis());
+        let violated_at_ms = saturating_u64(simulated.as_millis());
         let mut shorter = best.scenario.clone();
-        shorter.faults_mut().retain(|window| window.begins <= now);
-        self.try_first(best, vec![Some(shorter)]);
+        shorter.faults_mut().retain(|window| window.begins <= violated_at_ms);
+        self.adopt_first_failing(best, vec![Some(shorter)]);
     }
 
     /// Removes smaller and smaller groups of faults, until no single fault can be removed (delta debugging).
-    fn drop_faults(&mut self, best: &mut Shrunk<S, V>) {
-        let mut parts = 1;
+    fn remove_fault_groups(&mut self, best: &mut Shrunk<S, V>) {
+        let mut group_count = 1;
         while best.runs < self.runs_max && !best.scenario.faults().is_empty() {
-            let count = best.scenario.faults().len();
-            let size = count.div_ceil(parts);
-            let without = |start: usize| {
+            let fault_count = best.scenario.faults().len();
+            let group_size = fault_count.div_ceil(group_count);
+            let without_group = |start: usize| {
                 let mut smaller = best.scenario.clone();
-                smaller.faults_mut().drain(start..(start + size).min(count));
+                smaller.faults_mut().drain(start..(start + group_size).min(fault_count));
                 Some(smaller)
             };
-            let candidates = (0..count).step_by(size).map(without).collect();
-            if self.try_first(best, candidates).is_some() {
-                parts = parts.saturating_sub(1).max(2);
-            } else if size == 1 {
+            let candidates = (0..fault_count).step_by(group_size).map(without_group).collect();
+            if self.adopt_first_failing(best, candidates).is_some() {
+                group_count = group_count.saturating_sub(1).max(2);
+            } else if group_size == 1 {
                 return;
             } else {
-                parts = (parts * 2).min(count);
+                group_count = (group_count * 2).min(fault_count);
             }
         }
     }
 
-    /// Applies each of `count` changes in turn, for as long as the rule is still broken.
-    fn repeat(&mut self, best: &mut Shrunk<S, V>, count: usize, change: &dyn Fn(&S, usize) -> Option<S>) {
-        let mut first = 0;
+    /// Applies each of `change_count` changes in turn, for as long as the rule is still broken.
+    fn apply_while_failing(
+        &mut self,
+        best: &mut Shrunk<S, V>,
+        change_count: usize,
+        change: &dyn Fn(&S, usize) -> Option<S>,
+    ) {
+        let mut first_index = 0;
         loop {
-            let candidates = (first..count).map(|index| change(&best.scenario, index)).collect();
-            let Some(skipped) = self.try_first(best, candidates) else { return };
-            first += skipped;
+            let candidates = (first_index..change_count).map(|index| change(&best.scenario, index)).collect();
+            let Some(skipped_count) = self.adopt_first_failing(best, candidates) else { return };
+            first_index += skipped_count;
         }
     }
 }
 
 /// Returns the scenario in which one fault lasts half as long.
-fn halved<S: Shrink>(scenario: &S, index: usize) -> Option<S> {
+fn with_halved_fault<S: Shrink>(scenario: &S, index: usize) -> Option<S> {
     let mut shorter = scenario.clone();
     let window = shorter.faults_mut().get_mut(index)?;
-    let half = (window.ends - window.begins) / 2;
-    window.ends = window.begins + half;
-    (half >= WINDOW_MIN).then_some(shorter)
+    let half_duration = (window.ends - window.begins) / 2;
+    window.ends = window.begins + half_duration;
+    (half_duration >= DURATION_MIN_MS).then_some(shorter)
 }

@@ -12,13 +12,13 @@ use crate::kit::report::{Caption, Picture, Verdict, html};
 use crate::kit::search::inevitable::Question;
 use crate::kit::search::value;
 
-/// Runs a scenario, and returns its report and its picture. The picture has at most `events` events.
-fn picture_of<P: Protocol>(
+/// Runs a scenario, and returns its report and its picture. The picture has at most `events_max` events.
+fn run_with_picture<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
-    events: usize,
+    events_max: usize,
 ) -> (Report, Arc<Mutex<Picture>>) {
-    let picture = Arc::new(Mutex::new(Picture::new(events)));
+    let picture = Arc::new(Mutex::new(Picture::new(events_max)));
     let report = run(protocol, scenario, Trace::new(None, Some(Arc::clone(&picture))));
     if let Some(violation) = &report.violation {
         println!("VIOLATION {violation}");
@@ -33,36 +33,37 @@ pub(super) fn draw<P: Protocol>(
     matches: &ArgMatches,
     program: &str,
 ) -> Result<bool, String> {
-    let events = to_usize(value::<u64>(matches, "events"));
-    let (report, picture) = picture_of(protocol, scenario, events);
+    let events_max = to_usize(value::<u64>(matches, "events"));
+    let (report, picture) = run_with_picture(protocol, scenario, events_max);
     let picture = lock(&picture);
-    let all = picture.events();
-    let out = value::<PathBuf>(matches, "out");
-    let drawn = all.min(events.max(1));
+    let event_count = picture.events();
+    let output_path = value::<PathBuf>(matches, "out");
+    let drawn_count = event_count.min(events_max.max(1));
     let mut caption = caption(matches, scenario, &report, program);
-    if drawn < all {
-        caption.about.push(format!("of {all} events the last {drawn} are drawn"));
+    if drawn_count < event_count {
+        caption.about.push(format!("of {event_count} events the last {drawn_count} are drawn"));
     }
-    save(&out, &html(&picture, &caption))?;
-    println!("{drawn} of {all} events are drawn in {}", out.display());
+    save(&output_path, &html(&picture, &caption))?;
+    println!("{drawn_count} of {event_count} events are drawn in {}", output_path.display());
     Ok(true)
 }
 
 fn caption(matches: &ArgMatches, scenario: &Scenario, report: &Report, program: &str) -> Caption {
     let Scenario { seed, nodes, faults, .. } = scenario;
-    let count = faults.len();
-    let effective = report.effects.effective();
+    let fault_count = faults.len();
+    let effective_count = report.effects.effective();
     let Report { simulated, requests, replies, violation, .. } = report;
     let command = match path(matches, "file") {
         Some(file) => format!("{program} replay {}", file.display()),
         None => format!("{program} run --seed {seed}"),
     };
     let about = vec![
-        format!("{nodes} nodes; {count} faults, of which {effective} had an effect"),
+        format!("{nodes} nodes; {fault_count} faults, of which {effective_count} had an effect"),
         format!("{replies} of {requests} requests were answered in {simulated:.1?} of simulated time"),
     ];
     let verdict = violation.as_ref();
-    let verdict = verdict.map(|found| Verdict { rule: found.rule.clone(), text: found.what.clone() });
+    let verdict =
+        verdict.map(|violation| Verdict { rule: violation.rule.clone(), text: violation.what.clone() });
     Caption { title: format!("seed {seed}"), command, about, verdict }
 }
 
@@ -72,7 +73,7 @@ pub(super) fn print_inevitable<P: Protocol + Sync>(
     scenario: &Scenario,
     matches: &ArgMatches,
 ) -> Result<bool, String> {
-    let (_, picture) = picture_of(protocol, scenario, usize::MAX);
+    let (_, picture) = run_with_picture(protocol, scenario, usize::MAX);
     let question = Question::from_arg_matches(matches).map_err(|error| error.to_string())?;
     match inevitable(protocol, scenario, &question) {
         Some(answer) => print!("{}", answer.to_text(&lock(&picture))),

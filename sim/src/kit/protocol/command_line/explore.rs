@@ -11,23 +11,23 @@ pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result
         return Err("`explore` is not enabled for this protocol; set `Protocol::EXPLORE` to `Some(explore)`"
             .to_owned());
     };
-    let range = protocol.setting().nodes;
-    let nodes = *matches.get_one("nodes").unwrap_or(range.start());
-    if !range.contains(&nodes) {
-        return Err(format!("--nodes {nodes} is outside the protocol's range {range:?}"));
+    let allowed_node_counts = protocol.setting().nodes;
+    let node_count = *matches.get_one("nodes").unwrap_or(allowed_node_counts.start());
+    if !allowed_node_counts.contains(&node_count) {
+        return Err(format!("--nodes {node_count} is outside the protocol's range {allowed_node_counts:?}"));
     }
-    let limits = parse(matches)?;
+    let limits = parse_limits(matches)?;
     let Limits { requests, timers, losses, copies, kills, power_losses } = limits;
-    print!("nodes: {nodes}; at most requests: {requests}, timers: {timers}, losses: {losses}, ");
+    print!("nodes: {node_count}; at most requests: {requests}, timers: {timers}, losses: {losses}, ");
     println!("copies: {copies}, kills: {kills}, power-losses: {power_losses}");
-    let Explored { states, steps, is_all, violation } =
-        explore(protocol, nodes, limits, value(matches, "states"));
-    let all = if is_all { "search complete" } else { "search incomplete" };
-    println!("{states} states ({all}), {steps} events tried");
+    let Explored { states, steps, is_all: is_complete, violation } =
+        explore(protocol, node_count, limits, value(matches, "states"));
+    let completeness = if is_complete { "search complete" } else { "search incomplete" };
+    println!("{states} states ({completeness}), {steps} events tried");
     match &violation {
         None => println!("no violation"),
-        Some((path, text)) => {
-            println!("VIOLATION {text}");
+        Some((path, message)) => {
+            println!("VIOLATION {message}");
             for (number, event) in (1..).zip(path) {
                 println!("{number:>4}  {event}");
             }
@@ -37,22 +37,22 @@ pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result
 }
 
 /// Parses the limits. Those that are not given keep their defaults.
-fn parse(matches: &ArgMatches) -> Result<Limits, String> {
+fn parse_limits(matches: &ArgMatches) -> Result<Limits, String> {
     let mut limits = Limits::default();
     for text in matches.get_many::<String>("limit").unwrap_or_default() {
-        let wrong =
+        let invalid_limit =
             || format!("invalid --limit {text}: expected WHAT=COUNT with a count up to 255; see --help");
-        let (what, count) = text.split_once('=').ok_or_else(wrong)?;
-        let limit = match what {
+        let (event_name, count) = text.split_once('=').ok_or_else(invalid_limit)?;
+        let limit = match event_name {
             "requests" => &mut limits.requests,
             "timers" => &mut limits.timers,
             "losses" => &mut limits.losses,
             "copies" => &mut limits.copies,
             "kills" => &mut limits.kills,
             "power-losses" => &mut limits.power_losses,
-            _ => return Err(wrong()),
+            _ => return Err(invalid_limit()),
         };
-        *limit = count.parse().map_err(|_| wrong())?;
+        *limit = count.parse().map_err(|_| invalid_limit())?;
     }
     Ok(limits)
 }

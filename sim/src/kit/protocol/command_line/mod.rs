@@ -75,33 +75,33 @@ fn execute<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str
     match command {
         "run" => {
             let scenario = Scenario::draw(protocol, value(matches, "seed"));
-            write(path(matches, "save"), &scenario)?;
-            play(protocol, &scenario, path(matches, "trace"))
+            save_scenario(path(matches, "save"), &scenario)?;
+            run_and_print(protocol, &scenario, path(matches, "trace"))
         }
-        "replay" => play(protocol, &load(protocol, matches)?, path(matches, "trace")),
+        "replay" => run_and_print(protocol, &load_scenario(protocol, matches)?, path(matches, "trace")),
         "sweep" => run_sweep(protocol, matches, program),
         "shrink" => {
-            let scenario = load(protocol, matches)?;
+            let scenario = load_scenario(protocol, matches)?;
             let Some(shrunk) = shrink(protocol, &scenario, value(matches, "runs")) else {
                 println!("no violation: there is nothing to shrink");
                 return Ok(true);
             };
-            write(path(matches, "save"), &shrunk.scenario)?;
+            save_scenario(path(matches, "save"), &shrunk.scenario)?;
             print_shrunk(&shrunk, scenario.faults.len());
             if let Some(path) = path(matches, "save") {
                 println!("replay: {program} replay {}", path.display());
             }
             Ok(false)
         }
-        "report" => explain::draw(protocol, &load(protocol, matches)?, matches, program),
-        "inevitable" => explain::print_inevitable(protocol, &load(protocol, matches)?, matches),
+        "report" => explain::draw(protocol, &load_scenario(protocol, matches)?, matches, program),
+        "inevitable" => explain::print_inevitable(protocol, &load_scenario(protocol, matches)?, matches),
         "explore" => explore::explore(protocol, matches),
         _ => unreachable!("clap rejects other commands"),
     }
 }
 
 /// Returns the scenario of the given file or seed.
-fn load<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scenario, String> {
+fn load_scenario<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scenario, String> {
     let Some(path) = path(matches, "file") else {
         return Ok(Scenario::draw(protocol, value(matches, "seed")));
     };
@@ -111,13 +111,17 @@ fn load<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scenario, Str
 }
 
 /// Writes a scenario to a file, if there is a path.
-fn write(path: Option<&Path>, scenario: &Scenario) -> Result<(), String> {
+fn save_scenario(path: Option<&Path>, scenario: &Scenario) -> Result<(), String> {
     path.map_or(Ok(()), |path| save(path, &(scenario.to_text() + "\n")))
 }
 
-fn play<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Option<&Path>) -> Result<bool, String> {
+fn run_and_print<P: Protocol>(
+    protocol: &P,
+    scenario: &Scenario,
+    trace_path: Option<&Path>,
+) -> Result<bool, String> {
     let mut writer: Option<Box<dyn Write + Send>> = None;
-    if let Some(path) = trace {
+    if let Some(path) = trace_path {
         let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         writer = Some(Box::new(BufWriter::new(file)));
     }
@@ -125,8 +129,8 @@ fn play<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Option<&Path>) ->
     let Scenario { seed, nodes, faults, .. } = scenario;
     println!("seed: {seed}, nodes: {nodes}, faults: {} (- had no effect)", faults.len());
     for window in faults {
-        let effect = if report.effects.had(window.id) { ' ' } else { '-' };
-        println!(" {effect}{}", describe(window));
+        let effect_marker = if report.effects.had(window.id) { ' ' } else { '-' };
+        println!(" {effect_marker}{}", describe_fault(window));
     }
     let Report { simulated, requests, replies, .. } = &report;
     println!("{replies} of {requests} requests were answered in {simulated:.1?} of simulated time");
@@ -138,39 +142,40 @@ fn play<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Option<&Path>) ->
     Ok(report.violation.is_none())
 }
 
-fn describe(Window { id, begins, ends, fault }: &Window) -> String {
+fn describe_fault(Window { id, begins, ends, fault }: &Window) -> String {
     format!("{id:>3} {begins:>6} to {ends:>6} ms  {fault}")
 }
 
 fn run_sweep<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str) -> Result<bool, String> {
-    let from: u64 = value(matches, "from");
-    let count: u64 = value(matches, "seeds");
-    let range = from..from.checked_add(count).ok_or("the last seed must fit into 64 bits; lower --from")?;
+    let first_seed: u64 = value(matches, "from");
+    let seed_count: u64 = value(matches, "seeds");
+    let range = first_seed
+        ..first_seed.checked_add(seed_count).ok_or("the last seed must fit into 64 bits; lower --from")?;
     let seeds = Seeds { range, shard: value(matches, "shard"), jobs: value(matches, "jobs") };
     #[cfg(feature = "cli")]
-    let bar = {
+    let progress_bar = {
         let (_, shard_count) = seeds.shard;
-        indicatif::ProgressBar::new(count / shard_count)
+        indicatif::ProgressBar::new(seed_count / shard_count)
     };
-    let started = Instant::now();
+    let started_at = Instant::now();
     let summary = sweep(protocol, seeds, move |Scenario { seed, .. }, report| {
         if let Some(violation) = &report.violation {
-            let print =
+            let print_violation =
                 || println!("seed {seed}: VIOLATION {violation}\n  replay: {program} run --seed {seed}");
             #[cfg(feature = "cli")]
-            let print = || bar.suspend(print);
-            print();
+            let print_violation = || progress_bar.suspend(print_violation);
+            print_violation();
         }
         #[cfg(feature = "cli")]
-        bar.inc(1);
+        progress_bar.inc(1);
         true
     });
-    println!("{} seeds in {:.1?}", summary.seeds, started.elapsed());
-    print(protocol, &summary);
+    println!("{} seeds in {:.1?}", summary.seeds, started_at.elapsed());
+    print_summary(protocol, &summary);
     Ok(summary.violations.is_empty() && summary.missed_marks().is_empty())
 }
 
-fn print<P: Protocol>(protocol: &P, summary: &Summary) {
+fn print_summary<P: Protocol>(protocol: &P, summary: &Summary) {
     let Summary { simulated, requests, replies, .. } = summary;
     println!("{replies} of {requests} requests were answered in {simulated:.0?} of simulated time");
     println!("effects of the faults:");
@@ -189,19 +194,19 @@ fn print<P: Protocol>(protocol: &P, summary: &Summary) {
     if summary.undecided > 0 {
         println!("in {} runs the linearizability check reached its step limit", summary.undecided);
     }
-    let failing: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();
-    match failing.len() {
+    let failing_seeds: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();
+    match failing_seeds.len() {
         0 => println!("no violation"),
-        count => println!("{count} seeds violate an invariant: {}", failing.join(", ")),
+        count => println!("{count} seeds violate an invariant: {}", failing_seeds.join(", ")),
     }
 }
 
-fn print_shrunk(shrunk: &Shrunk<Scenario, Violation>, faults_before: usize) {
+fn print_shrunk(shrunk: &Shrunk<Scenario, Violation>, original_fault_count: usize) {
     let Shrunk { scenario: Scenario { nodes, faults, .. }, violation, runs } = shrunk;
     println!("VIOLATION {violation}");
-    println!("after {runs} runs, nodes: {nodes}, faults: {} of {faults_before}", faults.len());
+    println!("after {runs} runs, nodes: {nodes}, faults: {} of {original_fault_count}", faults.len());
     for window in faults.iter() {
-        println!("  {}", describe(window));
+        println!("  {}", describe_fault(window));
     }
     println!("\n{}", as_test(shrunk));
 }

@@ -25,13 +25,13 @@ const SCRIPTS: &[(&str, &str)] = scripts!(
     "draw_messages.js" "draw_head.js" "draw.js" "panel.js" "actions.js" "link.js" "keys.js" "pointer.js" "main.js"
 );
 const STYLE: (&str, &str) = ("/*STYLE*/", include_str!("style.css"));
-const RUN: &str = "/*RUN*/";
+const DATA_PLACEHOLDER: &str = "/*RUN*/";
 /// Version of the data format.
 const FORMAT: u32 = 1;
 /// Approximate limit on the texts of a page, in bytes. Beyond it, each text is truncated.
-const TEXTS_MAX: usize = 10 * 1024 * 1024;
+const TEXT_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Time before the end of a run, in microseconds. Messages that were sent in this time may still be in flight.
-const IN_FLIGHT_WINDOW: u64 = 500_000;
+const IN_FLIGHT_WINDOW_MICROS: u64 = 500_000;
 
 /// Text above the picture.
 #[derive(Clone, Debug, Default)]
@@ -138,14 +138,14 @@ struct StateColumns {
 #[derive(Default)]
 struct Texts<'a> {
     indexes: SortedMap<&'a str, usize>,
-    all: Vec<&'a str>,
+    in_order: Vec<&'a str>,
 }
 
 impl<'a> Texts<'a> {
     fn intern(&mut self, text: &'a str) -> usize {
         *self.indexes.entry(text).or_insert_with(|| {
-            self.all.push(text);
-            self.all.len() - 1
+            self.in_order.push(text);
+            self.in_order.len() - 1
         })
     }
 }
@@ -153,22 +153,23 @@ impl<'a> Texts<'a> {
 /// Formats a picture as an HTML page.
 #[must_use]
 pub fn html(picture: &Picture, caption: &Caption) -> String {
-    let mut short;
+    let mut truncated_picture;
     let mut picture = picture;
-    let bytes: usize = picture.events.iter().map(|event| event.text.len()).sum();
-    if bytes > TEXTS_MAX {
-        short = picture.clone();
-        for event in &mut short.events {
-            event.text = words::truncate(core::mem::take(&mut event.text), TEXTS_MAX / picture.events.len());
+    let text_bytes: usize = picture.events.iter().map(|event| event.text.len()).sum();
+    if text_bytes > TEXT_BYTES_MAX {
+        truncated_picture = picture.clone();
+        for event in &mut truncated_picture.events {
+            event.text =
+                words::truncate(core::mem::take(&mut event.text), TEXT_BYTES_MAX / picture.events.len());
         }
-        picture = &short;
+        picture = &truncated_picture;
     }
     let data = serde_json::to_string(&data(picture, caption)).expect("the data are numbers and texts");
     // No text may close the HTML element that contains the data.
     let data = data.replace("</", "<\\/").replace("<!--", "<\\u0021--");
-    let parts = SCRIPTS.iter().chain([&STYLE]);
-    let page = parts.fold(PAGE.to_owned(), |page, (placeholder, part)| page.replace(placeholder, part));
-    page.replace(RUN, &data)
+    let assets = SCRIPTS.iter().chain([&STYLE]);
+    let page = assets.fold(PAGE.to_owned(), |page, (placeholder, asset)| page.replace(placeholder, asset));
+    page.replace(DATA_PLACEHOLDER, &data)
 }
 
 fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
@@ -176,25 +177,25 @@ fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let lane_indexes: SortedMap<Lane, usize> =
         lanes.iter().enumerate().map(|(index, lane)| (*lane, index)).collect();
     let mut texts = Texts::default();
-    let events = events(picture, &lane_indexes, &mut texts);
+    let events = event_columns(picture, &lane_indexes, &mut texts);
     let states = lanes.iter().map(|lane| states(picture.node_views.get(lane), &mut texts)).collect();
     let end = picture.last_at();
     let verdict = caption.verdict.as_ref();
-    let last = picture.events.len().saturating_sub(1);
+    let last_event = picture.events.len().saturating_sub(1);
     Data {
         format: FORMAT,
         title: &caption.title,
         command: &caption.command,
         about: &caption.about,
-        verdict: verdict.map(|verdict| VerdictData { verdict, event: last }),
+        verdict: verdict.map(|verdict| VerdictData { verdict, event: last_event }),
         end,
         lanes: lanes.iter().map(LaneData::of).collect(),
         kinds: &Kind::NAMES,
         events,
-        messages: messages(picture, &lane_indexes, end),
+        messages: message_columns(picture, &lane_indexes, end),
         faults: picture.bands.iter().map(|band| FaultData::of(band, &lane_indexes)).collect(),
         states,
-        strings: texts.all,
+        strings: texts.in_order,
     }
 }
 
@@ -209,28 +210,38 @@ fn lanes_of(picture: &Picture) -> Vec<Lane> {
     lanes
 }
 
-fn events<'a>(picture: &'a Picture, lanes: &SortedMap<Lane, usize>, texts: &mut Texts<'a>) -> EventColumns {
+fn event_columns<'a>(
+    picture: &'a Picture,
+    lane_indexes: &SortedMap<Lane, usize>,
+    texts: &mut Texts<'a>,
+) -> EventColumns {
     let mut columns = EventColumns::default();
-    let mut before = 0;
+    let mut previous_at = 0;
     for Event { at, lane, kind, text } in &picture.events {
-        columns.at.push(at - before);
-        columns.lane.push(lanes[lane]);
+        columns.at.push(at - previous_at);
+        columns.lane.push(lane_indexes[lane]);
         columns.kind.push(kind.number());
         columns.text.push(texts.intern(text));
-        before = *at;
+        previous_at = *at;
     }
     columns
 }
 
-fn messages(picture: &Picture, lanes: &SortedMap<Lane, usize>, end: u64) -> MessageColumns {
+fn message_columns(
+    picture: &Picture,
+    lane_indexes: &SortedMap<Lane, usize>,
+    last_event_at: u64,
+) -> MessageColumns {
     let mut columns = MessageColumns::default();
     for Arrow { from, to, end: arrival } in &picture.arrows {
         let Some(from) = from.checked_sub(picture.first) else { continue };
-        let sent = picture.events[from].at;
+        let sent_at = picture.events[from].at;
         let (arrival, fate) = match arrival {
             End::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
             End::Copied(event) => (Some(*event), MessageColumns::DUPLICATED),
-            End::Open if sent + IN_FLIGHT_WINDOW > end => (None, MessageColumns::IN_FLIGHT),
+            End::Open if sent_at + IN_FLIGHT_WINDOW_MICROS > last_event_at => {
+                (None, MessageColumns::IN_FLIGHT)
+            }
             End::Open => (None, MessageColumns::LOST),
         };
         // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
@@ -238,7 +249,7 @@ fn messages(picture: &Picture, lanes: &SortedMap<Lane, usize>, end: u64) -> Mess
         columns.from.push(from);
         columns.to.push(arrival.unwrap_or(-1));
         columns.fate.push(fate);
-        columns.lane.push(lanes[to]);
+        columns.lane.push(lane_indexes[to]);
     }
     columns
 }
@@ -281,8 +292,8 @@ impl LaneData {
 
 impl FaultData<'_> {
     fn of<'a>(band: &'a Band, lanes: &SortedMap<Lane, usize>) -> FaultData<'a> {
-        let Band { kind, begins, ends, lanes: affected, text, .. } = band;
-        let lanes = affected.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
+        let Band { kind, begins, ends, lanes: affected_lanes, text, .. } = band;
+        let lanes = affected_lanes.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins, ends: *ends, lanes, text }
     }
 }
@@ -321,7 +332,9 @@ mod tests {
     #[test]
     fn page_is_complete_and_self_contained() {
         let page = html(&drawn(10), &Caption::default());
-        for part in ["/*SCRIPT", "/*STYLE*/", RUN, "src=", "@import", "url(", "http://", "https://"] {
+        for part in
+            ["/*SCRIPT", "/*STYLE*/", DATA_PLACEHOLDER, "src=", "@import", "url(", "http://", "https://"]
+        {
             assert!(!page.contains(part), "the page contains {part}");
         }
         assert_eq!(page.matches("href=").count(), page.matches("href=\"data:").count());
