@@ -71,7 +71,7 @@ impl Summary {
 
     /// Returns the coverage marks that no run reached.
     ///
-    /// The result is empty after fewer than 500 seeds, which may be too few to reach every mark.
+    /// The result is empty after fewer than 800 seeds, which may be too few to reach every mark.
     #[must_use]
     pub fn missed_marks(&self) -> Vec<&'static str> {
         let missed_marks =

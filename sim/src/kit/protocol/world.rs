@@ -88,7 +88,7 @@ pub trait Protocol: Clone {
         true
     }
 
-    /// Returns the [coverage marks](Action::Mark) that a sweep of 500 seeds or more must reach.
+    /// Returns the [coverage marks](Action::Mark) that a sweep of 800 seeds or more must reach.
     fn marks(&self) -> &'static [&'static str] {
         &[]
     }
