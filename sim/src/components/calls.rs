@@ -37,7 +37,7 @@ const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 const BACKOFF_MAX: Duration = Duration::from_millis(60);
 /// Length of a command that fits into no request.
-const TOO_LARGE: usize = 64 << 20;
+const OVERSIZED_COMMAND_BYTES: usize = 64 << 20;
 
 marks! {
     Applied "a command was applied",
@@ -76,27 +76,27 @@ struct World {
     /// The session that was opened last.
     session: LogIndex,
     lifetimes: SortedMap<LogIndex, Duration>,
-    pending: SortedMap<u64, Pending>,
+    pending: SortedMap<u64, PendingRequest>,
     in_flight: Vec<Attempt>,
     /// The ID of the request that has used each sequence number of each session.
     number_owners: SortedMap<(LogIndex, u64), u64>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Kind {
+enum RequestKind {
     Query,
     /// Opens a session with this lifetime.
     Open(Duration),
     /// A command outside a session.
     Command,
-    InSession,
+    SessionCommand,
     /// The renewal or the end of a session.
-    Lease,
+    RenewOrEnd,
 }
 
 /// The model of a request that has not completed.
-struct Pending {
-    kind: Kind,
+struct PendingRequest {
+    kind: RequestKind,
     until: Instant,
     /// Number of the attempt without an outcome.
     awaited_attempt: Option<u64>,
@@ -119,10 +119,10 @@ struct Pending {
 struct Attempt {
     id: u64,
     attempt: u64,
-    kind: Kind,
+    kind: RequestKind,
 }
 
-impl Pending {
+impl PendingRequest {
     /// Returns whether the client still acts on the outcome of this attempt.
     fn accepts_outcome_of(&self, attempt: u64, is_final: bool) -> bool {
         let completes_late = is_final && self.silent_attempts.contains(&attempt);
@@ -163,21 +163,25 @@ impl World {
         let single_request = |request| ClientInput::Ask { id, request, until };
         let execute = |command| ClientInput::Execute { id, session, command, until };
         let (kind, input) = match self.rng.below(20) {
-            0..2 => (Kind::Query, single_request(Request::Query { query: "query".into() })),
-            2..4 => (Kind::Command, single_request(Request::Propose(Proposal::Command("command".into())))),
+            0..2 => (RequestKind::Query, single_request(Request::Query { query: "query".into() })),
+            2..4 => {
+                (RequestKind::Command, single_request(Request::Propose(Proposal::Command("command".into()))))
+            }
             4..7 => {
                 let lifetime = Duration::from_millis(self.rng.between(1, 2000));
-                (Kind::Open(lifetime), single_request(Request::Propose(Proposal::Open { lifetime })))
+                (RequestKind::Open(lifetime), single_request(Request::Propose(Proposal::Open { lifetime })))
             }
             // An empty command only renews the session.
-            7..9 => (Kind::Lease, execute(Bytes::new())),
-            9 => (Kind::Lease, ClientInput::End { id, session, until }),
-            10 if self.rng.chance(1, 20) => (Kind::InSession, execute(vec![0; TOO_LARGE].into())),
-            _ => (Kind::InSession, execute("command".into())),
+            7..9 => (RequestKind::RenewOrEnd, execute(Bytes::new())),
+            9 => (RequestKind::RenewOrEnd, ClientInput::End { id, session, until }),
+            10 if self.rng.chance(1, 20) => {
+                (RequestKind::SessionCommand, execute(vec![0; OVERSIZED_COMMAND_BYTES].into()))
+            }
+            _ => (RequestKind::SessionCommand, execute("command".into())),
         };
         self.pending.insert(
             id,
-            Pending {
+            PendingRequest {
                 kind,
                 until,
                 awaited_attempt: None,
@@ -233,50 +237,53 @@ impl World {
         self.marks.add(Mark::Ignored, 1);
     }
 
-    fn random_outcome(&mut self, kind: Kind) -> Result<Reply, Failure> {
+    fn random_outcome(&mut self, kind: RequestKind) -> Result<Reply, Failure> {
         // The client does not know the last of these addresses.
-        let other = address(self.rng.below(KNOWN_NODES + 1));
+        let other_address = address(self.rng.below(KNOWN_NODES + 1));
         Ok(match self.rng.below(22) {
-            0 => return Err(Failure::NotSent(format!("{other} is unreachable"))),
+            0 => return Err(Failure::NotSent(format!("{other_address} is unreachable"))),
             1 => return Err(Failure::Refused("unknown issuer".to_owned())),
             2 => return Err(Failure::Lost("the connection broke".to_owned())),
-            3 => return Err(Failure::TooLarge(TOO_LARGE)),
+            3 => return Err(Failure::TooLarge(OVERSIZED_COMMAND_BYTES)),
             4 => Reply::Unknown,
-            5..8 => Reply::Rejected(Rejection::NotLeader { leader: None, address: Some(other) }),
+            5..8 => Reply::Rejected(Rejection::NotLeader { leader: None, address: Some(other_address) }),
             8 => Reply::Rejected(Rejection::Halted),
             9 => Reply::Rejected(Rejection::Busy),
             10 => Reply::Rejected(Rejection::TooLarge { length: 2, limit: 1 }),
             11 => Reply::Rejected(Rejection::Forbidden),
             12..14 => Reply::Expired,
-            _ => self.success(kind),
+            _ => self.successful_reply(kind),
         })
     }
 
-    fn success(&mut self, kind: Kind) -> Reply {
-        let Kind::Open(lifetime) = kind else {
+    fn successful_reply(&mut self, kind: RequestKind) -> Reply {
+        let RequestKind::Open(lifetime) = kind else {
             return Reply::Done { at: Position::default(), answer: Bytes::new() };
         };
         self.session = self.session.next();
-        let (shortest, longest) = LIFETIMES;
-        self.lifetimes.insert(self.session, lifetime.clamp(shortest, longest));
+        let (lifetime_min, lifetime_max) = LIFETIMES;
+        self.lifetimes.insert(self.session, lifetime.clamp(lifetime_min, lifetime_max));
         Reply::Opened { session: self.session }
     }
 
     fn advance_millis(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
         let is_overdue =
-            |pending: &Pending| pending.retry_deadline.is_some_and(|deadline| deadline <= self.now);
+            |pending: &PendingRequest| pending.retry_deadline.is_some_and(|deadline| deadline <= self.now);
         let overdue_ids: Vec<u64> =
             self.pending.iter().filter(|(_, pending)| is_overdue(pending)).map(|(id, _)| *id).collect();
         self.record_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain();
         for id in overdue_ids {
-            let is_repeated = self.pending.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
-            assert!(is_repeated, "request {id} stays at a silent node");
+            let is_retried = self.pending.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
+            assert!(is_retried, "request {id} stays at a silent node");
             self.marks.add(Mark::Silent, 1);
         }
-        assert!(self.pending.values().all(|it| self.now < it.until), "a request outlasts its deadline");
+        assert!(
+            self.pending.values().all(|pending| self.now < pending.until),
+            "a request outlasts its deadline"
+        );
     }
 
     /// Finds the attempts that have become silent. These may have been applied.
@@ -320,10 +327,11 @@ impl World {
     }
 
     fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
-        let silence = self.silence_timeout_of(request);
+        let silence_timeout = self.silence_timeout_of(request);
         let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
         // The timeout doubles with each silent attempt.
-        pending.silent_at = silence.map(|timeout| self.now + timeout * (1 << pending.silent_attempts.len()));
+        pending.silent_at =
+            silence_timeout.map(|timeout| self.now + timeout * (1 << pending.silent_attempts.len()));
         assert_eq!(pending.awaited_attempt, None, "request {id} has two attempts in flight");
         pending.awaited_attempt = Some(attempt);
         assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
@@ -331,13 +339,13 @@ impl World {
         pending.retry_deadline = None;
         assert_ne!(pending.backoff_started_at, Some(self.now), "request {id} was repeated without a pause");
         assert!(
-            pending.kind != Kind::Command || !pending.may_be_applied,
+            pending.kind != RequestKind::Command || !pending.may_be_applied,
             "command {id} may be applied twice"
         );
-        if pending.kind == Kind::InSession
+        if pending.kind == RequestKind::SessionCommand
             && let Request::Propose(Proposal::Once { ticket, command }) = request
         {
-            assert!(command.len() < TOO_LARGE, "command {id} is too large to be sent");
+            assert!(command.len() < OVERSIZED_COMMAND_BYTES, "command {id} is too large to be sent");
             match self.number_owners.insert((ticket.session, ticket.number), id) {
                 Some(owner) => assert_eq!(owner, id, "two commands share {ticket:?}"),
                 None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
@@ -349,7 +357,7 @@ impl World {
 
     fn on_done(&mut self, id: u64, result: &Result<Reply, ClientError>) {
         let pending = self.pending.remove(&id).expect("only a pending request completes");
-        let is_command = matches!(pending.kind, Kind::Command | Kind::InSession);
+        let is_command = matches!(pending.kind, RequestKind::Command | RequestKind::SessionCommand);
         let may_be_applied = pending.may_be_applied || pending.awaited_attempt.is_some();
         match result {
             Ok(reply) => {
@@ -360,12 +368,12 @@ impl World {
             Err(ClientError::SessionExpired) => self.marks.add(Mark::Expired, 1),
             Err(ClientError::Unknown(_)) => {
                 assert!(
-                    may_be_applied && pending.kind != Kind::Query,
+                    may_be_applied && pending.kind != RequestKind::Query,
                     "request {id} has certainly had no effect"
                 );
             }
             Err(ClientError::AnswerTooLarge { .. }) => {
-                assert!(pending.kind == Kind::Query, "request {id} is no query")
+                assert!(pending.kind == RequestKind::Query, "request {id} is no query")
             }
             Err(error) => {
                 assert!(!is_command || !may_be_applied, "command {id} may be applied despite {error:?}")

@@ -53,7 +53,7 @@ pub(super) struct Processes<H, M> {
     pub(super) now: Instant,
     pub(super) running: SortedMap<H, Process<M>>,
     pub(super) last_request: RequestId,
-    starts: u64,
+    start_count: u64,
 }
 
 /// A world of whole nodes.
@@ -77,7 +77,7 @@ pub(super) trait Driver {
     }
 
     /// Called when a turn with this many inputs is over.
-    fn end_turn(&mut self, _host: Self::Host, _inputs: u32) {}
+    fn end_turn(&mut self, _host: Self::Host, _input_count: u32) {}
 
     /// Passes an input to a node at once, and carries out its outputs.
     fn handle_and_drain(&mut self, host: Self::Host, input: NodeInput) {
@@ -102,8 +102,8 @@ pub(super) trait Driver {
     /// Lets a process do the work that is due.
     fn run_turn(&mut self, host: Self::Host) {
         let incarnation = self.processes().process_mut(host).incarnation;
-        let mut inputs = 0;
-        while inputs < INPUTS_PER_TURN
+        let mut input_count = 0;
+        while input_count < INPUTS_PER_TURN
             && let Some(work) = self.processes().take_due(host)
         {
             let input = match work {
@@ -116,12 +116,12 @@ pub(super) trait Driver {
                 return;
             }
             self.processes().handle(host, input);
-            inputs += 1;
+            input_count += 1;
         }
         let now = self.processes().now;
         self.processes().process_mut(host).machine.handle_timeout(now);
         self.drain(host);
-        self.end_turn(host, inputs);
+        self.end_turn(host, input_count);
     }
 
     /// Lets time pass until a condition holds. Returns whether it did so in time.
@@ -142,8 +142,8 @@ pub(super) trait Driver {
         true
     }
 
-    fn run_for(&mut self, time: Duration) {
-        self.run_until(time, |_| false);
+    fn run_for(&mut self, duration: Duration) {
+        self.run_until(duration, |_| false);
     }
 }
 
@@ -162,17 +162,17 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
             now: Instant::ORIGIN,
             running: SortedMap::new(),
             last_request: RequestId::default(),
-            starts: 0,
+            start_count: 0,
         }
     }
 
     /// Starts a process. The queued work of the host's previous process is lost.
     pub(super) fn start(&mut self, host: H, machine: NodeMachine<M>) {
-        self.starts += 1;
+        self.start_count += 1;
         let process = Process {
             machine,
             busy_until: self.now,
-            incarnation: self.starts,
+            incarnation: self.start_count,
             queue: Queue::default(),
             pending: BTreeSet::new(),
         };

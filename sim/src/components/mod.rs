@@ -77,8 +77,8 @@ impl Counts {
     }
 
     /// Lists these marks even if they were not reached.
-    fn including(mut self, all: &[impl Copy + Into<&'static str>]) -> Counts {
-        for mark in all.iter() {
+    fn including(mut self, marks: &[impl Copy + Into<&'static str>]) -> Counts {
+        for mark in marks.iter() {
             self.add(*mark, 0);
         }
         self

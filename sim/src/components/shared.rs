@@ -12,10 +12,10 @@ use crate::kit::search::explore::Fingerprint;
 
 /// A value that copies share until one of them changes it. It remembers its hash.
 #[derive(Debug)]
-pub struct Shared<T>(Rc<Part<T>>);
+pub struct Shared<T>(Rc<Inner<T>>);
 
 #[derive(Clone, Debug)]
-struct Part<T> {
+struct Inner<T> {
     value: T,
     /// `None` if the value may have changed since it was hashed.
     hash: Cell<Option<u64>>,
@@ -24,7 +24,7 @@ struct Part<T> {
 impl<T> Shared<T> {
     /// Shares a value.
     pub fn new(value: T) -> Shared<T> {
-        Shared(Rc::new(Part { value, hash: Cell::new(None) }))
+        Shared(Rc::new(Inner { value, hash: Cell::new(None) }))
     }
 }
 
@@ -39,9 +39,9 @@ impl<T: Hash> Shared<T> {
     /// Returns the hash of the value.
     pub fn fingerprint(&self) -> u64 {
         self.0.hash.get().unwrap_or_else(|| {
-            let mut state = Fingerprint::default();
-            self.0.value.hash(&mut state);
-            let hash = state.finish();
+            let mut hasher = Fingerprint::default();
+            self.0.value.hash(&mut hasher);
+            let hash = hasher.finish();
             self.0.hash.set(Some(hash));
             hash
         })
@@ -71,8 +71,8 @@ impl<T: Clone> DerefMut for Shared<T> {
 }
 
 impl<T: Hash> Hash for Shared<T> {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.fingerprint());
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.fingerprint());
     }
 }
 

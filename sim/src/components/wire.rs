@@ -49,15 +49,15 @@ pub(super) struct Wire(Arc<Mutex<State>>);
 struct State {
     seed: Seed,
     started_at: Instant,
-    sockets: u64,
-    mbits: u64,
+    socket_count: u64,
+    bandwidth_mbits: u64,
     delay: Duration,
     /// Longest time for which a packet waits.
     queue_delay_max: Duration,
     /// Time until which the link is busy toward the near network, and toward the far one.
     busy_until: [Instant; 2],
     /// Bytes that were sent to the link, including dropped ones.
-    sent: SortedMap<Flow, u64>,
+    sent_bytes: SortedMap<Flow, u64>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
     datagrams: u64,
 }
@@ -87,7 +87,7 @@ struct Socket {
     wire: Wire,
     address: SocketAddr,
     /// The address that the socket reports as its own, which may be a wildcard.
-    bound: SocketAddr,
+    bound_address: SocketAddr,
     /// Wakes the receiver when the next datagram arrives.
     timer: Mutex<Pin<Box<Sleep>>>,
 }
@@ -98,36 +98,41 @@ fn is_far(address: SocketAddr) -> bool {
 }
 
 impl Wire {
-    pub(super) fn new(mbits: u64, round_trip: Duration, queue_delay_max: Duration, seed: Seed) -> Wire {
+    pub(super) fn new(
+        bandwidth_mbits: u64,
+        round_trip: Duration,
+        queue_delay_max: Duration,
+        seed: Seed,
+    ) -> Wire {
         let delay = round_trip / 2;
         let busy_until = [Instant::now(); 2];
         Wire(Arc::new(Mutex::new(State {
             seed,
             started_at: Instant::now(),
-            sockets: 0,
-            mbits,
+            socket_count: 0,
+            bandwidth_mbits,
             delay,
             queue_delay_max,
             busy_until,
-            sent: SortedMap::new(),
+            sent_bytes: SortedMap::new(),
             mailboxes: SortedMap::new(),
             datagrams: 0,
         })))
     }
 
     /// Opens a socket that receives at `address`. It is bound to that, or to a wildcard.
-    pub(super) fn environment(&self, address: SocketAddr, bound: SocketAddr) -> Environment {
+    pub(super) fn environment(&self, address: SocketAddr, bound_address: SocketAddr) -> Environment {
         let mut state = lock(&self.0);
-        state.sockets += 1;
+        state.socket_count += 1;
         state.mailboxes.insert(address, Mailbox::default());
         let timer = Mutex::new(Box::pin(sleep_until(Instant::now())));
         Environment {
-            socket: Arc::new(Socket { wire: self.clone(), address, bound, timer }),
+            socket: Arc::new(Socket { wire: self.clone(), address, bound_address, timer }),
             runtime: Arc::new(quinn::TokioRuntime),
             resolver: Arc::new(self.clone()),
             crypto: entropy::provider(),
             wall: Arc::new(SimWall),
-            entropy: state.seed.child("socket", state.sockets),
+            entropy: state.seed.child("socket", state.socket_count),
         }
     }
 
@@ -136,13 +141,18 @@ impl Wire {
     }
 
     /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
-    pub(super) fn sent(&self, to_far: bool) -> u64 {
-        lock(&self.0).sent.iter().filter(|(flow, _)| flow.to_far == to_far).map(|(_, bytes)| bytes).sum()
+    pub(super) fn sent_bytes(&self, to_far: bool) -> u64 {
+        lock(&self.0)
+            .sent_bytes
+            .iter()
+            .filter(|(flow, _)| flow.to_far == to_far)
+            .map(|(_, bytes)| bytes)
+            .sum()
     }
 
     /// Like [`Wire::sent_bytes`], but only for the traffic from or to one host of the near network.
-    pub(super) fn sent_of(&self, to_far: bool, near: IpAddr) -> u64 {
-        lock(&self.0).sent.get(&Flow { to_far, near_host: near }).copied().unwrap_or_default()
+    pub(super) fn sent_bytes_of(&self, to_far: bool, near_host: IpAddr) -> u64 {
+        lock(&self.0).sent_bytes.get(&Flow { to_far, near_host }).copied().unwrap_or_default()
     }
 }
 
@@ -176,13 +186,13 @@ impl State {
     fn transmit(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
         let now = Instant::now();
         // At 1 Mbit/s, a byte takes 8,000 ns.
-        let time_of = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits);
+        let transmission_time = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.bandwidth_mbits);
         let busy_until = &mut self.busy_until[usize::from(to_far)];
-        let is_queue_full = *busy_until > now + time_of(QUEUE_BYTES) + self.queue_delay_max;
+        let is_queue_full = *busy_until > now + transmission_time(QUEUE_BYTES) + self.queue_delay_max;
         if bytes > MTU_BYTES || is_queue_full {
             return None;
         }
-        *busy_until = now.max(*busy_until) + time_of(bytes);
+        *busy_until = now.max(*busy_until) + transmission_time(bytes);
         Some(*busy_until + self.delay)
     }
 }
@@ -196,20 +206,26 @@ impl AsyncUdpSocket for Socket {
         let state = &mut *lock(&self.wire.0);
         let to = transmit.destination;
         let bytes = HEADER_BYTES + to_u64(transmit.contents.len());
-        let due = if is_far(to) == is_far(self.address) {
+        let arrives_at = if is_far(to) == is_far(self.address) {
             Some(Instant::now())
         } else {
-            let near = if is_far(to) { self.address } else { to };
-            *state.sent.entry(Flow { to_far: is_far(to), near_host: near.ip() }).or_default() += bytes;
+            let near_address = if is_far(to) { self.address } else { to };
+            *state
+                .sent_bytes
+                .entry(Flow { to_far: is_far(to), near_host: near_address.ip() })
+                .or_default() += bytes;
             state.transmit(is_far(to), bytes)
         };
-        if let Some(due) = due
+        if let Some(arrives_at) = arrives_at
             && let Some(mailbox) = state.mailboxes.get_mut(&to)
         {
             state.datagrams += 1;
-            let is_first = mailbox.arriving.first_key_value().is_none_or(|((first, _), _)| due < *first);
+            let is_first = mailbox
+                .arriving
+                .first_key_value()
+                .is_none_or(|((first_arrival, _), _)| arrives_at < *first_arrival);
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
-            mailbox.arriving.insert((due, state.datagrams), datagram);
+            mailbox.arriving.insert((arrives_at, state.datagrams), datagram);
             if is_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }
@@ -226,10 +242,10 @@ impl AsyncUdpSocket for Socket {
         let mut state = lock(&self.wire.0);
         let mailbox = state.mailboxes.entry(self.address).or_default();
         mailbox.waker = Some(context.waker().clone());
-        let Some((&(due, _), _)) = mailbox.arriving.first_key_value() else { return Poll::Pending };
-        if Instant::now() < due {
+        let Some((&(arrives_at, _), _)) = mailbox.arriving.first_key_value() else { return Poll::Pending };
+        if Instant::now() < arrives_at {
             let mut timer = lock(&self.timer);
-            timer.as_mut().reset(due);
+            timer.as_mut().reset(arrives_at);
             ready!(timer.as_mut().poll(context));
         }
         let (_, Datagram { from, payload }) = mailbox.arriving.pop_first().expect("a datagram is due");
@@ -240,7 +256,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.bound)
+        Ok(self.bound_address)
     }
 
     fn may_fragment(&self) -> bool {

@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 
 use super::history::History;
-use super::host::{HOSTS, Host, Link, Succession, address};
+use super::host::{HOSTS, Installation, Link, Succession, address};
 use super::journal::Journal;
 use crate::components::driver::{Driver, Processes, Work};
 use crate::kit::runtime::choice::pick;
@@ -29,14 +29,14 @@ const LINEAGE_IN_MESSAGES_LEVEL: u16 = 7;
 
 pub(super) struct Fleet {
     pub(super) rng: Stream,
-    pub(super) hosts: SortedMap<u64, Host>,
+    pub(super) installations: SortedMap<u64, Installation>,
     pub(super) processes: Processes<u64, Journal>,
     /// The links of each process.
     pub(super) links: SortedMap<u64, SortedMap<PeerName, Link>>,
     /// The host to which each name resolves.
     pub(super) dns: SortedMap<PeerName, u64>,
     /// The hosts on one side of a network partition.
-    pub(super) isolated: BTreeSet<u64>,
+    pub(super) isolated_hosts: BTreeSet<u64>,
     pub(super) history: History,
     pub(super) replies: SortedMap<RequestId, Reply>,
     /// Whether nodes that run on no host have sent messages.
@@ -48,22 +48,22 @@ pub(super) struct Fleet {
     /// Each command is the next byte, so that no command is proposed twice.
     last_command: u8,
     /// The host that is sampled more often than the others.
-    favorite: u64,
+    favorite_host: u64,
     narrates: bool,
 }
 
 impl Fleet {
     pub(super) fn new(mut rng: Stream, narrates: bool) -> Fleet {
         Fleet {
-            favorite: rng.between(1, 3),
+            favorite_host: rng.between(1, 3),
             sends_lineage_in_streams: rng.chance(1, 2),
             stream_lineages: SortedMap::new(),
             rng,
-            hosts: SortedMap::new(),
+            installations: SortedMap::new(),
             processes: Processes::new(),
             links: SortedMap::new(),
             dns: correct_dns_records(),
-            isolated: BTreeSet::new(),
+            isolated_hosts: BTreeSet::new(),
             history: History::default(),
             replies: SortedMap::new(),
             has_strangers: false,
@@ -84,14 +84,15 @@ impl Fleet {
 
     /// Draws a host. It is often the same one, so that several steps concern it.
     pub(super) fn random_host(&mut self) -> u64 {
-        if self.rng.chance(2, 5) { self.favorite } else { self.rng.between(1, HOSTS + 1) }
+        if self.rng.chance(2, 5) { self.favorite_host } else { self.rng.between(1, HOSTS + 1) }
     }
 
     /// Draws the ID of an installed node, or sometimes any low one.
     pub(super) fn random_node(&mut self) -> NodeId {
-        let mut nodes: Vec<NodeId> = self.hosts.values().map(|host| host.config.id).collect();
+        let mut nodes: Vec<NodeId> =
+            self.installations.values().map(|installation| installation.config.id).collect();
         // The node on the favorite host counts twice.
-        nodes.extend(self.hosts.get(&self.favorite).map(|host| host.config.id));
+        nodes.extend(self.installations.get(&self.favorite_host).map(|installation| installation.config.id));
         nodes.extend(NodeId::new(self.rng.between(1, 12)));
         self.pick(&nodes)
     }
@@ -110,37 +111,42 @@ impl Fleet {
 
     /// Returns the hosts whose running nodes have this lineage, or are to join it.
     pub(super) fn hosts_of(&self, lineage: Lineage) -> Vec<u64> {
-        let lineage_of = |host: u64| self.node(host).lineage().or(self.hosts[&host].expected_lineage);
+        let lineage_of = |host: u64| self.node(host).lineage().or(self.installations[&host].expected_lineage);
         self.running().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
     }
 
     /// Recovers the disk of a member, or replaces it with its restored backup.
-    pub(super) fn begin_generation(&mut self, host: &mut Host, succession: Succession, is_independent: bool) {
-        let node = host.config.id;
+    pub(super) fn begin_generation(
+        &mut self,
+        installation: &mut Installation,
+        succession: Succession,
+        is_independent: bool,
+    ) {
+        let node = installation.config.id;
         let wall = self.processes.wall();
-        let durable = host.disk.recover().expect("memory does not fail");
+        let durable = installation.disk.recover().expect("memory does not fail");
         if durable.standing.cluster().is_none() {
             return;
         }
-        let new_id = is_independent.then(|| Seed::new(self.rng.draw()));
+        let cluster_id_seed = is_independent.then(|| Seed::new(self.rng.draw()));
         if succession == Succession::Recover {
-            let plan = match new_id {
+            let plan = match cluster_id_seed {
                 Some(seed) => durable.survive_independently(node, wall, seed),
                 None => durable.survive_at(node, wall),
             };
             let batch = plan.expect("a member can be recovered").batch;
-            host.disk.write(&batch).expect("memory does not fail");
+            installation.disk.write(&batch).expect("memory does not fail");
             return;
         }
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
         let mut file = Vec::new();
-        backup::back_up(&mut host.disk, &owner, &mut file).expect("a member can be backed up");
-        host.disk = MemoryStorage::default();
+        backup::back_up(&mut installation.disk, &owner, &mut file).expect("a member can be backed up");
+        installation.disk = MemoryStorage::default();
         let mut backup = Backup::open(&file[..], &owner).expect("the backup is intact").at(wall);
-        if let Some(seed) = new_id {
+        if let Some(seed) = cluster_id_seed {
             backup = backup.independent(seed);
         }
-        backup.restore(&mut host.disk).expect("an intact backup can be restored");
+        backup.restore(&mut installation.disk).expect("an intact backup can be restored");
     }
 
     pub(super) fn reset_dns(&mut self) {
@@ -148,11 +154,11 @@ impl Fleet {
     }
 
     /// Replaces what is installed on a host, and starts it.
-    pub(super) fn install(&mut self, host: u64, mut installed: Host) {
+    pub(super) fn install(&mut self, host: u64, mut installation: Installation) {
         self.stop(host);
-        let durable = installed.disk.recover().expect("memory does not fail");
-        let config = installed.config.clone();
-        let binary = installed.binary.clone();
+        let durable = installation.disk.recover().expect("memory does not fail");
+        let config = installation.config.clone();
+        let binary = installation.binary.clone();
         let level = config.limits.feature_level_max;
         self.narrate(
             host,
@@ -162,8 +168,8 @@ impl Fleet {
             ),
         );
         let mut options = StartOptions::default();
-        options.lineage = installed.expected_lineage;
-        self.hosts.insert(host, installed);
+        options.lineage = installation.expected_lineage;
+        self.installations.insert(host, installation);
         match NodeMachine::start_with(
             &options,
             config,
@@ -236,12 +242,12 @@ impl Fleet {
         }
         for (name, link) in changes {
             let state = match link {
-                Link::Up(peer) => LinkState::Up { node: self.hosts[&peer].config.id },
+                Link::Up(peer) => LinkState::Up { node: self.installations[&peer].config.id },
                 Link::Dialing | Link::Down => LinkState::Down { reason: "no answer".to_owned() },
             };
-            let own = self.node(host).id();
-            if state == (LinkState::Up { node: own }) {
-                self.history.self_verified.insert(own);
+            let own_id = self.node(host).id();
+            if state == (LinkState::Up { node: own_id }) {
+                self.history.self_verified_nodes.insert(own_id);
             }
             self.links.entry(host).or_default().insert(name.clone(), link);
             self.processes.handle(host, NodeInput::link(name, state));
@@ -253,7 +259,7 @@ impl Fleet {
     fn next_link_state(&self, host: u64, name: &PeerName, link: Link) -> Link {
         let peer = if let Link::Up(peer) = link { Some(peer) } else { self.dns.get(name).copied() };
         let Some(peer) = peer else { return Link::Down };
-        let is_on_same_side = self.isolated.contains(&peer) == self.isolated.contains(&host);
+        let is_on_same_side = self.isolated_hosts.contains(&peer) == self.isolated_hosts.contains(&host);
         if self.is_running(peer) && is_on_same_side { Link::Up(peer) } else { Link::Down }
     }
 
@@ -292,17 +298,18 @@ impl Fleet {
 
     /// Returns whether several hosts have this ID.
     pub(super) fn is_duplicate(&self, node: NodeId) -> bool {
-        self.hosts.values().filter(|host| host.config.id == node).count() > 1
+        self.installations.values().filter(|installation| installation.config.id == node).count() > 1
     }
 
     /// Answers a lookup of a node's gossip address. Only the lookup of a name can return a loopback address.
     fn resolve(&mut self, host: u64, name: PeerName) {
-        let all = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
-        let parsed = all.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));
+        let address_texts = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
+        let all_addresses =
+            address_texts.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));
         let is_host_name = name.as_str().starts_with("host");
-        let possible = parsed.filter(|candidate| is_host_name || !candidate.ip().is_loopback());
+        let candidates = all_addresses.filter(|candidate| is_host_name || !candidate.ip().is_loopback());
         let mut addresses = Vec::new();
-        for address in possible {
+        for address in candidates {
             if self.rng.chance(1, 3) {
                 addresses.push(address);
             }
@@ -323,7 +330,7 @@ impl Driver for Fleet {
     fn poll(&mut self, host: u64) -> Option<NodeOutput> {
         self.processes.running.get_mut(&host)?.machine.poll_observed(|output| {
             if let Output::Write(WriteBatch { standing: Some(formation_state), .. }) = output {
-                self.history.check_formation_state(&self.hosts[&host], formation_state);
+                self.history.check_formation_state(&self.installations[&host], formation_state);
             }
         })
     }
@@ -364,7 +371,7 @@ impl Driver for Fleet {
     }
 
     fn run_task(&mut self, host: u64, task: StoreTask) -> NodeInput {
-        task.run(&mut self.hosts.get_mut(&host).expect("a process has a host").disk)
+        task.run(&mut self.installations.get_mut(&host).expect("a process has a host").disk)
     }
 }
 

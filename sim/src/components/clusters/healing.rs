@@ -14,7 +14,7 @@ use super::requests::is_revoked;
 const ROUNDS: usize = 20;
 
 pub(super) fn heal(fleet: &mut Fleet) {
-    fleet.isolated.clear();
+    fleet.isolated_hosts.clear();
     fleet.reset_dns();
     fleet.run_for_millis(3000);
     let mut violation = None;
@@ -34,15 +34,15 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
     let proposals: Vec<_> =
         fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
     fleet.run_for_millis(2000);
-    let mut serving = Vec::new();
+    let mut serving_leaders = Vec::new();
     for (host, id) in proposals {
         let Some(process) = fleet.processes.running.get(&host) else { continue };
         let version = process.machine.cluster_state().rules().map_or(1, |rules| rules.version);
-        let supports_version = fleet.hosts[&host].binary.rules.versions().contains(&version);
+        let supports_version = fleet.installations[&host].binary.rules.versions().contains(&version);
         match fleet.replies.get(&id) {
             Some(Reply::Done { .. }) => {
                 fleet.history.marks.add(Mark::Served, 1);
-                serving.push(host);
+                serving_leaders.push(host);
             }
             Some(Reply::Rejected(Rejection::YoungerCluster { .. })) => {
                 fleet.history.marks.add(Mark::Yielded, 1)
@@ -51,7 +51,8 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
             reply => return Some(format!("the leader on host {host} replies {reply:?}")),
         }
     }
-    let mut pairs = serving.iter().flat_map(|host| serving.iter().map(move |peer| (*host, *peer)));
+    let mut pairs =
+        serving_leaders.iter().flat_map(|host| serving_leaders.iter().map(move |peer| (*host, *peer)));
     let pair = pairs.find(|(host, peer)| must_have_merged(fleet, *host, *peer))?;
     Some(format!("the leaders on the hosts {pair:?} have met, and both accept writes"))
 }
@@ -60,7 +61,8 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
 fn must_have_merged(fleet: &Fleet, host: u64, peer: u64) -> bool {
     let is_linked = fleet.links[&host].values().any(|link| *link == Link::Up(peer));
     // A recovery makes the log index jump. Afterwards, a cluster may take any unknown ID for a lost member.
-    let is_recovered = |host| fleet.node(host).indexes().is_some_and(|it| it.last.value() > u32::MAX.into());
+    let is_recovered =
+        |host| fleet.node(host).indexes().is_some_and(|indexes| indexes.last.value() > u32::MAX.into());
     if !is_linked || fleet.has_strangers {
         return false;
     }
@@ -73,11 +75,11 @@ fn must_have_merged(fleet: &Fleet, host: u64, peer: u64) -> bool {
 
 /// Returns whether a node has no reason to ignore another one.
 fn accepts_peer(fleet: &Fleet, host: u64, peer: u64) -> bool {
-    let other = fleet.node(peer).id();
-    let is_compatible = fleet.hosts[&host].binary.is_same_machine(&fleet.hosts[&peer].binary);
+    let peer_id = fleet.node(peer).id();
+    let is_compatible = fleet.installations[&host].binary.is_same_machine(&fleet.installations[&peer].binary);
     let Some(members) = fleet.node(host).membership() else { return false };
-    let is_excluded = is_revoked(fleet, host, other) || members.removed().contains(&other);
-    is_compatible && !is_excluded && !fleet.is_duplicate(other)
+    let is_excluded = is_revoked(fleet, host, peer_id) || members.removed().contains(&peer_id);
+    is_compatible && !is_excluded && !fleet.is_duplicate(peer_id)
 }
 
 /// Each request has its reply, and a connected quorum that agrees on its members has a leader.
@@ -93,17 +95,17 @@ fn check_members(fleet: &Fleet) -> Option<String> {
         if !members.is_voter(node.id()) {
             continue;
         }
-        let agrees = |peer: &u64| {
-            let other = fleet.node(*peer);
-            let is_same_cluster = other.lineage() == node.lineage()
+        let is_agreeing_peer = |peer: &u64| {
+            let peer_node = fleet.node(*peer);
+            let is_same_cluster = peer_node.lineage() == node.lineage()
                 && initial_voters(fleet, *peer) == initial_voters(fleet, *host);
             let is_reachable = knows_address(fleet, *host, *peer) && knows_address(fleet, *peer, *host);
             let is_accepted =
                 accepts_peer(fleet, *host, *peer) && !follows_other_machine(fleet, *host, *peer);
-            other.membership() == Some(members) && is_same_cluster && is_reachable && is_accepted
+            peer_node.membership() == Some(members) && is_same_cluster && is_reachable && is_accepted
         };
         let voters: BTreeSet<_> =
-            fleet.running().into_iter().filter(agrees).map(|peer| fleet.node(peer).id()).collect();
+            fleet.running().into_iter().filter(is_agreeing_peer).map(|peer| fleet.node(peer).id()).collect();
         let is_leaderless = node.standing().is_some_and(|soft_state| soft_state.leader.is_none());
         if members.is_quorum(&voters) && is_leaderless {
             return Some(format!("host {host} has a quorum, but no leader: {:?}", node.status().peers));
@@ -114,10 +116,15 @@ fn check_members(fleet: &Fleet) -> Option<String> {
 
 /// Returns whether a peer follows a leader whose log a node must refuse, because it is of another state machine.
 fn follows_other_machine(fleet: &Fleet, host: u64, peer: u64) -> bool {
-    let followed = fleet.node(peer).standing().and_then(|soft_state| soft_state.leader);
-    let mut leaders =
-        fleet.processes.leaders().into_iter().filter(|leader| Some(fleet.node(*leader).id()) == followed);
-    leaders.any(|leader| !fleet.hosts[&host].binary.is_same_machine(&fleet.hosts[&leader].binary))
+    let followed_leader = fleet.node(peer).standing().and_then(|soft_state| soft_state.leader);
+    let mut leaders = fleet
+        .processes
+        .leaders()
+        .into_iter()
+        .filter(|leader| Some(fleet.node(*leader).id()) == followed_leader);
+    leaders.any(|leader| {
+        !fleet.installations[&host].binary.is_same_machine(&fleet.installations[&leader].binary)
+    })
 }
 
 /// Returns whether a node's directory lists the peer, and no other node, at the peer's address.

@@ -7,7 +7,7 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Event, Halt, Lineage, NodeMachine};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::host::Host;
+use super::host::Installation;
 use super::journal::Journal;
 use super::marks::Mark;
 use crate::components::Counts;
@@ -18,7 +18,7 @@ pub(super) struct History {
     /// The lineages that nodes have reported.
     pub(super) lineages: Vec<Lineage>,
     /// Nodes that have reached themselves at their own addresses.
-    pub(super) self_verified: BTreeSet<NodeId>,
+    pub(super) self_verified_nodes: BTreeSet<NodeId>,
     /// Each node with the initial voters to which it has durably agreed.
     pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
     removed: BTreeSet<NodeId>,
@@ -28,13 +28,17 @@ pub(super) struct History {
 
 impl History {
     /// Checks a bootstrap state that a node writes.
-    pub(super) fn check_formation_state(&mut self, host: &Host, formation_state: &FormationState) {
+    pub(super) fn check_formation_state(
+        &mut self,
+        installation: &Installation,
+        formation_state: &FormationState,
+    ) {
         let FormationState::Pledged(voters) = formation_state else { return };
-        let config = &host.config;
+        let config = &installation.config;
         assert_eq!(voters.voters().len(), config.peers.len() + 1, "each listed peer is another founder");
         if config.peers.is_empty() && !config.limits.address_cache_time.is_zero() {
             assert!(
-                self.self_verified.contains(&config.id),
+                self.self_verified_nodes.contains(&config.id),
                 "a sole founder first reaches itself at its address"
             );
         }
@@ -54,8 +58,10 @@ impl History {
     }
 
     pub(super) fn check_halt(&mut self, node: &NodeMachine<Journal>, halt: &Halt) {
-        if let Halt::Superseded(stop) = halt {
-            let is_later = node.lineage().is_some_and(|own| stop.by != own && stop.by.continues(&own));
+        if let Halt::Superseded(supersession) = halt {
+            let is_later = node.lineage().is_some_and(|own_lineage| {
+                supersession.by != own_lineage && supersession.by.continues(&own_lineage)
+            });
             assert!(is_later, "only a later generation of its own cluster stops a node");
             self.marks.add(Mark::Superseded, 1);
         } else if *halt == Halt::Removed {
@@ -73,8 +79,13 @@ impl History {
         }
         let mut previous = None;
         for command in &node.state_machine().commands {
-            let known = *self.predecessors.entry(*command).or_insert(previous);
-            assert_eq!(known, previous, "node {} has mixed the logs of two clusters", node.id());
+            let recorded_predecessor = *self.predecessors.entry(*command).or_insert(previous);
+            assert_eq!(
+                recorded_predecessor,
+                previous,
+                "node {} has mixed the logs of two clusters",
+                node.id()
+            );
             previous = Some(*command);
         }
         if let Some(swim) = node.gossip() {

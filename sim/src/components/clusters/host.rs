@@ -10,7 +10,7 @@ pub(super) const HOSTS: u64 = 6;
 
 /// What is installed on a host.
 #[derive(Clone)]
-pub(super) struct Host {
+pub(super) struct Installation {
     pub(super) config: Config,
     pub(super) binary: Journal,
     pub(super) disk: MemoryStorage,

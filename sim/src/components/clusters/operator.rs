@@ -13,16 +13,16 @@ use rivven_cluster::state_machine::Rules;
 use rivven_cluster::swim;
 
 use super::fleet::Fleet;
-use super::host::{HOSTS, Host, Succession, address};
+use super::host::{HOSTS, Installation, Succession, address};
 use super::journal::Journal;
-use super::tokens::Tokens;
+use super::tokens::TokenRequester;
 use super::{requests, strangers};
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 
 const STEPS: usize = 32;
 /// Number of requests, or of kinds of messages, in one step.
-const BURST: usize = 4;
+const BURST_SIZE: usize = 4;
 /// Number of steps without any leader after which a seed ends early.
 const LEADERLESS_STEPS_MAX: usize = 6;
 
@@ -35,7 +35,7 @@ enum Action {
     Strangers,
     Join,
     /// Starts another cluster with one voter.
-    Found,
+    Bootstrap,
     /// Begins or heals a network partition.
     Isolate,
     /// Points a host's DNS record at a random host.
@@ -44,12 +44,12 @@ enum Action {
     Pause,
     Kill,
     Leave,
-    Restart(Edit),
+    Restart(RestartChange),
 }
 
 /// What happens to a host between two processes.
 #[derive(Clone, Copy, Debug)]
-enum Edit {
+enum RestartChange {
     Nothing,
     /// The configured peers change.
     Peers,
@@ -67,33 +67,33 @@ const ACTIONS: [(Action, usize); 16] = [
     (Action::Enroll, 8),
     (Action::Strangers, 2),
     (Action::Join, 3),
-    (Action::Found, 1),
+    (Action::Bootstrap, 1),
     (Action::Isolate, 2),
     (Action::Misdirect, 2),
     (Action::Pause, 1),
     (Action::Kill, 2),
     (Action::Leave, 1),
-    (Action::Restart(Edit::Peers), 2),
-    (Action::Restart(Edit::Binary), 2),
-    (Action::Restart(Edit::Wipe), 1),
-    (Action::Restart(Edit::Damage), 2),
-    (Action::Restart(Edit::Recover), 2),
-    (Action::Restart(Edit::Restore), 1),
+    (Action::Restart(RestartChange::Peers), 2),
+    (Action::Restart(RestartChange::Binary), 2),
+    (Action::Restart(RestartChange::Wipe), 1),
+    (Action::Restart(RestartChange::Damage), 2),
+    (Action::Restart(RestartChange::Recover), 2),
+    (Action::Restart(RestartChange::Restore), 1),
 ];
 
 struct Operator<'a> {
     fleet: &'a mut Fleet,
     /// What the operator means to install on each host.
-    template: Host,
+    template: Installation,
     /// Percentage of the settings that differ from the template.
     mistake_percent: u64,
     used_ids: BTreeSet<NodeId>,
-    tokens: Tokens,
+    tokens: TokenRequester,
 }
 
 /// Sets up one or two clusters, and takes the steps of a seed.
 pub(super) fn operate(fleet: &mut Fleet) {
-    let mut actions = vec![Action::Request, Action::Join, Action::Restart(Edit::Nothing)];
+    let mut actions = vec![Action::Request, Action::Join, Action::Restart(RestartChange::Nothing)];
     for (action, weight) in ACTIONS {
         let one_in = if matches!(action, Action::Request | Action::Enroll) { 2 } else { 3 };
         if fleet.rng.chance(1, one_in) {
@@ -102,38 +102,44 @@ pub(super) fn operate(fleet: &mut Fleet) {
     }
     let template = random_template(fleet);
     let mistake_percent = fleet.pick(&[0, 0, 0, 10, 25]);
-    let mut operator =
-        Operator { fleet, template, mistake_percent, used_ids: BTreeSet::new(), tokens: Tokens::default() };
-    let initial_voters = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
-    if operator.fleet.rng.chance(1, 3 * initial_voters) {
+    let mut operator = Operator {
+        fleet,
+        template,
+        mistake_percent,
+        used_ids: BTreeSet::new(),
+        tokens: TokenRequester::default(),
+    };
+    let voter_count = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
+    if operator.fleet.rng.chance(1, 3 * voter_count) {
         let target = operator.fleet.random_host();
         operator.fleet.dns.insert(address(1), target);
     }
-    operator.bootstrap(1, initial_voters);
+    operator.bootstrap(1, voter_count);
     let joiner_count = operator.fleet.rng.below(3);
-    for host in initial_voters + 1..=initial_voters + joiner_count {
+    for host in voter_count + 1..=voter_count + joiner_count {
         operator.set_up(host, operator.next_id(), [address(1)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
         operator.bootstrap(HOSTS - 1, HOSTS);
-        actions.push(Action::Restart(Edit::Peers));
+        actions.push(Action::Restart(RestartChange::Peers));
     }
     let delay_millis = operator.fleet.pick(&[0, 4000, 9000]);
     operator.fleet.run_for_millis(delay_millis);
-    let mut leaderless = 0;
+    let mut leaderless_steps = 0;
     for _ in 0..STEPS {
         let millis = operator.fleet.pick(&[0, 40, 200, 400, 1000, 3000]);
         operator.fleet.run_for_millis(millis);
         if operator.fleet.rng.chance(1, 8) {
             operator.fleet.reset_dns();
         }
-        leaderless = if operator.fleet.processes.leaders().is_empty() { leaderless + 1 } else { 0 };
-        if leaderless > LEADERLESS_STEPS_MAX {
+        leaderless_steps =
+            if operator.fleet.processes.leaders().is_empty() { leaderless_steps + 1 } else { 0 };
+        if leaderless_steps > LEADERLESS_STEPS_MAX {
             return;
         }
         let action = operator.fleet.pick(&actions);
         let is_message = matches!(action, Action::Request | Action::Enroll | Action::Strangers);
-        let repetitions = if is_message { BURST } else { 1 };
+        let repetitions = if is_message { BURST_SIZE } else { 1 };
         for _ in 0..repetitions {
             operator.act(action);
         }
@@ -143,20 +149,20 @@ pub(super) fn operate(fleet: &mut Fleet) {
 impl Operator<'_> {
     fn act(&mut self, action: Action) {
         let fleet = &mut *self.fleet;
-        let installed: Vec<u64> = fleet.hosts.keys().copied().collect();
+        let installed_hosts: Vec<u64> = fleet.installations.keys().copied().collect();
         let mut host = fleet.random_host();
-        if !installed.contains(&host) {
-            host = fleet.pick(&installed);
+        if !installed_hosts.contains(&host) {
+            host = fleet.pick(&installed_hosts);
         }
         let mut contacts = fleet.processes.leaders();
         if contacts.is_empty() || fleet.rng.chance(1, 6) {
             contacts = fleet.running();
         }
         if contacts.is_empty() {
-            return self.restart(host, Edit::Nothing);
+            return self.restart(host, RestartChange::Nothing);
         }
         let contact = fleet.pick(&contacts);
-        let spare = (1..=HOSTS).find(|host| !fleet.is_running(*host));
+        let spare_host = (1..=HOSTS).find(|host| !fleet.is_running(*host));
         if fleet.rng.chance(1, 3) {
             fleet.propose(contact);
         }
@@ -165,32 +171,34 @@ impl Operator<'_> {
             return;
         }
         fleet.narrate(host, format_args!("{action:?}"));
-        match (action, spare) {
-            (Action::Request, _) | (Action::Join | Action::Found, None) => requests::send(fleet, contact),
+        match (action, spare_host) {
+            (Action::Request, _) | (Action::Join | Action::Bootstrap, None) => requests::send(fleet, contact),
             (Action::Enroll, _) => self.enroll(contact),
             (Action::Strangers, _) => strangers::send(fleet, contact),
-            (Action::Join, Some(spare)) => self.set_up(spare, self.next_id(), [address(contact)].into()),
-            (Action::Found, Some(spare)) => self.bootstrap(spare, spare),
-            (Action::Isolate, _) if fleet.isolated.is_empty() => {
-                fleet.isolated = [host, fleet.random_host()].into()
+            (Action::Join, Some(spare_host)) => {
+                self.set_up(spare_host, self.next_id(), [address(contact)].into())
             }
-            (Action::Isolate, _) => fleet.isolated.clear(),
+            (Action::Bootstrap, Some(spare_host)) => self.bootstrap(spare_host, spare_host),
+            (Action::Isolate, _) if fleet.isolated_hosts.is_empty() => {
+                fleet.isolated_hosts = [host, fleet.random_host()].into()
+            }
+            (Action::Isolate, _) => fleet.isolated_hosts.clear(),
             (Action::Misdirect, _) => {
                 let target = fleet.random_host();
 
                 fleet.dns.insert(address(host), target);
-                self.restart(host, Edit::Nothing);
+                self.restart(host, RestartChange::Nothing);
             }
             (Action::Pause, _) => {
                 fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
             }
             (Action::Kill, _) => fleet.stop(host),
             (Action::Leave, _) => fleet.handle_and_drain(contact, NodeInput::leave()),
-            (Action::Restart(edit), _) => self.restart(host, edit),
+            (Action::Restart(change), _) => self.restart(host, change),
         }
     }
 
-    fn makes_mistake(&mut self) -> bool {
+    fn sample_mistake(&mut self) -> bool {
         self.fleet.rng.chance(self.mistake_percent, 100)
     }
 
@@ -199,12 +207,12 @@ impl Operator<'_> {
     }
 
     /// Installs the initial voters of a cluster on a range of hosts.
-    fn bootstrap(&mut self, first: u64, last: u64) {
-        for host in first..=last {
+    fn bootstrap(&mut self, first_host: u64, last_host: u64) {
+        for host in first_host..=last_host {
             self.set_up(
                 host,
                 self.next_id(),
-                (first..=last).filter(|peer| *peer != host).map(address).collect(),
+                (first_host..=last_host).filter(|peer| *peer != host).map(address).collect(),
             );
         }
     }
@@ -222,79 +230,83 @@ impl Operator<'_> {
     /// Installs a new node.
     fn set_up(&mut self, host: u64, id: NodeId, peers: BTreeSet<PeerName>) {
         self.used_ids.insert(id);
-        let mut installed = self.template.clone();
-        installed.config = Config {
+        let mut installation = self.template.clone();
+        installation.config = Config {
             id,
             address: address(host),
             peers,
             votes: self.fleet.rng.chance(2, 3),
-            ..installed.config
+            ..installation.config
         };
-        if self.makes_mistake() {
-            installed.config.peers.insert(address(self.fleet.random_host()));
+        if self.sample_mistake() {
+            installation.config.peers.insert(address(self.fleet.random_host()));
         }
-        if self.makes_mistake() {
-            installed.binary.rules = random_rules(self.fleet);
+        if self.sample_mistake() {
+            installation.binary.rules = random_rules(self.fleet);
         }
-        if self.makes_mistake() {
-            installed.config.partitioning =
-                if installed.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
+        if self.sample_mistake() {
+            installation.config.partitioning =
+                if installation.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
         }
-        self.fleet.install(host, installed);
+        self.fleet.install(host, installation);
     }
 
-    fn restart(&mut self, mut host: u64, edit: Edit) {
-        let makes_mistake = self.makes_mistake();
+    fn restart(&mut self, mut host: u64, change: RestartChange) {
+        let makes_mistake = self.sample_mistake();
         let fleet = &mut *self.fleet;
-        let mut edited = fleet.hosts[&host].clone();
+        let mut installation = fleet.installations[&host].clone();
         // Without a lineage, the operator has to keep two clusters with the same initial voters apart.
         let has_lineage =
             fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
-        match edit {
-            Edit::Peers => {
-                edited.config.peers = (0..fleet.rng.below(3)).map(|_| address(fleet.random_host())).collect()
+        match change {
+            RestartChange::Peers => {
+                installation.config.peers =
+                    (0..fleet.rng.below(3)).map(|_| address(fleet.random_host())).collect()
             }
-            Edit::Binary => {
-                edited.binary.rules = random_rules(fleet);
-                edited.config.limits.feature_level_max = FEATURE_LEVEL;
+            RestartChange::Binary => {
+                installation.binary.rules = random_rules(fleet);
+                installation.config.limits.feature_level_max = FEATURE_LEVEL;
             }
-            Edit::Wipe => {
-                edited.disk = MemoryStorage::default();
+            RestartChange::Wipe => {
+                installation.disk = MemoryStorage::default();
                 if makes_mistake {
-                    edited.config.peers.clear();
+                    installation.config.peers.clear();
                 }
                 if fleet.rng.chance(1, 2) {
-                    fleet.isolated = [host, fleet.random_host()].into();
+                    fleet.isolated_hosts = [host, fleet.random_host()].into();
                 }
             }
-            Edit::Damage => {
-                edited.disk = MemoryStorage::default();
+            RestartChange::Damage => {
+                installation.disk = MemoryStorage::default();
                 let batch = WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
-                edited.disk.write(&batch).expect("memory does not fail");
+                installation.disk.write(&batch).expect("memory does not fail");
                 if fleet.rng.chance(1, 3) {
-                    edited.binary.rules = random_rules(fleet);
+                    installation.binary.rules = random_rules(fleet);
                 }
             }
-            Edit::Recover | Edit::Restore if has_lineage => {
-                let succession =
-                    if matches!(edit, Edit::Recover) { Succession::Recover } else { Succession::Restore };
+            RestartChange::Recover | RestartChange::Restore if has_lineage => {
+                let succession = if matches!(change, RestartChange::Recover) {
+                    Succession::Recover
+                } else {
+                    Succession::Restore
+                };
                 let is_independent = false;
-                fleet.begin_generation(&mut edited, succession, is_independent);
+                fleet.begin_generation(&mut installation, succession, is_independent);
                 if fleet.rng.chance(1, 2) {
-                    fleet.isolated = [host].into();
+                    fleet.isolated_hosts = [host].into();
                 }
                 if fleet.rng.chance(1, 2) {
                     host = fleet.random_host();
-                    edited.config.address = address(host);
+                    installation.config.address = address(host);
                 }
             }
-            Edit::Nothing | Edit::Recover | Edit::Restore => {}
+            RestartChange::Nothing | RestartChange::Recover | RestartChange::Restore => {}
         }
-        fleet.install(host, edited);
+        fleet.install(host, installation);
     }
 }
 
-fn random_template(fleet: &mut Fleet) -> Host {
+fn random_template(fleet: &mut Fleet) -> Installation {
     let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
     config.timing.heartbeat_interval = Duration::from_millis(160);
     config.limits.founding_delay = Duration::from_millis(400);
@@ -313,7 +325,7 @@ fn random_template(fleet: &mut Fleet) -> Host {
         timing: swim::Timing::LAN,
         datagram_max: 1000,
     });
-    Host {
+    Installation {
         config,
         binary: Journal { rules: random_rules(fleet), commands: Vec::new() },
         disk: MemoryStorage::default(),

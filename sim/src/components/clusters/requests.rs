@@ -32,8 +32,9 @@ pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
 
 fn random_request(fleet: &mut Fleet, host: u64) -> Request {
     let node = fleet.random_node();
-    let highest = fleet.hosts.values().map(|host| host.config.id.value()).max().unwrap_or_default();
-    let next = NodeId::new(highest + 1).expect("not zero");
+    let highest_id =
+        fleet.installations.values().map(|host| host.config.id.value()).max().unwrap_or_default();
+    let unused_id = NodeId::new(highest_id + 1).expect("not zero");
     let command = match fleet.rng.below(12) {
         0..=3 => {
             return Request::ChangeMembers(
@@ -41,7 +42,7 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
             );
         }
         4 | 5 => {
-            let node = fleet.pick(&[node, next]);
+            let node = fleet.pick(&[node, unused_id]);
             let address = address(fleet.random_host());
             return Request::AddMember { node, address, votes: fleet.rng.chance(1, 2) };
         }
@@ -49,7 +50,7 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
         7 => {
             return envelope::request(
                 CHANGE_POLICY,
-                &Change::Revoke(Revocation::Name(Caller::Node(next).into())),
+                &Change::Revoke(Revocation::Name(Caller::Node(unused_id).into())),
             );
         }
         8 => {
@@ -84,7 +85,7 @@ fn random_topic(fleet: &mut Fleet, host: u64) -> Command {
 }
 
 fn random_step(fleet: &mut Fleet) -> Step {
-    let step = fleet.pick(&[
+    let step_kind = fleet.pick(&[
         Step::Remove,
         Step::Remove,
         Step::Remove,
@@ -93,7 +94,7 @@ fn random_step(fleet: &mut Fleet) -> Step {
         Step::Demote,
         Step::Suspend,
     ]);
-    step(fleet.random_node())
+    step_kind(fleet.random_node())
 }
 
 fn is_invalid(fleet: &Fleet, host: u64, from: Caller, request: &Request) -> bool {

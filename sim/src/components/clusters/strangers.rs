@@ -17,7 +17,7 @@ use super::host::address;
 use crate::cluster::world::identities::node_id;
 
 /// The first ID that no host gets.
-const STRANGER: u64 = 1000;
+const FIRST_STRANGER_ID: u64 = 1000;
 /// Number of senders in a flood, which is more than a node remembers.
 const FLOOD_SENDERS: u64 = 66;
 /// Maximum number of links of a node: one for each temporary peer, and one for each host.
@@ -33,7 +33,7 @@ const HELLO: u32 = 65;
 const SUPERSEDED: u32 = 66;
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum MessageKind {
     /// The hello of a node with other initial voters.
     Founders,
     /// The hello of a node with another lineage.
@@ -51,53 +51,53 @@ enum Kind {
 }
 
 pub(super) fn send(fleet: &mut Fleet, host: u64) {
-    let before = fleet.node(host).standing();
+    let soft_state_before = fleet.node(host).standing();
     if !fleet.has_strangers {
         check_other_cluster_is_ignored(fleet, host);
     }
     fleet.has_strangers = true;
     let kind = fleet.pick(&[
-        Kind::Founders,
-        Kind::Lineage,
-        Kind::Heartbeat,
-        Kind::Announcement,
-        Kind::Verdict,
-        Kind::Superseded,
-        Kind::Dismissal,
+        MessageKind::Founders,
+        MessageKind::Lineage,
+        MessageKind::Heartbeat,
+        MessageKind::Announcement,
+        MessageKind::Verdict,
+        MessageKind::Superseded,
+        MessageKind::Dismissal,
     ]);
     let senders = match kind {
-        Kind::Lineage if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
-        Kind::Founders | Kind::Lineage | Kind::Heartbeat | Kind::Announcement => {
-            let count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDERS]);
+        MessageKind::Lineage if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
+        MessageKind::Founders | MessageKind::Lineage | MessageKind::Heartbeat | MessageKind::Announcement => {
+            let sender_count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDERS]);
             // The first sender repeats its message at the end.
-            (0..count).chain([0]).map(|number| node_id(STRANGER + number)).collect()
+            (0..sender_count).chain([0]).map(|number| node_id(FIRST_STRANGER_ID + number)).collect()
         }
-        Kind::Verdict | Kind::Superseded => vec![fleet.random_node()],
-        Kind::Dismissal => vec![fleet.node(host).id(), node_id(STRANGER)],
+        MessageKind::Verdict | MessageKind::Superseded => vec![fleet.random_node()],
+        MessageKind::Dismissal => vec![fleet.node(host).id(), node_id(FIRST_STRANGER_ID)],
     };
     fleet.narrate(host, format_args!("{kind:?} from {senders:?}"));
-    let halted = fleet.node(host).status().halted;
+    let halt_before = fleet.node(host).status().halted;
     for from in senders {
         let Some(message) = random_message(fleet, host, from, kind) else { return };
         fleet.inject(host, from, message);
-        assert_eq!(fleet.node(host).standing(), before, "{kind:?} from {from} changes no role");
+        assert_eq!(fleet.node(host).standing(), soft_state_before, "{kind:?} from {from} changes no role");
         assert!(fleet.links[&host].len() <= LINKS_MAX, "the links of a node are limited");
     }
-    assert_eq!(fleet.node(host).status().halted, halted, "{kind:?} stops no node");
+    assert_eq!(fleet.node(host).status().halted, halt_before, "{kind:?} stops no node");
 }
 
 /// A member neither admits a node that is joining another cluster, nor forgets that cluster when it is refused there.
 fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
-    let from = node_id(STRANGER);
-    let address = address(STRANGER);
+    let from = node_id(FIRST_STRANGER_ID);
+    let address = address(FIRST_STRANGER_ID);
     let cluster = VoterSet::new([from].into()).expect("not empty");
     let to = fleet.node(host).id();
     let token = Token::new(1);
-    let own = fleet.node(host).status().formation;
-    if !matches!(own, FormationState::Formed(_)) {
+    let own_formation_state = fleet.node(host).status().formation;
+    if !matches!(own_formation_state, FormationState::Formed(_)) {
         return;
     }
-    let (formation_state, next) = if fleet.rng.chance(1, 2) {
+    let (formation_state, follow_up) = if fleet.rng.chance(1, 2) {
         let record = Listing { address, token, votes: true };
         (
             FormationState::Joining { cluster, token, repairs: false },
@@ -110,24 +110,28 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
     let answer = Message::Formation(formation::Message::Answer { standing: formation_state, names: None });
     fleet.inject(host, from, answer);
     let state = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
-    let before = state(fleet);
-    fleet.inject(host, from, next);
-    assert_eq!(state(fleet), before, "a node of another cluster changes neither the verdict nor the log");
+    let state_before = state(fleet);
+    fleet.inject(host, from, follow_up);
+    assert_eq!(
+        state(fleet),
+        state_before,
+        "a node of another cluster changes neither the verdict nor the log"
+    );
 }
 
-fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Message> {
+fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind) -> Option<Message> {
     let node = fleet.node(host);
     let to = node.id();
-    let own = node.lineage();
-    let term = node.standing().map(|it| it.term);
+    let own_lineage = node.lineage();
+    let term = node.standing().map(|soft_state| soft_state.term);
     let is_leader = node.has_committed_in_its_term();
     let initial_voters = node.status().formation.cluster().cloned();
-    let dialed = address(host);
+    let dialed_address = address(host);
     let address = address(from.value());
     let mut lineages = fleet.history.lineages.clone();
     lineages.push(UNRELATED_LINEAGE.parse().expect("a valid lineage"));
     Some(match kind {
-        Kind::Founders => {
+        MessageKind::Founders => {
             let formed = FormationState::Formed(VoterSet::new([from].into())?);
             let formation_state =
                 if term.is_none() && fleet.rng.chance(1, 2) { FormationState::Fresh } else { formed };
@@ -137,48 +141,50 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Opt
                 address,
             })
         }
-        Kind::Lineage => {
-            lineages.retain(|lineage| Some(*lineage) != own);
+        MessageKind::Lineage => {
+            lineages.retain(|lineage| Some(*lineage) != own_lineage);
             let lineage = fleet.pick(&lineages);
             let origin = fleet.rng.below(3);
             let initial_voters = fleet.pick(&[None, initial_voters]);
             let is_answer = false;
             let knows_recipient = true;
-            extension(
+            extension_message(
                 from,
                 HELLO,
-                &(lineage, origin, initial_voters, address, dialed, is_answer, knows_recipient),
+                &(lineage, origin, initial_voters, address, dialed_address, is_answer, knows_recipient),
             )
         }
         // Only a leader knows all members.
-        Kind::Heartbeat if !is_leader => return None,
-        Kind::Heartbeat => {
+        MessageKind::Heartbeat if !is_leader => return None,
+        MessageKind::Heartbeat => {
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
             let is_misaddressed = fleet.rng.chance(1, 100);
             let to = if is_misaddressed { from } else { to };
             Message::Raft(raft::Message { to, term: term?.next(), body })
         }
-        Kind::Announcement => {
+        MessageKind::Announcement => {
             let record = Listing { address, token: Token::default(), votes: true };
             Message::Announce { listing: record, life: Life::Member, proves: None }
         }
-        Kind::Verdict => {
+        MessageKind::Verdict => {
             let older_node = fleet.random_node();
             let is_final = fleet.rng.chance(1, 2);
-            extension(from, OLDER_CLUSTER, &(older_node, is_final))
+            extension_message(from, OLDER_CLUSTER, &(older_node, is_final))
         }
-        Kind::Superseded => {
-            let is_successor =
-                |lineage: &Lineage| own.is_some_and(|own| *lineage != own && lineage.continues(&own));
+        MessageKind::Superseded => {
+            let is_successor = |lineage: &Lineage| {
+                own_lineage
+                    .is_some_and(|own_lineage| *lineage != own_lineage && lineage.continues(&own_lineage))
+            };
             lineages.retain(|lineage| !is_successor(lineage));
-            extension(from, SUPERSEDED, &fleet.pick(&lineages))
+            extension_message(from, SUPERSEDED, &fleet.pick(&lineages))
         }
-        Kind::Dismissal => Message::Dismissed { node: to },
+        MessageKind::Dismissal => Message::Dismissed { node: to },
     })
 }
 
 /// Encodes a message that [`Message`] has no variant for.
-fn extension(from: NodeId, tag: u32, fields: &impl Serialize) -> Message {
+fn extension_message(from: NodeId, tag: u32, fields: &impl Serialize) -> Message {
     let content = codec::encode(&(CONTROL, ClusterTime::default(), tag, fields));
     let reply = Reply::Entries(vec![Entry::of_command(Position::default(), content)]);
     Message::Forwarded {

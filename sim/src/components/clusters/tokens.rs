@@ -60,14 +60,14 @@ enum Response {
 }
 
 #[derive(Default)]
-pub(super) struct Tokens {
+pub(super) struct TokenRequester {
     /// Hosts that have confirmed the creation of the token.
-    created_at: BTreeSet<u64>,
+    confirming_hosts: BTreeSet<u64>,
     /// The host of the previous joining node.
     last_host: Option<u64>,
 }
 
-impl Tokens {
+impl TokenRequester {
     /// Sends a request, and repeats it once if it is pending. Returns the ID and the host of a node that it admits.
     pub(super) fn send(&mut self, fleet: &mut Fleet, contact: u64) -> Option<(NodeId, u64)> {
         // A joining node often applies again from the same host.
@@ -76,7 +76,7 @@ impl Tokens {
             _ => fleet.random_host(),
         };
         self.last_host = Some(host);
-        let request = if self.created_at.contains(&contact) || fleet.rng.chance(1, 3) {
+        let request = if self.confirming_hosts.contains(&contact) || fleet.rng.chance(1, 3) {
             random_request(fleet, host)
         } else {
             let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
@@ -93,7 +93,7 @@ impl Tokens {
             response = send_request(fleet, contact, &request)?;
         }
         if response == Response::Done && matches!(request, Request::Change(Change::Create { .. })) {
-            self.created_at.insert(contact);
+            self.confirming_hosts.insert(contact);
         }
         let Response::Admitted(node) = response else { return None };
         fleet.history.marks.add(Mark::Admitted, 1);
@@ -115,12 +115,12 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
         8..=10 => Request::Admit(joiner),
         11 | 12 => Request::AdmitProved(joiner, INVALID_SIGNATURE.to_vec()),
         13..=22 => Request::Preview(joiner),
-        _ => Request::AdmitProved(joiner, proof()),
+        _ => Request::AdmitProved(joiner, valid_signature()),
     }
 }
 
 /// Returns the signature that [`TOKEN`] accepts for every statement.
-fn proof() -> Vec<u8> {
+fn valid_signature() -> Vec<u8> {
     [TOKEN, [0; 32]].concat()
 }
 
@@ -137,16 +137,16 @@ fn send_request(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Respo
         Request::Change(Change::Admit(..)) => false,
         Request::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
         Request::Admit(_) => level < PROOF_LEVEL,
-        Request::AdmitProved(_, signature) => *signature == proof(),
+        Request::AdmitProved(_, signature) => *signature == valid_signature(),
         Request::Change(_) | Request::Tokens | Request::Preview(_) => true,
     };
     let is_refused = matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);
     assert!(is_valid || is_refused, "{response:?} at level {level} to the invalid {request:?}");
     let is_known = |id| node.membership().is_some_and(|members| members.has_known(id));
-    if let Response::Admitted(admitted) = response {
-        assert!(!is_known(admitted), "a joining node got the used ID {admitted}");
-    } else if let Response::Preview(Some(former)) = response {
-        assert!(is_known(former), "a joining node would replace the unknown node {former}");
+    if let Response::Admitted(admitted_node) = response {
+        assert!(!is_known(admitted_node), "a joining node got the used ID {admitted_node}");
+    } else if let Response::Preview(Some(replaced_node)) = response {
+        assert!(is_known(replaced_node), "a joining node would replace the unknown node {replaced_node}");
     }
     Some(response)
 }

@@ -28,7 +28,7 @@ const HEADER_BYTES: usize = 12;
 /// Position of the format's number in the header.
 const FORMAT_OFFSET: usize = 8;
 const CHUNK_HEADER_BYTES: usize = 16;
-const WALL: WallSeconds = WallSeconds(200_000_000);
+const RESTORE_TIME: WallSeconds = WallSeconds(200_000_000);
 
 /// A chunk of a backup, with the encoding of the library's private type.
 #[derive(serde::Deserialize, serde::Serialize)]
@@ -62,7 +62,7 @@ enum Corruption {
     Intact,
     Flipped,
     Truncated,
-    PieceMissing,
+    ChunkMissing,
     ChangesForged,
 }
 
@@ -71,13 +71,13 @@ impl Corruption {
         Corruption::Intact,
         Corruption::Flipped,
         Corruption::Truncated,
-        Corruption::PieceMissing,
+        Corruption::ChunkMissing,
         Corruption::ChangesForged,
     ];
 }
 
 /// Backs up the store that `open` returns. The error is that of reading it.
-pub(super) fn play<S: Storage>(
+pub(super) fn back_up_and_restore<S: Storage>(
     run: &mut Run,
     open: impl Fn() -> Result<S, StorageError>,
 ) -> Result<(), StorageError> {
@@ -90,8 +90,12 @@ pub(super) fn play<S: Storage>(
     if name_exists {
         folder.create("backup").expect("the disk is intact");
     }
-    let strict = back_up_to(&mut open()?, &owner(), &folder, "backup");
-    assert_eq!(strict.is_err(), has_gaps || name_exists, "a backup that accepts no gaps returns {strict:?}");
+    let strict_result = back_up_to(&mut open()?, &owner(), &folder, "backup");
+    assert_eq!(
+        strict_result.is_err(),
+        has_gaps || name_exists,
+        "a backup that accepts no gaps returns {strict_result:?}"
+    );
     assert_eq!(folder.has("backup"), name_exists || !has_gaps, "only a complete backup gets its name");
 
     let mut file = Vec::new();
@@ -109,26 +113,28 @@ fn resume(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>,
     SegmentStorage::resume_sized(folder, owner, 0, SEGMENT_BYTES, |_| {})
 }
 
-fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
+fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
     let corruption = *pick(&mut run.rng, &Corruption::ALL);
-    let is_of_cluster = run.rng.chance(1, 4);
-    let file = corrupted_copy(&mut run.rng, intact, corruption, is_of_cluster);
+    let is_cluster_backup = run.rng.chance(1, 4);
+    let file = corrupted_copy(&mut run.rng, intact_backup, corruption, is_cluster_backup);
     let node = *pick(&mut run.rng, &[1, 1, 1, 1, 2, 3]);
     let cluster =
         if run.rng.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
     // Node 1 has written the backup. Node 2 is another member, and node 3 is no member.
-    let is_eligible_node = node == 1 || (node == 2 && is_of_cluster);
+    let is_eligible_node = node == 1 || (node == 2 && is_cluster_backup);
     let may_restore = cluster == owner().cluster && is_eligible_node;
     let target = Owner { cluster, node: NodeId::new(node).expect("not 0") };
-    run.narrate(format_args!("{target:?} restores a backup: {corruption:?}, of a cluster: {is_of_cluster}"));
+    run.narrate(format_args!(
+        "{target:?} restores a backup: {corruption:?}, of a cluster: {is_cluster_backup}"
+    ));
 
     let is_damaged = matches!(corruption, Corruption::Flipped | Corruption::Truncated);
     let is_verified = Backup::read(&file[..]).and_then(Backup::verify).is_ok();
     assert!(
-        corruption == Corruption::PieceMissing || is_verified != is_damaged,
+        corruption == Corruption::ChunkMissing || is_verified != is_damaged,
         "`verify` misjudges a backup: {corruption:?}"
     );
-    let open = |file| Backup::<&[u8]>::open(file, &target).map(|backup| backup.at(WALL));
+    let open = |file| Backup::<&[u8]>::open(file, &target).map(|backup| backup.at(RESTORE_TIME));
     let Ok(backup) = open(&file) else {
         assert!(corruption != Corruption::Intact || !may_restore, "an intact backup cannot be opened");
         return;
@@ -156,26 +162,26 @@ fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
         corruption == Corruption::ChangesForged || result.is_ok() == (corruption == Corruption::Intact),
         "{corruption:?}: {result:?}"
     );
-    let started = open_or_quarantine(&disk, |folder| resume(folder, &target));
+    let open_result = open_or_quarantine(&disk, |folder| resume(folder, &target));
     if result.is_err() {
         assert!(
-            matches!(started, Err(StorageError::Unfinished { .. })),
+            matches!(open_result, Err(StorageError::Unfinished { .. })),
             "a node starts after a failed restore"
         );
-        let retry = Backup::read(intact)
-            .and_then(|backup| backup.at(WALL).restore_to(&disk, |folder| resume(folder, &owner())));
+        let retry = Backup::read(intact_backup)
+            .and_then(|backup| backup.at(RESTORE_TIME).restore_to(&disk, |folder| resume(folder, &owner())));
         retry.expect("a failed restore can be repeated");
         return run.marks.add(Mark::BackupRejected, 1);
     }
-    let (mut store, found) = started.expect("a restored store opens");
-    found.check(target.node).expect("a restored node starts");
-    let snapshot = found.snapshot.expect("a restored store is not quarantined");
+    let (mut store, recovered) = open_result.expect("a restored store opens");
+    recovered.check(target.node).expect("a restored node starts");
+    let snapshot = recovered.snapshot.expect("a restored store is not quarantined");
     assert!(snapshot.membership.voters().iter().eq([&target.node]), "a restored node is not the only voter");
-    let restored = read_logs(&mut store, &found.logs).expect("a restored store is readable");
+    let restored_batches = read_logs(&mut store, &recovered.logs).expect("a restored store is readable");
     // The metadata of this cluster has no partitions.
-    let expected = if is_of_cluster { &[] } else { &batches[..] };
+    let expected = if is_cluster_backup { &[] } else { &batches[..] };
     assert!(
-        corruption == Corruption::ChangesForged || restored == expected,
+        corruption == Corruption::ChangesForged || restored_batches == expected,
         "a restore yields other batches"
     );
     run.marks.add(Mark::Restored, 1);
@@ -207,27 +213,32 @@ fn populate_directory(rng: &mut Stream, disk: &SimFolder) -> Result<bool, Backup
 }
 
 /// Returns a copy of a node's backup with this damage.
-fn corrupted_copy(rng: &mut Stream, intact: &[u8], corruption: Corruption, is_of_cluster: bool) -> Vec<u8> {
-    let (header, mut rest) = intact.split_at(HEADER_BYTES);
+fn corrupted_copy(
+    rng: &mut Stream,
+    intact_backup: &[u8],
+    corruption: Corruption,
+    is_cluster_backup: bool,
+) -> Vec<u8> {
+    let (header, mut rest) = intact_backup.split_at(HEADER_BYTES);
     let mut chunks = Vec::new();
     while let Some(body) = rest.get(CHUNK_HEADER_BYTES..) {
-        let (mut chunk, used) = codec::decode_prefix(body).expect("the backup is intact");
+        let (mut chunk, chunk_bytes) = codec::decode_prefix(body).expect("the backup is intact");
         if corruption == Corruption::ChangesForged
             && let Chunk::Part(changes) = &mut chunk
         {
             forge(rng, changes);
         }
         chunks.push(chunk);
-        rest = &body[used..];
+        rest = &body[chunk_bytes..];
     }
-    if is_of_cluster {
+    if is_cluster_backup {
         let Chunk::Head(head) = &chunks[0] else { panic!("the backup of a node begins with its head") };
         let Head { snapshot, entries, .. } = (**head).clone();
         chunks.splice(..0, [Chunk::OfCluster, Chunk::Snapshot(snapshot.state)]);
         assert!(entries.is_empty(), "the last snapshot covers all entries");
         chunks.insert(chunks.len() - 1, Chunk::Copied(Vec::new(), Vec::new()));
     }
-    if corruption == Corruption::PieceMissing {
+    if corruption == Corruption::ChunkMissing {
         chunks.remove(below(rng, chunks.len()));
     }
     // The checksums begin with the number of the format, minus one.
@@ -240,25 +251,25 @@ fn corrupted_copy(rng: &mut Stream, intact: &[u8], corruption: Corruption, is_of
         file.extend(body);
     }
     // Half of the damage hits the headers at the start.
-    let end = *pick(rng, &[HEADER_BYTES + CHUNK_HEADER_BYTES, file.len()]);
-    let at = below(rng, end);
+    let damage_end = *pick(rng, &[HEADER_BYTES + CHUNK_HEADER_BYTES, file.len()]);
+    let damage_offset = below(rng, damage_end);
     match corruption {
-        Corruption::Flipped => file[at] ^= 1 << rng.below(8),
-        Corruption::Truncated => file.truncate(at),
-        Corruption::Intact | Corruption::PieceMissing | Corruption::ChangesForged => {}
+        Corruption::Flipped => file[damage_offset] ^= 1 << rng.below(8),
+        Corruption::Truncated => file.truncate(damage_offset),
+        Corruption::Intact | Corruption::ChunkMissing | Corruption::ChangesForged => {}
     }
     file
 }
 
 /// Empties a batch, swaps two changes, or removes a change.
 fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
-    let other = below(rng, changes.len());
-    let at = if rng.chance(1, 2) { other.min(1) } else { below(rng, changes.len()) };
-    match (rng.below(3), &mut changes[at].what) {
+    let other_position = below(rng, changes.len());
+    let position = if rng.chance(1, 2) { other_position.min(1) } else { below(rng, changes.len()) };
+    match (rng.below(3), &mut changes[position].what) {
         (0, What::Append(batch)) => batch.count = 0,
-        (1, _) => changes.swap(at, other),
+        (1, _) => changes.swap(position, other_position),
         _ => {
-            changes.remove(at);
+            changes.remove(position);
         }
     }
 }

@@ -22,20 +22,20 @@ enum Operation {
     Append {
         bytes: usize,
     },
-    Install,
-    Tidy,
+    InstallSnapshot,
+    Compact,
 }
 
 /// Interrupts a drawn write, and then the maintenance of the next process.
-pub(super) fn play(run: &mut Run, disk: &SimFolder) {
-    if layout::names(disk, "log-").len() > SEGMENTS_MAX {
+pub(super) fn check_double_crashes(run: &mut Run, disk: &SimFolder) {
+    if layout::file_names(disk, "log-").len() > SEGMENTS_MAX {
         return;
     }
     let append = Operation::Append { bytes: 4096 << run.probe_rng.below(3) };
-    let write = *pick(&mut run.probe_rng, &[Operation::Advance, Operation::Install, append, append]);
+    let write = *pick(&mut run.probe_rng, &[Operation::Advance, Operation::InstallSnapshot, append, append]);
     let mut history = run.history.clone();
     history.life.take_saved();
-    crash_at_each_point(run, disk, &history, &[write, Operation::Tidy])
+    crash_at_each_point(run, disk, &history, &[write, Operation::Compact])
         .expect("a crash does not damage a store");
 }
 
@@ -46,10 +46,10 @@ fn crash_at_each_point(
     history: &History,
     operations: &[Operation],
 ) -> Result<(), StorageError> {
-    let Some((operation, later)) = operations.split_first() else { return Ok(()) };
+    let Some((operation, later_operations)) = operations.split_first() else { return Ok(()) };
     check_missing_segment(run, disk, history);
     // A point is the number of changes of the disk that precede the crash.
-    for point in 0.. {
+    for crash_point in 0.. {
         let copy = disk.duplicate();
         let mut history = history.clone();
         let mut store = resume(copy.attach())?;
@@ -57,31 +57,31 @@ fn crash_at_each_point(
         match *operation {
             Operation::Advance => history.advance(&mut store)?,
             Operation::Append { bytes } => history.append(&mut store, 1, bytes)?,
-            Operation::Install => history.install(&mut store, 0)?,
-            Operation::Tidy => {
+            Operation::InstallSnapshot => history.install_snapshot(&mut store, 0)?,
+            Operation::Compact => {
                 store.tidy()?;
             }
         }
-        if point > copy.pending() {
+        if crash_point > copy.pending() {
             break;
         }
         let cut = *pick(&mut run.probe_rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
-        run.narrate(format_args!("{operation:?} on a copy ends after {point} changes: {cut:?}"));
-        copy.cut_after(point, cut, &mut run.probe_rng);
+        run.narrate(format_args!("{operation:?} on a copy ends after {crash_point} changes: {cut:?}"));
+        copy.cut_after(crash_point, cut, &mut run.probe_rng);
         history.check_start(&resume(ReadOnly(copy.attach()))?.recover()?);
-        crash_at_each_point(run, &copy, &history, later)?;
+        crash_at_each_point(run, &copy, &history, later_operations)?;
     }
     Ok(())
 }
 
 /// Checks that a store without one of its earlier segments is rejected, unless it no longer needs that segment.
 fn check_missing_segment(run: &Run, disk: &SimFolder, history: &History) {
-    for name in layout::names(disk, "log-").iter().rev().skip(1) {
+    for name in layout::file_names(disk, "log-").iter().rev().skip(1) {
         run.narrate(format_args!("a copy loses {name}"));
         let copy = disk.duplicate();
         layout::remove(&copy, name);
-        if let Ok(found) = resume(ReadOnly(copy)).and_then(|mut store| store.recover()) {
-            history.clone().check_start(&found);
+        if let Ok(recovered) = resume(ReadOnly(copy)).and_then(|mut store| store.recover()) {
+            history.clone().check_start(&recovered);
         }
     }
 }

@@ -92,7 +92,7 @@ impl Fault {
 pub(super) struct Faults {
     /// The kinds of damage in this run.
     pub(super) kinds: Vec<Fault>,
-    /// Whether the log is that of a release whose writes had no seal, the checksum that survives a damaged payload.
+    /// Whether the log is that of a release whose writes had no seal, a checksum over everything but the payloads.
     pub(super) lacks_seals: bool,
     /// The worst damage that is not known to be repaired.
     pub(super) worst_severity: Severity,
@@ -105,34 +105,42 @@ impl Faults {
     pub(super) fn assert_explains(&self, error: &StorageError, severity: Severity) {
         let is_foreign = error.needs_correction() && self.kinds.contains(&Fault::Foreign);
         let is_damage = is_foreign || matches!(error, StorageError::Damaged { .. });
-        let needed = if is_damage { severity } else { Severity::Files };
+        let required_severity = if is_damage { severity } else { Severity::Files };
         assert!(
-            self.worst_severity >= needed,
-            "damage of severity {:?} costs {needed:?}: {error}",
+            self.worst_severity >= required_severity,
+            "damage of severity {:?} costs {required_severity:?}: {error}",
             self.worst_severity
         );
     }
 
-    /// Damages a file. It spares the `newest` segment from `tail` on, because damage to the last write looks like a crash.
-    pub(super) fn inflict(&mut self, run: &mut Run, disk: &SimFolder, newest: &str, tail: usize) {
+    /// Damages a file. It spares the `newest_segment` segment from `last_write_offset` on, because damage to the last write looks like a crash.
+    pub(super) fn inflict(
+        &mut self,
+        run: &mut Run,
+        disk: &SimFolder,
+        newest_segment: &str,
+        last_write_offset: usize,
+    ) {
         let fault = *pick(&mut run.rng, &self.kinds);
-        let Some((name, at)) = random_target(run, disk, fault) else { return };
-        let Some(old) = disk.content(&name) else { return };
-        let end = if name == newest { tail } else { old.len() };
-        let destroys_last_write = name == newest && fault.severity() == Severity::Files;
-        if at >= end || destroys_last_write {
+        let Some((name, offset)) = random_target(run, disk, fault) else { return };
+        let Some(content) = disk.content(&name) else { return };
+        let end = if name == newest_segment { last_write_offset } else { content.len() };
+        let destroys_last_write = name == newest_segment && fault.severity() == Severity::Files;
+        if offset >= end || destroys_last_write {
             return;
         }
         let rng = &mut run.rng;
-        let write = |bytes: &[u8]| layout::overwrite(disk, &name, at, &bytes[..bytes.len().min(end - at)]);
+        let write =
+            |bytes: &[u8]| layout::overwrite(disk, &name, offset, &bytes[..bytes.len().min(end - offset)]);
         match fault {
-            Fault::PayloadBit | Fault::Bit => write(&[old[at] ^ (1 << rng.below(8))]),
-            Fault::Payload | Fault::HeaderByte => write(&[!old[at]]),
+            Fault::PayloadBit | Fault::Bit => write(&[content[offset] ^ (1 << rng.below(8))]),
+            Fault::Payload | Fault::HeaderByte => write(&[!content[offset]]),
             Fault::Header => write(&[0x5a; RECORD_HEADER_BYTES]),
             Fault::Zeros => write(&vec![0; 1 << rng.below(14)]),
-            Fault::Misdirected => write(&old[below(rng, old.len())..]),
+            Fault::Misdirected => write(&content[below(rng, content.len())..]),
             Fault::Foreign => {
-                let Some(mut header) = old.get(..SEGMENT_HEADER_BYTES - CHECKSUM_BYTES).map(<[u8]>::to_vec)
+                let Some(mut header) =
+                    content.get(..SEGMENT_HEADER_BYTES - CHECKSUM_BYTES).map(<[u8]>::to_vec)
                 else {
                     return;
                 };
@@ -141,33 +149,34 @@ impl Faults {
                 write(&header);
             }
             Fault::Swapped => {
-                let others = layout::names(disk, "log-");
-                write(&disk.content(pick(rng, &others).as_str()).unwrap_or_default());
+                let segments = layout::file_names(disk, "log-");
+                write(&disk.content(pick(rng, &segments).as_str()).unwrap_or_default());
             }
-            Fault::Sector => disk.lose_sector(&name, at),
+            Fault::Sector => disk.lose_sector(&name, offset),
             Fault::Shortened => {
                 let mut file = disk.attach().open(&name).expect("the file exists");
-                file.set_length(to_u64(at)).and_then(|()| file.sync()).expect("the file does not grow");
+                file.set_length(to_u64(offset)).and_then(|()| file.sync()).expect("the file does not grow");
             }
             Fault::Missing => layout::remove(disk, &name),
         }
         disk.settle();
-        run.narrate(format_args!("{fault:?} at byte {at} of {name}"));
+        run.narrate(format_args!("{fault:?} at byte {offset} of {name}"));
         if name != "checkpoint" {
             self.record_fault(name, fault);
         }
     }
 
     fn record_fault(&mut self, name: String, fault: Fault) {
-        let all = self.files.entry(name).or_default();
-        all.push(fault);
-        let is_in_payloads = all.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::Payload));
-        let combined = match all[..] {
+        let file_faults = self.files.entry(name).or_default();
+        file_faults.push(fault);
+        let is_in_payloads =
+            file_faults.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::Payload));
+        let combined_severity = match file_faults[..] {
             [Fault::PayloadBit | Fault::HeaderByte] => Severity::Harmless,
             _ if is_in_payloads && !self.lacks_seals => Severity::Records,
             _ => Severity::Store,
         };
-        self.worst_severity = self.worst_severity.max(combined).max(fault.severity());
+        self.worst_severity = self.worst_severity.max(combined_severity).max(fault.severity());
     }
 }
 
@@ -175,21 +184,21 @@ impl Faults {
 fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(String, usize)> {
     let rng = &mut run.rng;
     if matches!(fault, Fault::PayloadBit | Fault::Payload) {
-        let live = run.history.live();
-        let (_, batch) = pick_if_any(rng, &live)?;
+        let live_batches = run.history.live_batches();
+        let (_, batch) = pick_if_any(rng, &live_batches)?;
         let (name, start) = disk.locate(&batch.records, 0)?;
         return Some((name, start + below(rng, batch.records.len())));
     }
-    let part = *pick(rng, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
-    let mut names = layout::names(disk, "");
-    names.retain(|name| name.contains(part) && !name.starts_with("damaged"));
+    let name_pattern = *pick(rng, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
+    let mut names = layout::file_names(disk, "");
+    names.retain(|name| name.contains(name_pattern) && !name.starts_with("damaged"));
     let name = pick_if_any(rng, &names)?.clone();
     let bytes = disk.content(&name)?;
-    let records = layout::records(&bytes);
+    let records = layout::record_ranges(&bytes);
     // `None` stands for a place that need not be in a record.
     let record = records.get(below(rng, records.len() + 1));
-    let at = match (fault, record) {
-        (Fault::HeaderByte, _) if records.is_empty() || part != "log-" => return None,
+    let offset = match (fault, record) {
+        (Fault::HeaderByte, _) if records.is_empty() || name_pattern != "log-" => return None,
         (Fault::HeaderByte, Some(record)) => record.start + below(rng, RECORD_HEADER_BYTES),
         (Fault::HeaderByte, None) => below(rng, SEGMENT_HEADER_BYTES),
         (Fault::Foreign | Fault::Swapped, _) => 0,
@@ -198,5 +207,5 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
         // The shift moves half of these faults near the start of the file.
         (_, None) => below(rng, bytes.len().max(1)) >> *pick(rng, &[0, 8]),
     };
-    Some((name, at))
+    Some((name, offset))
 }

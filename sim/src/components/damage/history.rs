@@ -17,7 +17,7 @@ use crate::cluster::storage::resumed::has_extents;
 use crate::cluster::storage::suite::{Life, Step, carry_out};
 
 /// A partition that [`Life`] never changes, so that its batches grow old.
-pub(super) const QUIET: PartitionId = PartitionId { topic: TopicId::new(8), number: 0 };
+pub(super) const QUIET_PARTITION: PartitionId = PartitionId { topic: TopicId::new(8), number: 0 };
 
 /// Batches in the order of their partitions and offsets.
 pub(super) type Batches = Vec<(PartitionId, Batch)>;
@@ -29,7 +29,7 @@ pub(super) struct History {
     /// The state before the last write, while a crash can undo that write.
     pub(super) before_last_write: Option<Life>,
     /// Every batch that was ever appended, as its leader wrote it.
-    pub(super) written: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
+    pub(super) appended_batches: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
     /// Epoch of the next batch. It grows whenever offsets may be reused.
     epoch: LeaderEpoch,
 }
@@ -39,7 +39,7 @@ impl History {
         History {
             life: Life::of(rng),
             before_last_write: None,
-            written: SortedMap::new(),
+            appended_batches: SortedMap::new(),
             epoch: LeaderEpoch::new(1),
         }
     }
@@ -63,7 +63,8 @@ impl History {
         for change in &mut batch.logs {
             if let What::Append(appended) = &mut change.what {
                 appended.epoch = self.epoch;
-                self.written.insert((change.partition, self.epoch, appended.first), appended.clone());
+                self.appended_batches
+                    .insert((change.partition, self.epoch, appended.first), appended.clone());
             } else {
                 self.epoch = self.epoch.next();
             }
@@ -81,83 +82,95 @@ impl History {
         count: u64,
         bytes: usize,
     ) -> Result<(), StorageError> {
-        let end = self.life.records.get(QUIET).map(|log| log.end()).unwrap_or_default();
+        let end = self.life.records.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
         let change = |number| {
             let first = end.plus(number);
             let value = first.value().to_le_bytes().repeat(bytes / 8).into();
             let records = records::encode(&[Record { key: None, value }]);
             let batch =
                 Batch { first, epoch: self.epoch, count: 1, stamp: None, time: WallSeconds(1), records };
-            Change { partition: QUIET, what: What::Append(batch) }
+            Change { partition: QUIET_PARTITION, what: What::Append(batch) }
         };
         let logs = (0..count).map(change).collect();
         self.write(store, WriteBatch { logs, ..WriteBatch::default() })
     }
 
     /// Installs a valid snapshot beyond all entries, with `bytes` of application state.
-    pub(super) fn install(&mut self, store: &mut impl Storage, bytes: usize) -> Result<(), StorageError> {
+    pub(super) fn install_snapshot(
+        &mut self,
+        store: &mut impl Storage,
+        bytes: usize,
+    ) -> Result<(), StorageError> {
         self.life.take_saved();
         let Durable { snapshot, hard_state, .. } = &self.life.durable;
-        let old = snapshot.clone().expect("the node is a member");
-        let at = Position { index: LogIndex::new(old.at.index.value() + 1000), term: hard_state.term };
+        let previous_snapshot = snapshot.clone().expect("the node is a member");
+        let at = Position {
+            index: LogIndex::new(previous_snapshot.at.index.value() + 1000),
+            term: hard_state.term,
+        };
         let snapshot = Some(Snapshot {
             at,
             state: ClusterState::default().snapshot(&Bytes::from(vec![7; bytes])),
-            ..old
+            ..previous_snapshot
         });
         let hard_state = Some(HardState { commit: at.index, ..*hard_state });
         self.write(store, WriteBatch { snapshot, hard_state, ..WriteBatch::default() })
     }
 
     /// Checks what a start has found, and undoes the last write if a crash has lost it.
-    pub(super) fn check_start(&mut self, found: &Durable) {
-        if let Some(before) = self.before_last_write.take()
-            && !self.matches(found)
+    pub(super) fn check_start(&mut self, recovered: &Durable) {
+        if let Some(previous_state) = self.before_last_write.take()
+            && !self.matches(recovered)
         {
-            self.life = before;
+            self.life = previous_state;
             self.epoch = self.epoch.next();
         }
-        assert!(self.matches(found), "a start finds a state other than the one that was written");
+        assert!(self.matches(recovered), "a start finds a state other than the one that was written");
     }
 
-    fn matches(&self, found: &Durable) -> bool {
-        let of_raft = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
-        of_raft(found) == of_raft(&self.life.durable) && has_extents(found, &self.life.durable.logs)
+    fn matches(&self, recovered: &Durable) -> bool {
+        let without_partitions = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
+        without_partitions(recovered) == without_partitions(&self.life.durable)
+            && has_extents(recovered, &self.life.durable.logs)
     }
 
     /// Returns the batches that are not deleted.
-    pub(super) fn live(&self) -> Batches {
-        let mut live = Vec::new();
+    pub(super) fn live_batches(&self) -> Batches {
+        let mut live_batches = Vec::new();
         for (partition, log) in self.life.records.iter().filter(|(_, log)| log.start() < log.end()) {
-            live.extend(log.batches().map(|entry| (partition, entry.batch(entry.records.clone()))));
+            live_batches.extend(log.batches().map(|entry| (partition, entry.batch(entry.records.clone()))));
         }
-        live
+        live_batches
     }
 
     /// Returns the batches of a range as an intact replica has them, which has not truncated any.
-    pub(super) fn copies(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
-        let own = self.life.records.read(&Read { partition, from, until, bytes: usize::MAX });
-        own.iter().map(|batch| self.written[&(partition, batch.epoch, batch.first)].clone()).collect()
+    pub(super) fn intact_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
+        let stored_batches = self.life.records.read(&Read { partition, from, until, bytes: usize::MAX });
+        stored_batches
+            .iter()
+            .map(|batch| self.appended_batches[&(partition, batch.epoch, batch.first)].clone())
+            .collect()
     }
 
     /// Checks that each live batch was found or reported as lost, and that nothing else was found.
-    pub(super) fn check_batches(&self, found: &Batches) {
-        let live = self.live();
-        let (lost, intact): (Vec<_>, Vec<_>) = found.iter().partition(|(_, batch)| is_gap(batch));
+    pub(super) fn check_batches(&self, read_batches: &Batches) {
+        let live_batches = self.live_batches();
+        let (gaps, intact_batches): (Vec<_>, Vec<_>) =
+            read_batches.iter().partition(|(_, batch)| is_gap(batch));
         let is_lost = |(partition, batch): &(PartitionId, Batch)| {
-            lost.iter()
+            gaps.iter()
                 .any(|(id, gap)| id == partition && gap.first < batch.end() && batch.end() <= gap.end())
         };
-        let extents = |all: &Batches| {
-            Vec::from_iter(all.iter().map(|(id, batch)| {
+        let extents = |batches: &Batches| {
+            Vec::from_iter(batches.iter().map(|(id, batch)| {
                 format!("{id} {}..{} in {} bytes", batch.first, batch.end(), batch.records.len())
             }))
         };
         assert!(
-            live.iter().filter(|batch| !is_lost(batch)).eq(intact),
+            live_batches.iter().filter(|batch| !is_lost(batch)).eq(intact_batches),
             "a full read returns {:?}, not {:?}",
-            extents(found),
-            extents(&live)
+            extents(read_batches),
+            extents(&live_batches)
         );
     }
 }
@@ -175,18 +188,18 @@ pub(super) fn read_all(store: &mut impl Storage) -> Result<Batches, StorageError
 
 /// Reads all batches of a store that is already recovered.
 pub(super) fn read_logs(store: &mut impl Storage, logs: &Logs<()>) -> Result<Batches, StorageError> {
-    let mut found = Vec::new();
+    let mut read_batches = Vec::new();
     store.read_all(logs, &mut |partition, batch| {
-        found.push((partition, batch));
+        read_batches.push((partition, batch));
         true
     })?;
     // A visitor that returns `false` ends the read.
-    let mut visits = 0;
+    let mut visit_count = 0;
     store.read_all(logs, &mut |_, _| {
-        visits += 1;
+        visit_count += 1;
         false
     })?;
-    assert_eq!(visits, found.len().min(1), "a read continues after its visitor has declined");
-    found.sort_by_key(|(partition, _)| *partition);
-    Ok(found)
+    assert_eq!(visit_count, read_batches.len().min(1), "a read continues after its visitor has declined");
+    read_batches.sort_by_key(|(partition, _)| *partition);
+    Ok(read_batches)
 }

@@ -10,7 +10,7 @@ use crate::cluster::storage::folder::SimFolder;
 
 pub(super) const SEGMENT_HEADER_BYTES: usize = 44;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
-const FIRST_RECORD: usize = 4096;
+const FIRST_RECORD_OFFSET: usize = 4096;
 /// Each record starts at a multiple of this.
 pub(super) const RECORD_ALIGNMENT: usize = 8;
 /// The segment's number and salt in its header.
@@ -25,17 +25,17 @@ const CHECKSUM: Range<usize> = 4..8;
 const PREVIOUS_CHECKSUM: Range<usize> = 16..20;
 const HEADER_CHECKSUM: Range<usize> = 20..RECORD_HEADER_BYTES;
 
-pub(super) fn names(disk: &SimFolder, prefix: &str) -> Vec<String> {
+pub(super) fn file_names(disk: &SimFolder, prefix: &str) -> Vec<String> {
     let mut names = disk.attach().list().expect("the directory is readable");
     names.retain(|name| name.starts_with(prefix));
     names
 }
 
-pub(super) fn overwrite(disk: &SimFolder, name: &str, at: usize, bytes: &[u8]) {
+pub(super) fn overwrite(disk: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
     let mut file = disk.attach().open(name).expect("the file exists");
     // Damage needs no free space, also where the file has a hole.
-    let written = disk.without_limit(|| file.write(to_u64(at), bytes));
-    written.and_then(|()| file.sync()).expect("the disk is sound");
+    let result = disk.without_limit(|| file.write(to_u64(offset), bytes));
+    result.and_then(|()| file.sync()).expect("the disk is sound");
     disk.settle();
 }
 
@@ -45,20 +45,20 @@ pub(super) fn remove(disk: &SimFolder, name: &str) {
 }
 
 /// Returns the byte ranges of the records of a segment, up to the first invalid header.
-pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
+pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
     let mut records = Vec::new();
-    let mut at = FIRST_RECORD;
-    let mut previous = None;
-    while let Some(header) = segment.get(at..at + RECORD_HEADER_BYTES) {
+    let mut offset = FIRST_RECORD_OFFSET;
+    let mut previous_checksum = None;
+    while let Some(header) = segment.get(offset..offset + RECORD_HEADER_BYTES) {
         let length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));
-        let end = at + RECORD_HEADER_BYTES + length;
-        let breaks_chain = previous.is_some_and(|checksum| checksum != &header[PREVIOUS_CHECKSUM]);
+        let end = offset + RECORD_HEADER_BYTES + length;
+        let breaks_chain = previous_checksum.is_some_and(|checksum| checksum != &header[PREVIOUS_CHECKSUM]);
         if length == 0 || end > segment.len() || breaks_chain {
             break;
         }
-        previous = Some(&header[CHECKSUM]);
-        records.push(at..end);
-        at = end.next_multiple_of(RECORD_ALIGNMENT);
+        previous_checksum = Some(&header[CHECKSUM]);
+        records.push(offset..end);
+        offset = end.next_multiple_of(RECORD_ALIGNMENT);
     }
     records
 }
@@ -67,22 +67,23 @@ pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
 pub(super) fn remove_seals(disk: &SimFolder) {
     // A seal is encoded as the high watermark of a reserved partition of topic 0. With topic 1, it has no effect.
     let seal = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
-    let mut previous = [0; 4];
-    for name in names(disk, "log-") {
+    let mut previous_checksum = [0; 4];
+    for name in file_names(disk, "log-") {
         let mut bytes = disk.content(&name).expect("the file is listed").to_vec();
         let number_and_salt = bytes[NUMBER_AND_SALT].to_vec();
-        for record in records(&bytes) {
+        for record in record_ranges(&bytes) {
             let offset = to_u64(record.start).to_le_bytes();
             let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
-            if let Some(at) = body.windows(seal.len()).position(|window| window == seal) {
-                body[at] = 1;
+            if let Some(seal_offset) = body.windows(seal.len()).position(|window| window == seal) {
+                body[seal_offset] = 1;
             }
-            header[PREVIOUS_CHECKSUM].copy_from_slice(&previous);
+            header[PREVIOUS_CHECKSUM].copy_from_slice(&previous_checksum);
             let location = [&number_and_salt[..], &offset, &header[COVERED_FIELDS], &[0; 4]].concat();
-            previous = crc32c(&[&location[..], body].concat());
-            header[CHECKSUM].copy_from_slice(&previous);
-            let own = crc32c(&[&location[..], &to_u64(body.len()).to_le_bytes(), &previous].concat());
-            header[HEADER_CHECKSUM].copy_from_slice(&own);
+            previous_checksum = crc32c(&[&location[..], body].concat());
+            header[CHECKSUM].copy_from_slice(&previous_checksum);
+            let header_checksum =
+                crc32c(&[&location[..], &to_u64(body.len()).to_le_bytes(), &previous_checksum].concat());
+            header[HEADER_CHECKSUM].copy_from_slice(&header_checksum);
         }
         overwrite(disk, &name, 0, &bytes);
     }

@@ -31,7 +31,7 @@ use crate::kit::runtime::panics::caught;
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut run = Run::new(seed, narrates);
-    let play = if seed.is_multiple_of(10) { redb_store::play } else { segments::play };
-    let violation = caught(|| play(&mut run)).err();
+    let simulate = if seed.is_multiple_of(10) { redb_store::simulate } else { segments::simulate };
+    let violation = caught(|| simulate(&mut run)).err();
     Outcome { trace: 0, marks: run.marks.including(Mark::ALL), violation }
 }

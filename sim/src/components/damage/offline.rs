@@ -31,7 +31,7 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     if run.rng.chance(1, 3) {
         layout::remove(&copy, "checkpoint");
     }
-    run.narrate(format_args!("an operator inspects {:?}", layout::names(&copy, "")));
+    run.narrate(format_args!("an operator inspects {:?}", layout::file_names(&copy, "")));
     let result = match run.rng.below(5) {
         0 => return salvage(run, &copy, faults, NO_PREFIX),
         1 => return start_on_partial_copy(run, &copy),
@@ -44,8 +44,8 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 }
 
 fn replay_fully(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
-    let found = SegmentStorage::open(ReadOnly(copy), &owner(), 0)?.recover()?;
-    assert!(found == run.history.life.durable, "a full replay finds another state");
+    let recovered = SegmentStorage::open(ReadOnly(copy), &owner(), 0)?.recover()?;
+    assert!(recovered == run.history.life.durable, "a full replay finds another state");
     Ok(())
 }
 
@@ -53,32 +53,32 @@ fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
     let mut store = resume(ReadOnly(copy))?;
     let durable = store.recover()?;
     run.history.check_start(&durable);
-    let found = read_logs(&mut store, &durable.logs)?;
-    run.history.check_batches(&found);
-    let counted: u64 = store.survey()?.sizes.values().map(|(batch_count, _)| batch_count).sum();
-    assert!(found == run.history.live(), "a verification overlooks lost records");
-    assert_eq!(counted, to_u64(found.len()), "a verification miscounts the batches");
+    let read_batches = read_logs(&mut store, &durable.logs)?;
+    run.history.check_batches(&read_batches);
+    let surveyed_count: u64 = store.survey()?.sizes.values().map(|(batch_count, _)| batch_count).sum();
+    assert!(read_batches == run.history.live_batches(), "a verification overlooks lost records");
+    assert_eq!(surveyed_count, to_u64(read_batches.len()), "a verification miscounts the batches");
     Ok(())
 }
 
 /// Checks that a store without its first segments is rejected, unless it no longer needs them.
 fn start_on_partial_copy(run: &mut Run, copy: &SimFolder) {
-    let segments = layout::names(copy, "log-");
+    let segments = layout::file_names(copy, "log-");
     for name in &segments[..=below(&mut run.rng, segments.len())] {
         layout::remove(copy, name);
     }
-    let snapshots = layout::names(copy, "snapshot-");
+    let snapshots = layout::file_names(copy, "snapshot-");
     if snapshots.is_empty() {
         return;
     }
-    if !layout::names(copy, "spare-").is_empty() && run.rng.chance(1, 4) {
+    if !layout::file_names(copy, "spare-").is_empty() && run.rng.chance(1, 4) {
         for name in snapshots {
             layout::remove(copy, &name);
         }
     }
-    run.narrate(format_args!("only {:?} were copied", layout::names(copy, "")));
-    if let Ok(found) = resume(copy.attach()).and_then(|mut store| store.recover()) {
-        run.history.check_start(&found);
+    run.narrate(format_args!("only {:?} were copied", layout::file_names(copy, "")));
+    if let Ok(recovered) = resume(copy.attach()).and_then(|mut store| store.recover()) {
+        run.history.check_start(&recovered);
     }
 }
 
@@ -87,31 +87,31 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
     let mut salvage = match Salvage::read(ReadOnly(disk.attach()), &owner(), prefix) {
         Ok(salvage) => salvage,
         Err(StorageError::Open { .. }) => {
-            for name in layout::names(disk, &format!("{prefix}log-")) {
+            for name in layout::file_names(disk, &format!("{prefix}log-")) {
                 let is_damaged = faults.worst_severity >= Severity::Sectors
                     || faults.files.contains_key(&name[prefix.len()..]);
-                let is_empty = layout::records(&disk.content(&name).unwrap_or_default()).is_empty();
+                let is_empty = layout::record_ranges(&disk.content(&name).unwrap_or_default()).is_empty();
                 assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
             return;
         }
         Err(error) => return faults.assert_explains(&error, Severity::Store),
     };
-    let found = match read_all(&mut salvage) {
-        Ok(found) => found,
+    let read_batches = match read_all(&mut salvage) {
+        Ok(read_batches) => read_batches,
         Err(error) => return faults.assert_explains(&error, Severity::Store),
     };
-    for (partition, batch) in &found {
-        let written = &run.history.written[&(*partition, batch.epoch, batch.first)];
-        assert!(Batch { count: written.count, ..batch.clone() } == *written, "a salvage invents a batch");
+    for (partition, batch) in &read_batches {
+        let original = &run.history.appended_batches[&(*partition, batch.epoch, batch.first)];
+        assert!(Batch { count: original.count, ..batch.clone() } == *original, "a salvage invents a batch");
     }
-    for [(partition, batch), (next_partition, next)] in found.array_windows() {
+    for [(partition, batch), (next_partition, next_batch)] in read_batches.array_windows() {
         if partition == next_partition {
-            assert_eq!(batch.end(), next.first, "a salvaged log is not consecutive");
+            assert_eq!(batch.end(), next_batch.first, "a salvaged log is not consecutive");
         }
     }
     assert!(
-        faults.worst_severity > Severity::Harmless || found == run.history.live(),
+        faults.worst_severity > Severity::Harmless || read_batches == run.history.live_batches(),
         "a salvage loses intact batches"
     );
     run.marks.add(Mark::Salvaged, (salvage.lost_writes() > 0).into());
@@ -125,15 +125,17 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
         quarantine_store(&disk.attach()).expect("the directory is writable");
         disk.cut(Cut::Torn, &mut run.rng);
         let was_begun = is_being_quarantined(&disk.attach());
-        let mut failing = disk.disk_faults();
-        failing.fails_next_sync = true;
-        disk.set_disk_faults(failing);
+        let mut disk_faults = disk.disk_faults();
+        disk_faults.fails_next_sync = true;
+        disk.set_disk_faults(disk_faults);
         assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
         assert_eq!(is_being_quarantined(&disk.attach()), was_begun, "a failed quarantine changes the marker");
     }
-    let segments = [layout::names(disk, "log-"), layout::names(disk, "damaged.1.log-")].concat();
+    let segments = [layout::file_names(disk, "log-"), layout::file_names(disk, "damaged.1.log-")].concat();
     match open_or_quarantine(&disk.attach(), resume) {
-        Ok((_, found)) => assert_eq!(found.standing, FormationState::Damaged, "a quarantine leaves no trace"),
+        Ok((_, recovered)) => {
+            assert_eq!(recovered.standing, FormationState::Damaged, "a quarantine leaves no trace")
+        }
         Err(error) => {
             assert!(error.needs_correction(), "a quarantine fails: {error}");
             return;
@@ -141,8 +143,8 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);
-    let is_whole = layout::names(disk, "damaged.1.log-").len() == segments.len()
-        && layout::names(disk, "damaged.2.").is_empty();
+    let is_whole = layout::file_names(disk, "damaged.1.log-").len() == segments.len()
+        && layout::file_names(disk, "damaged.2.").is_empty();
     assert!(is_whole, "a quarantine splits the store, so that no salvage can read it");
     salvage(run, disk, faults, "damaged.1.");
 }
@@ -150,9 +152,9 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 /// Backs up the store, or what a salvage finds in it, and restores the backup.
 pub(super) fn back_up(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let result = if faults.worst_severity <= Severity::Records && run.rng.chance(1, 3) {
-        backups::play(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), NO_PREFIX))
+        backups::back_up_and_restore(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), NO_PREFIX))
     } else {
-        backups::play(run, || resume(ReadOnly(disk.attach())))
+        backups::back_up_and_restore(run, || resume(ReadOnly(disk.attach())))
     };
     if let Err(error) = result {
         faults.assert_explains(&error, Severity::Store);

@@ -14,7 +14,7 @@ use crate::cluster::storage::suite::owner;
 use crate::kit::runtime::choice::pick;
 
 /// Runs a drawn probe, if the store is intact.
-pub(super) fn play(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+pub(super) fn run_random_probe(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     if faults.worst_severity > Severity::Harmless {
         return;
     }
@@ -29,24 +29,26 @@ pub(super) fn play(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 
 /// Checks that a log without the segments after a gap cannot start, but that those before it can be salvaged.
 fn end_at_gap(copy: &SimFolder) -> Result<(), StorageError> {
-    let names = layout::names(copy, "log-");
-    let Some(gap) = names.iter().position(|name| name.ends_with(".gap")) else { return Ok(()) };
-    for name in &names[gap + 1..] {
+    let names = layout::file_names(copy, "log-");
+    let Some(gap_position) = names.iter().position(|name| name.ends_with(".gap")) else { return Ok(()) };
+    for name in &names[gap_position + 1..] {
         layout::remove(copy, name);
     }
     assert!(resume(copy.attach()).is_err(), "a log that ends with a gap starts");
     let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_PREFIX);
-    assert_eq!(salvage.is_ok(), gap > 0, "a salvage misjudges the segments before a gap");
+    assert_eq!(salvage.is_ok(), gap_position > 0, "a salvage misjudges the segments before a gap");
     Ok(())
 }
 
 /// Checks that a salvage returns no records that decay after it has listed them.
 fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
     let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_PREFIX)?;
-    let names = layout::names(copy, "log-");
+    let names = layout::file_names(copy, "log-");
     corrupt_record(run, copy, &names);
     match read_all(&mut salvage) {
-        Ok(found) => assert!(found == run.history.live(), "a salvage returns damaged records"),
+        Ok(read_batches) => {
+            assert!(read_batches == run.history.live_batches(), "a salvage returns damaged records")
+        }
         Err(StorageError::Damaged { .. }) => {}
         Err(error) => return Err(error),
     }
@@ -57,19 +59,19 @@ fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErr
 fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
     let is_full = run.probe_rng.chance(1, 2);
     if is_full {
-        for name in layout::names(copy, "spare-") {
+        for name in layout::file_names(copy, "spare-") {
             layout::remove(copy, &name);
         }
         copy.limit(Some(0));
     }
     let mut store = resume(copy.attach())?;
     copy.settle();
-    let names = layout::names(copy, "log-");
+    let names = layout::file_names(copy, "log-");
     corrupt_record(run, copy, &names);
     corrupt_record(run, copy, &names[names.len() - 1..]);
-    let mut failing = copy.disk_faults();
-    failing.fails_next_sync = !is_full;
-    copy.set_disk_faults(failing);
+    let mut disk_faults = copy.disk_faults();
+    disk_faults.fails_next_sync = !is_full;
+    copy.set_disk_faults(disk_faults);
     // A few more steps than there are segments complete a pass.
     let result = scrub_and_write(&mut store, names.len() + 4);
     assert!(is_full || result.is_err(), "a failed sync is not reported");
@@ -90,7 +92,7 @@ fn scrub_and_write(store: &mut impl Storage, step_count: usize) -> Result<(), St
 fn corrupt_record(run: &mut Run, copy: &SimFolder, names: &[String]) {
     let name = pick(&mut run.probe_rng, names);
     let bytes = copy.content(name).unwrap_or_default();
-    let records = layout::records(&bytes);
+    let records = layout::record_ranges(&bytes);
     let range = match pick_if_any(&mut run.probe_rng, &records) {
         Some(record) => record.start + layout::RECORD_HEADER_BYTES..record.end,
         None => bytes.len() / 2..bytes.len(),

@@ -11,7 +11,7 @@ use rivven_cluster::rng::Stream;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::backups;
-use super::history::QUIET;
+use super::history::QUIET_PARTITION;
 use super::marks::Mark;
 use super::run::{Run, pick_if_any};
 use crate::cluster::storage::block_device::Device;
@@ -30,7 +30,7 @@ enum Removal {
     Forbidden,
 }
 
-pub(super) fn play(run: &mut Run) {
+pub(super) fn simulate(run: &mut Run) {
     let device = Device::default();
     knows_its_owner(|owner| open(&device, owner).map(drop));
     let mut store = open(&device, &owner()).expect("the disk is intact");
@@ -43,9 +43,9 @@ pub(super) fn play(run: &mut Run) {
     match run.rng.below(6) {
         0 => repair(run, &device, &mut store).expect("only one batch is damaged"),
         1 => {
-            run.history.install(&mut store, 0).expect("the disk is intact");
+            run.history.install_snapshot(&mut store, 0).expect("the disk is intact");
             drop(store);
-            backups::play(run, || open(&device, &owner())).expect("the disk is intact");
+            backups::back_up_and_restore(run, || open(&device, &owner())).expect("the disk is intact");
         }
         _ => {
             drop(store);
@@ -63,9 +63,9 @@ fn open(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
 
 /// Checks that a damaged batch fails only its own reads, and that a repair restores the state from before the damage.
 fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(), StorageError> {
-    let mut live = run.history.live();
-    live.retain(|(_, batch)| batch.records.len() > DISTINCTIVE_BYTES);
-    let Some((partition, batch)) = pick_if_any(&mut run.rng, &live).cloned() else {
+    let mut live_batches = run.history.live_batches();
+    live_batches.retain(|(_, batch)| batch.records.len() > DISTINCTIVE_BYTES);
+    let Some((partition, batch)) = pick_if_any(&mut run.rng, &live_batches).cloned() else {
         return Ok(());
     };
     let start = run.history.life.records.get(partition).expect("the batch is live").start();
@@ -77,25 +77,33 @@ fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(),
     device.settle();
     let image = device.image();
     let bytes = image.copy(0..image.len());
-    for (at, _) in
+    for (offset, _) in
         bytes.windows(batch.records.len()).enumerate().filter(|(_, window)| **window == batch.records)
     {
-        StorageBackend::write(device, to_u64(at), &[!bytes[at]]).expect("the disk is writable");
+        StorageBackend::write(device, to_u64(offset), &[!bytes[offset]]).expect("the disk is writable");
     }
     // The store reads the damaged page only after other data has displaced it from the cache.
     run.history.append(store, 400, 30_000)?;
-    let end = run.history.life.records.get(QUIET).expect("it was just written").end();
-    store.read(&Read { partition: QUIET, from: Offset::default(), until: end, bytes: usize::MAX })?;
+    let end = run.history.life.records.get(QUIET_PARTITION).expect("it was just written").end();
+    store.read(&Read {
+        partition: QUIET_PARTITION,
+        from: Offset::default(),
+        until: end,
+        bytes: usize::MAX,
+    })?;
 
     let read = Read { partition, from: start, until: batch.end(), bytes: usize::MAX };
     match store.read(&read) {
-        Ok(found) => {
-            assert!(run.history.life.records.read(&read).starts_with(&found), "a read returns other batches")
+        Ok(read_batches) => {
+            assert!(
+                run.history.life.records.read(&read).starts_with(&read_batches),
+                "a read returns other batches"
+            )
         }
         Err(error) => assert!(batch.first <= start, "damage fails the read of an earlier batch: {error}"),
     }
     let is_lost = store.read(&Read { from: batch.first, ..read }).is_err();
-    let batches = run.history.copies(partition, start, batch.end());
+    let batches = run.history.intact_batches(partition, start, batch.end());
     let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
     assert_eq!(result, UpkeepResult::Repaired(is_lost.into()), "a repair replaces exactly the lost batches");
     if is_lost {
@@ -110,7 +118,7 @@ fn start_on_damaged_copy(run: &mut Run, device: &Device) {
     copy.replace(device.image());
     damage(&mut run.rng, &copy).expect("the pages are intact");
     match open(&copy, &owner()).and_then(|mut store| store.recover()) {
-        Ok(found) => assert!(found == run.history.life.durable, "a damaged row changes the state"),
+        Ok(recovered) => assert!(recovered == run.history.life.durable, "a damaged row changes the state"),
         Err(StorageError::Damaged { .. }) => run.marks.add(Mark::RedbRejected, 1),
         Err(error) => panic!("a damaged row is not reported as damage: {error}"),
     }
@@ -151,13 +159,13 @@ fn damage_row<K: redb::Key + 'static>(
         }
         2 => value.truncate(below(rng, 12)),
         3 => {
-            let at = below(rng, value.len());
-            value[at] ^= 1;
+            let offset = below(rng, value.len());
+            value[offset] ^= 1;
         }
         _ => {
             // A copy under another key, with a checksum that is valid there.
-            let at = below(rng, key.len());
-            key[at] ^= 0x40;
+            let offset = below(rng, key.len());
+            key[offset] ^= 0x40;
             let checksum =
                 xxh3_64(&[&to_u64(key.len()).to_le_bytes(), &key[..], &value[CHECKSUM_BYTES..]].concat());
             value[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());

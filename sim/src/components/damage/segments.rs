@@ -17,7 +17,7 @@ const PROCESSES: u64 = 6;
 /// Length of a segment in the few runs in which the store must divide its work into steps, in bytes.
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
-const PASSES: usize = 5;
+const SCRUB_PASSES: usize = 5;
 
 type Store = SegmentStorage<SimFolder>;
 
@@ -35,24 +35,28 @@ struct Node<'a> {
     segment_bytes: u64,
 }
 
-pub(super) fn play(run: &mut Run) {
+pub(super) fn simulate(run: &mut Run) {
     let lacks_seals = run.rng.chance(1, 5);
     // Without a seal, no checksum detects further damage to a write that has a damaged payload.
-    let possible = if lacks_seals { &[Fault::Payload][..] } else { &Fault::ALL };
-    let kinds = (0..run.rng.between(1, 5)).map(|_| *pick(&mut run.rng, possible)).collect();
+    let candidates = if lacks_seals { &[Fault::Payload][..] } else { &Fault::ALL };
+    let kinds = (0..run.rng.between(1, 5)).map(|_| *pick(&mut run.rng, candidates)).collect();
     let segment_bytes =
         if run.rng.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
     let faults = Faults { kinds, lacks_seals, ..Faults::default() };
     let mut node = Node { run, disk: SimFolder::default(), faults, segment_bytes };
-    node.fill().expect("the disk is intact");
+    node.write_initial_history().expect("the disk is intact");
     if segment_bytes == SEGMENT_BYTES {
-        crashes::play(node.run, &node.disk);
+        crashes::check_double_crashes(node.run, &node.disk);
     }
-    for number in 1..=PROCESSES {
+    for process_number in 1..=PROCESSES {
         let Some(mut store) = node.start() else {
             return offline::quarantine(node.run, &node.disk, &node.faults);
         };
-        let result = if number < PROCESSES { node.work(&mut store) } else { node.back_up(&mut store) };
+        let result = if process_number < PROCESSES {
+            node.run_operations(&mut store)
+        } else {
+            node.back_up(&mut store)
+        };
         node.run.narrate(format_args!("the process ends with {result:?}"));
         if let Err(error) = result
             && !node.disk.has_run_out_of_space()
@@ -74,10 +78,10 @@ impl Node<'_> {
         SegmentStorage::resume_sized(folder, &owner(), salt, self.segment_bytes, |_| {})
     }
 
-    fn fill(&mut self) -> Result<(), StorageError> {
+    fn write_initial_history(&mut self) -> Result<(), StorageError> {
         let mut store = self.resume(self.disk.attach())?;
-        let steps = *pick(&mut self.run.rng, &[2, 10, 10, 30, 30, 30, 60, 130]);
-        for _ in 0..steps {
+        let step_count = *pick(&mut self.run.rng, &[2, 10, 10, 30, 30, 30, 60, 130]);
+        for _ in 0..step_count {
             self.run.history.advance(&mut store)?;
             if self.run.rng.chance(1, 5) {
                 self.run.history.append(&mut store, 2, 600)?;
@@ -85,9 +89,9 @@ impl Node<'_> {
             self.commit_last_operation();
         }
         if self.segment_bytes == LARGE_SEGMENT_BYTES {
-            self.run.history.install(&mut store, 17 * 1024 * 1024)?;
+            self.run.history.install_snapshot(&mut store, 17 * 1024 * 1024)?;
             self.finish_scrub_pass(&mut store)?;
-            self.run.history.install(&mut store, 0)?;
+            self.run.history.install_snapshot(&mut store, 0)?;
             self.run.history.append(&mut store, 4, 300 * 1024)?;
         }
         self.commit_last_operation();
@@ -105,40 +109,40 @@ impl Node<'_> {
 
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start(&mut self) -> Option<Store> {
-        self.run.narrate(format_args!("a process starts on {:?}", layout::names(&self.disk, "")));
+        self.run.narrate(format_args!("a process starts on {:?}", layout::file_names(&self.disk, "")));
         self.disk.limit(None);
         self.disk.clear_out_of_space();
-        let is_verified = !layout::names(&self.disk, "verify-").is_empty();
+        let verifies_at_start = !layout::file_names(&self.disk, "verify-").is_empty();
         let is_readable = self.resume(ReadOnly(self.disk.attach())).is_ok();
-        let opened = self.resume(self.disk.attach());
-        assert_eq!(opened.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
-        let severity = if is_verified { Severity::Records } else { Severity::Store };
-        let mut store = match opened {
+        let open_result = self.resume(self.disk.attach());
+        assert_eq!(open_result.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
+        let severity = if verifies_at_start { Severity::Records } else { Severity::Store };
+        let mut store = match open_result {
             Ok(store) => store,
             Err(error) => {
                 self.faults.assert_explains(&error, severity);
                 return None;
             }
         };
-        let found = store.recover().expect("the store is open");
-        self.run.history.check_start(&found);
+        let recovered = store.recover().expect("the store is open");
+        self.run.history.check_start(&recovered);
         self.commit_last_operation();
         self.run.history.life.take_saved();
-        self.run.marks.add(Mark::StartedWithDamage, found.logs.damage().is_some().into());
+        self.run.marks.add(Mark::StartedWithDamage, recovered.logs.damage().is_some().into());
         Some(store)
     }
 
     /// Performs drawn operations. A crash can interrupt the last one.
-    fn work(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let newest = self.disk.content(&self.newest_segment()).unwrap_or_default();
-        if layout::records(&newest).is_empty() && self.run.rng.chance(1, 2) {
+    fn run_operations(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        let newest_content = self.disk.content(&self.newest_segment()).unwrap_or_default();
+        if layout::record_ranges(&newest_content).is_empty() && self.run.rng.chance(1, 2) {
             self.run
                 .narrate(format_args!("a batch is too large for the empty segment that a crash has left"));
-            self.run.history.append(store, 1, newest.len())?;
+            self.run.history.append(store, 1, newest_content.len())?;
         }
         for _ in 0..self.run.rng.below(40) {
             self.commit_last_operation();
-            let files = layout::names(&self.disk, "log-");
+            let segments_before = layout::file_names(&self.disk, "log-");
             match self.run.rng.below(40) {
                 0..5 => self.damage(store)?,
                 5..17 => {
@@ -158,7 +162,7 @@ impl Node<'_> {
                 _ => self.run.history.advance(store)?,
             }
             // Sometimes the process crashes right after it has added or removed a segment.
-            if files != layout::names(&self.disk, "log-") && self.run.rng.chance(1, 8) {
+            if segments_before != layout::file_names(&self.disk, "log-") && self.run.rng.chance(1, 8) {
                 return Ok(());
             }
         }
@@ -166,7 +170,7 @@ impl Node<'_> {
     }
 
     fn newest_segment(&self) -> String {
-        layout::names(&self.disk, "log-").pop().expect("a log has a segment")
+        layout::file_names(&self.disk, "log-").pop().expect("a log has a segment")
     }
 
     fn fill_disk(&mut self) {
@@ -175,14 +179,18 @@ impl Node<'_> {
     }
 
     fn damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let old = self.disk.content(&self.newest_segment()).unwrap_or_default();
+        let content_before = self.disk.content(&self.newest_segment()).unwrap_or_default();
         // Only a later write proves that a damaged one was not torn.
         store.write(&WriteBatch::default())?;
         self.disk.settle();
         let name = self.newest_segment();
-        let new = self.disk.content(&name).unwrap_or_default();
-        let unchanged = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-        let last_write_offset = unchanged - unchanged % layout::RECORD_ALIGNMENT;
+        let content_after = self.disk.content(&name).unwrap_or_default();
+        let unchanged_bytes = content_before
+            .iter()
+            .zip(&content_after)
+            .take_while(|(content_before, content_after)| content_before == content_after)
+            .count();
+        let last_write_offset = unchanged_bytes - unchanged_bytes % layout::RECORD_ALIGNMENT;
         self.faults.inflict(self.run, &self.disk, &name, last_write_offset);
         Ok(())
     }
@@ -197,8 +205,8 @@ impl Node<'_> {
 
     /// Offers a batch that may be intact, deleted or replaced, as a late reply of another replica does.
     fn offer_any_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let written = &self.run.history.written;
-        let chosen = written.iter().nth(below(&mut self.run.rng, written.len().max(1)));
+        let appended_batches = &self.run.history.appended_batches;
+        let chosen = appended_batches.iter().nth(below(&mut self.run.rng, appended_batches.len().max(1)));
         let Some((&(partition, ..), batch)) = chosen else { return Ok(()) };
         let result = store.upkeep(&Upkeep::Repair { partition, batches: vec![batch.clone()] })?;
         self.run.narrate(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
@@ -219,33 +227,33 @@ impl Node<'_> {
 
     /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
     fn scrub(&mut self, store: &mut Store, repairs: Repairs) -> Result<bool, StorageError> {
-        let UpkeepResult::Scrubbed(found) = store.upkeep(&Upkeep::Scrub)? else {
+        let UpkeepResult::Scrubbed(report) = store.upkeep(&Upkeep::Scrub)? else {
             panic!("the log declines a scrub")
         };
-        self.run.narrate(format_args!("{found:?}"));
+        self.run.narrate(format_args!("{report:?}"));
         assert!(
-            found.damaged.is_empty() || self.faults.worst_severity >= Severity::Records,
+            report.damaged.is_empty() || self.faults.worst_severity >= Severity::Records,
             "the scrub invents damage"
         );
-        for (partition, offsets) in found.damaged {
-            let mut batches = self.run.history.copies(partition, offsets.start, offsets.end);
+        for (partition, offsets) in report.damaged {
+            let mut batches = self.run.history.intact_batches(partition, offsets.start, offsets.end);
             if repairs == Repairs::RandomHalf {
                 batches.retain(|_| self.run.rng.chance(1, 2));
             }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
             self.run.narrate(format_args!("{offsets:?} of {partition}: {result:?}"));
         }
-        if found.is_snapshot_damaged {
+        if report.is_snapshot_damaged {
             assert!(self.faults.worst_severity >= Severity::Store, "the scrub rejects an intact snapshot");
             let life = &mut self.run.history.life;
             life.take_saved();
             store.save(life.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
-        if found.wants_snapshot {
+        if report.wants_snapshot {
             self.commit_last_operation();
-            self.run.history.install(store, 100)?;
+            self.run.history.install_snapshot(store, 100)?;
         }
-        Ok(found.ends_pass)
+        Ok(report.ends_pass)
     }
 
     /// Checks that the scrub does not take a transient failure of the whole disk for damage.
@@ -253,17 +261,20 @@ impl Node<'_> {
         if self.faults.worst_severity > Severity::Records {
             return;
         }
-        let intact = self.disk.disk_faults();
-        let mut failing = intact;
-        failing.is_unreadable = true;
-        self.disk.set_disk_faults(failing);
+        let intact_state = self.disk.disk_faults();
+        let mut failing_state = intact_state;
+        failing_state.is_unreadable = true;
+        self.disk.set_disk_faults(failing_state);
         for _ in 0..8 {
-            let Ok(UpkeepResult::Scrubbed(found)) = store.upkeep(&Upkeep::Scrub) else {
+            let Ok(UpkeepResult::Scrubbed(report)) = store.upkeep(&Upkeep::Scrub) else {
                 panic!("a failed read stops the scrub")
             };
-            assert!(found.damaged.is_empty() && !found.is_snapshot_damaged, "a failed read counts as damage");
+            assert!(
+                report.damaged.is_empty() && !report.is_snapshot_damaged,
+                "a failed read counts as damage"
+            );
         }
-        self.disk.set_disk_faults(intact);
+        self.disk.set_disk_faults(intact_state);
     }
 
     /// Repairs everything, after which the earlier damage explains no error.
@@ -273,7 +284,7 @@ impl Node<'_> {
         }
         self.run.narrate(format_args!("all damage is repaired"));
         self.disk.limit(None);
-        for _ in 0..PASSES {
+        for _ in 0..SCRUB_PASSES {
             self.finish_scrub_pass(store)?;
             while store.tidy()? {}
             self.commit_last_operation();
@@ -284,12 +295,12 @@ impl Node<'_> {
             self.faults.worst_severity = Severity::Harmless;
         }
         offline::inspect(self.run, &self.disk, &self.faults);
-        probes::play(self.run, &self.disk, &self.faults);
+        probes::run_random_probe(self.run, &self.disk, &self.faults);
         Ok(())
     }
 
     fn back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        self.run.history.install(store, 0)?;
+        self.run.history.install_snapshot(store, 0)?;
         self.commit_last_operation();
         self.damage(store)?;
         offline::back_up(self.run, &self.disk, &self.faults);

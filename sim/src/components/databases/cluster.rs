@@ -48,13 +48,13 @@ pub(super) struct Cluster {
     /// The step that the world takes in the middle of a slow read. `None` if all jobs are fast.
     pub(super) on_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
-    pub(super) reader: Option<NodeId>,
+    pub(super) slow_reader: Option<NodeId>,
     /// An earlier disk of some node.
     pub(super) stale_disk: Disk,
     /// Earlier messages of transfers, by the `length` of their parcels, which encodes their kind.
-    sent: SortedMap<u64, Vec<Bytes>>,
+    sent_payloads: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
-    served: SortedMap<NodeId, LogIndex>,
+    served_indexes: SortedMap<NodeId, LogIndex>,
     narrates: bool,
 }
 
@@ -67,16 +67,16 @@ impl Cluster {
             processes: Processes::new(),
             fault_percent: 0,
             on_read: None,
-            reader: None,
+            slow_reader: None,
             stale_disk: Disk::default(),
-            sent: SortedMap::new(),
-            served: SortedMap::new(),
+            sent_payloads: SortedMap::new(),
+            served_indexes: SortedMap::new(),
             narrates,
         }
     }
 
     /// Starts the nodes, and gives each a state and a snapshot of it.
-    pub(super) fn form(&mut self) {
+    pub(super) fn bootstrap(&mut self) {
         self.hosts = Host::random_hosts(&mut self.rng).map(|host| (host.id, host)).into();
         self.heal();
         self.write(40, 1000);
@@ -89,15 +89,15 @@ impl Cluster {
         self.narrate(format_args!("all faults end"));
         self.fault_percent = 0;
         self.on_read = None;
-        let mut last = LogIndex::default();
+        let mut last_index = LogIndex::default();
         for host in self.hosts.values_mut() {
             host.is_isolated = false;
             let mut disk = host.disk.state();
             disk.capacity = None;
-            disk.changes_left = None;
-            disk.changes_in_install = None;
+            disk.changes_until_crash = None;
+            disk.install_changes_until_crash = None;
             disk.is_unreadable = false;
-            last = last.max(disk.committed.rows.summary().index);
+            last_index = last_index.max(disk.committed.rows.summary().index);
         }
         let history = Arc::clone(&self.hosts[&three_nodes()[0]].history);
         for _ in 0..HEALING_SECONDS {
@@ -105,20 +105,20 @@ impl Cluster {
                 self.start(id);
                 self.query(id);
             }
-            let written = lock(&history).range(last.next()..).next().map(|(index, _)| *index);
-            match written {
-                Some(index) if self.served.values().all(|served| *served >= index) => return,
+            let first_new_index = lock(&history).range(last_index.next()..).next().map(|(index, _)| *index);
+            match first_new_index {
+                Some(index) if self.served_indexes.values().all(|served_index| *served_index >= index) => {
+                    return;
+                }
                 Some(_) => {}
                 None => self.write(1, 10),
             }
             self.run_for(Duration::from_secs(1));
         }
-        let nodes = self
-            .processes
-            .running
-            .values()
-            .map(|it| (it.machine.lacks_state(), it.machine.standing(), it.machine.indexes()));
-        panic!("the nodes do not converge: {:?}", Vec::from_iter(nodes));
+        let node_states = self.processes.running.values().map(|process| {
+            (process.machine.lacks_state(), process.machine.standing(), process.machine.indexes())
+        });
+        panic!("the nodes do not converge: {:?}", Vec::from_iter(node_states));
     }
 
     pub(super) fn narrate(&self, text: Arguments<'_>) {
@@ -142,7 +142,7 @@ impl Cluster {
             }
         };
         self.processes.start(id, NodeMachine::new(node));
-        self.served.insert(id, LogIndex::default());
+        self.served_indexes.insert(id, LogIndex::default());
         self.processes.connect(id);
     }
 
@@ -152,7 +152,7 @@ impl Cluster {
         let host = self.host(id);
         host.disk = host.disk.after_crash(loses_power);
         self.processes.running.remove(&id);
-        self.served.remove(&id);
+        self.served_indexes.remove(&id);
     }
 
     pub(super) fn host(&mut self, id: NodeId) -> &mut Host {
@@ -174,13 +174,13 @@ impl Cluster {
         self.send_request(id, 0, Request::QueryStale { query: "chain".into() });
     }
 
-    fn send_request(&mut self, id: NodeId, millis: u64, request: Request) {
+    fn send_request(&mut self, id: NodeId, delay_millis: u64, request: Request) {
         let input = self.processes.request(id, Caller::Operator, request);
-        self.schedule(id, millis, Work::Input(input));
+        self.schedule(id, delay_millis, Work::Input(input));
     }
 
-    fn schedule(&mut self, id: NodeId, millis: u64, work: Work) {
-        self.processes.schedule(id, Duration::from_millis(millis), work);
+    fn schedule(&mut self, id: NodeId, delay_millis: u64, work: Work) {
+        self.processes.schedule(id, Duration::from_millis(delay_millis), work);
     }
 
     /// Lets time pass. It may stop early while a node installs a copy, so that the next fault hits the installation.
@@ -199,18 +199,18 @@ impl Cluster {
     /// Lends the cluster to a job, so that it takes some steps while the job is in the middle of a read.
     fn run_slowly(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
         let disk = self.hosts[&id].disk.clone();
-        let steps = self.rng.between(1, 10);
+        let step_count = self.rng.between(1, 10);
         self.on_read = None;
-        self.reader = Some(id);
+        self.slow_reader = Some(id);
         let placeholder = Cluster::new(self.rng.clone(), self.narrates);
         let shared = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
         let shared_with_job = Arc::clone(&shared);
         disk.state().on_read = Some(Box::new(move || {
             let (cluster, result_of_steps) = &mut *lock(&shared_with_job);
-            cluster.narrate(format_args!("a read of node {id} takes {steps} steps"));
+            cluster.narrate(format_args!("a read of node {id} takes {step_count} steps"));
             // A violation must not unwind through the job, because the node would treat it as a panic of its database.
             *result_of_steps = caught(|| {
-                for _ in 0..steps {
+                for _ in 0..step_count {
                     step(cluster);
                 }
             });
@@ -220,7 +220,7 @@ impl Cluster {
         let (cluster, result_of_steps) = &mut *lock(&shared);
         core::mem::swap(self, cluster);
         self.on_read = Some(step);
-        self.reader = None;
+        self.slow_reader = None;
         if let Err(violation) = result_of_steps {
             panic!("{violation}");
         }
@@ -240,7 +240,7 @@ impl Cluster {
         if let Message::Transfer(SnapshotMessage::Part { parcel, bytes, .. }) = &mut message
             && parcel.at == Position::default()
         {
-            let earlier_payloads = self.sent.entry(parcel.length).or_default();
+            let earlier_payloads = self.sent_payloads.entry(parcel.length).or_default();
             earlier_payloads.push(bytes.clone());
             let replay_start = earlier_payloads.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
             if self.rng.chance(self.fault_percent, 100) {
@@ -270,9 +270,9 @@ impl Cluster {
         let chain = lock(&self.hosts[&id].history).range(..=index).next_back().map_or(0, |(_, chain)| *chain);
         assert_eq!(*answer, codec::encode(&Some(chain)), "node {id} has wrong rows at index {index}");
         if matches!(reply, Reply::Answer { .. })
-            && let Some(served) = self.served.get_mut(&id)
+            && let Some(served_index) = self.served_indexes.get_mut(&id)
         {
-            *served = (*served).max(*index);
+            *served_index = (*served_index).max(*index);
         }
     }
 
@@ -291,7 +291,7 @@ impl Cluster {
             Event::Diverged(difference) => panic!("node {id} reports: {difference}"),
             Event::StateFetched { .. } => self.marks.add(Mark::Fetched, 1),
             Event::ReaderDropped { .. } => self.marks.add(Mark::ReaderDropped, 1),
-            Event::Problem(Problem::NoRoomForState { .. }) => self.marks.add(Mark::NoRoom, 1),
+            Event::Problem(Problem::NoRoomForState { .. }) => self.marks.add(Mark::OutOfSpace, 1),
             _ => {}
         }
     }
@@ -310,9 +310,9 @@ impl Driver for Cluster {
         match output {
             NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::Task(task)),
             NodeOutput::Job(job) => {
-                let stalls = self.on_read.is_some() && self.rng.chance(1, 4000);
-                let millis = if stalls { STALL_MILLIS } else { self.rng.between(1, 11) };
-                self.schedule(id, millis, Work::Job(job));
+                let is_stalled = self.on_read.is_some() && self.rng.chance(1, 4000);
+                let delay_millis = if is_stalled { STALL_MILLIS } else { self.rng.between(1, 11) };
+                self.schedule(id, delay_millis, Work::Job(job));
             }
             NodeOutput::Send { to, message } => self.send(id, &to, message.into()),
             NodeOutput::Reply { reply, .. } => self.check_reply(id, &reply.into()),

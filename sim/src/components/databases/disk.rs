@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::Rows;
 
 /// The file in which a copy arrives.
-pub(super) const SPOOL: &str = "state.copy";
+pub(super) const SPOOL_FILE: &str = "state.copy";
 
 /// The contents of a database.
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
@@ -20,12 +20,12 @@ pub(super) struct Tables {
     pub(super) rows: Rows,
     pub(super) journal: SortedMap<u64, Bytes>,
     /// Unused bytes in its file.
-    pub(super) padding: usize,
+    pub(super) padding_bytes: usize,
 }
 
 impl Tables {
     fn bytes(&self) -> usize {
-        self.padding + self.rows.0.values().chain(self.journal.values()).map(Bytes::len).sum::<usize>()
+        self.padding_bytes + self.rows.0.values().chain(self.journal.values()).map(Bytes::len).sum::<usize>()
     }
 }
 
@@ -44,9 +44,9 @@ pub(super) struct State {
     pub(super) files: SortedMap<String, File>,
     pub(super) capacity: Option<usize>,
     /// Number of changes until the process ends.
-    pub(super) changes_left: Option<u64>,
+    pub(super) changes_until_crash: Option<u64>,
     /// Number of changes until the process ends, counted from the first read of the spool.
-    pub(super) changes_in_install: Option<u64>,
+    pub(super) install_changes_until_crash: Option<u64>,
     /// Whether the spool was read, which means that a copy is being installed.
     pub(super) has_read_spool: bool,
     /// Whether an operation has failed, so that the node may halt.
@@ -61,12 +61,12 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn used(&self) -> usize {
+    pub(super) fn used_bytes(&self) -> usize {
         self.committed.bytes() + self.files.values().map(|file| file.bytes.len()).sum::<usize>()
     }
 
-    fn free(&self) -> usize {
-        self.capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used()))
+    fn free_bytes(&self) -> usize {
+        self.capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
     }
 
     pub(super) fn replace(&mut self, tables: Tables) {
@@ -85,12 +85,12 @@ impl State {
     }
 
     /// Counts a change, unless the process has ended or its growth does not fit.
-    pub(super) fn count_change(&mut self, growth: usize) -> io::Result<()> {
-        if self.changes_left == Some(0) || growth > self.free() {
+    pub(super) fn count_change(&mut self, growth_bytes: usize) -> io::Result<()> {
+        if self.changes_until_crash == Some(0) || growth_bytes > self.free_bytes() {
             self.has_failed = true;
             return Err(io::Error::other("the disk is full, or has lost power"));
         }
-        self.changes_left = self.changes_left.map(|left| left - 1);
+        self.changes_until_crash = self.changes_until_crash.map(|remaining| remaining - 1);
         Ok(())
     }
 
@@ -135,9 +135,9 @@ impl Disk {
     }
 
     /// Counts a change, and returns the state in which to make it.
-    fn change(&self, growth: usize) -> io::Result<MutexGuard<'_, State>> {
+    fn begin_change(&self, growth_bytes: usize) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
-        state.count_change(growth)?;
+        state.count_change(growth_bytes)?;
         Ok(state)
     }
 }
@@ -154,19 +154,19 @@ impl Folder for Disk {
     }
 
     fn create(&self, name: &str) -> io::Result<OpenFile> {
-        self.change(0)?.files.insert(name.to_owned(), File::default());
+        self.begin_change(0)?.files.insert(name.to_owned(), File::default());
         self.open(name)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.change(0)?;
+        let mut state = self.begin_change(0)?;
         let file = state.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         state.files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change(0)?.files.remove(name);
+        self.begin_change(0)?.files.remove(name);
         Ok(())
     }
 
@@ -175,7 +175,7 @@ impl Folder for Disk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        Some(to_u64(self.state().free()))
+        Some(to_u64(self.state().free_bytes()))
     }
 
     fn place(&self) -> String {
@@ -199,17 +199,20 @@ impl FileBytes for OpenFile {
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let mut state = self.disk.state();
-        if self.name == SPOOL {
+        if self.name == SPOOL_FILE {
             state.has_read_spool = true;
-            state.changes_left = state.changes_left.or(state.changes_in_install);
+            state.changes_until_crash = state.changes_until_crash.or(state.install_changes_until_crash);
         }
         buffer.copy_from_slice(&state.file(&self.name)?.bytes[to_usize(offset)..][..buffer.len()]);
         Ok(())
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        assert!(self.name != SPOOL || bytes.len() <= self.disk.state().free(), "a copy fills the disk");
-        let mut state = self.disk.change(bytes.len())?;
+        assert!(
+            self.name != SPOOL_FILE || bytes.len() <= self.disk.state().free_bytes(),
+            "a copy fills the disk"
+        );
+        let mut state = self.disk.begin_change(bytes.len())?;
         let corrupts_next_write = core::mem::take(&mut state.corrupts_next_write);
         let file = &mut state.file(&self.name)?.bytes;
         file.resize(to_usize(offset), 0);
@@ -220,7 +223,7 @@ impl FileBytes for OpenFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let mut state = self.disk.change(0)?;
+        let mut state = self.disk.begin_change(0)?;
         let file = state.file(&self.name)?;
         file.synced_length = file.bytes.len();
         Ok(())

@@ -7,7 +7,7 @@ use rivven_cluster::state_machine::{Context, CopyMethod, DatabaseError, StateMac
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::Cluster;
-use super::disk::{Disk, SPOOL, Tables};
+use super::disk::{Disk, SPOOL_FILE, Tables};
 use super::host::{Host, RESERVE_BYTES};
 use super::operator;
 use super::rows::command;
@@ -54,23 +54,23 @@ const WEIGHTS: [(Step, usize); 13] = [
 
 /// Takes one step, restarts the nodes that have crashed, and lets some time pass.
 pub(super) fn step(cluster: &mut Cluster) {
-    let fetching = cluster
+    let fetching_node = cluster
         .processes
         .running
         .iter()
         .find(|(_, process)| process.machine.lacks_state())
         .map(|(id, _)| *id);
-    let preferred = match fetching.or(cluster.reader) {
+    let preferred_node = match fetching_node.or(cluster.slow_reader) {
         Some(id) if cluster.rng.chance(3, 4) => Some(id),
         _ => None,
     };
     let any_node = *pick(&mut cluster.rng, &three_nodes());
-    let id = preferred.unwrap_or(any_node);
+    let id = preferred_node.unwrap_or(any_node);
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     // An isolated node falls behind, and then needs a transfer.
-    let has_no_transfer = fetching.is_none() && cluster.rng.chance(1, 3);
-    let step = if has_no_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
+    let provokes_transfer = fetching_node.is_none() && cluster.rng.chance(1, 3);
+    let step = if provokes_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
     cluster.narrate(format_args!("{step:?} at node {id}"));
     take_step(cluster, id, step);
     for id in three_nodes() {
@@ -116,15 +116,15 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         }
         Step::Crash => {
             let changes_max = *pick(rng, &[10, 60]);
-            host.disk.state().changes_left = Some(rng.below(changes_max));
+            host.disk.state().changes_until_crash = Some(rng.below(changes_max));
         }
-        Step::CrashInInstall => host.disk.state().changes_in_install = Some(rng.below(6)),
+        Step::CrashInInstall => host.disk.state().install_changes_until_crash = Some(rng.below(6)),
         Step::LimitSpace => {
             let free_max = *pick(rng, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
             let mut disk = host.disk.state();
             // Another user of the disk takes the reserved space, too.
             disk.files.remove("state.reserve");
-            disk.capacity = Some(disk.used() + below(rng, free_max));
+            disk.capacity = Some(disk.used_bytes() + below(rng, free_max));
             host.may_lack_state = true;
         }
         Step::DisturbTransfers => cluster.fault_percent = *pick(rng, &[0, 10, 30]),
@@ -132,11 +132,11 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::DamageSpool => {
             let mut disk = host.disk.state();
             // Only rows are checked again while they are installed.
-            if host.method == CopyMethod::Rows
-                && let Some(file) = disk.files.get_mut(SPOOL)
+            if host.copy_method == CopyMethod::Rows
+                && let Some(file) = disk.files.get_mut(SPOOL_FILE)
             {
-                let intact = below(rng, file.bytes.len() + 1);
-                file.bytes[intact..].fill(*pick(rng, &[0, 0xff]));
+                let intact_bytes = below(rng, file.bytes.len() + 1);
+                file.bytes[intact_bytes..].fill(*pick(rng, &[0, 0xff]));
                 host.may_lack_state = true;
             } else {
                 disk.corrupts_next_write = true;
@@ -146,7 +146,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Upgrade => {
             for id in three_nodes() {
                 cluster.crash(id);
-                cluster.host(id).release += 1;
+                cluster.host(id).version_max += 1;
             }
         }
         Step::Rehearse => rehearse_recovery(cluster, id),
@@ -161,7 +161,7 @@ fn damage_first_node(cluster: &mut Cluster) {
     damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale_disk, &mut cluster.rng);
     // The copy of a file carries a corrupt journal along.
     for host in cluster.hosts.values_mut() {
-        if host.method == CopyMethod::File {
+        if host.copy_method == CopyMethod::File {
             host.may_lack_state = true;
         }
     }
@@ -170,31 +170,31 @@ fn damage_first_node(cluster: &mut Cluster) {
 
 fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
     cluster.narrate(format_args!("an operator works on a copy of node {id}"));
-    let Cluster { hosts, rng, marks, stale_disk: stale, .. } = cluster;
+    let Cluster { hosts, rng, marks, stale_disk, .. } = cluster;
     let host = hosts.get_mut(&id).expect("one of the three").fork(rng);
     if rng.chance(1, 2) {
-        *stale = host.disk.after_power_loss();
+        *stale_disk = host.disk.after_power_loss();
     }
     operator::rehearse_recovery(host, rng, marks);
 }
 
 /// Damages or replaces the database of a stopped node. If it cannot be opened, the operator deletes it.
-fn damage(host: &mut Host, stale: &Disk, rng: &mut Stream) {
+fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
     let mut tables = host.disk.tables();
-    let mut refusal = None;
+    let mut expected_error = None;
     match rng.below(8) {
         // The journal is lost.
         0 => {
             tables.journal.clear();
             if !tables.rows.0.is_empty() {
-                refusal = Some(DatabaseError::NotEmpty);
+                expected_error = Some(DatabaseError::NotEmpty);
             }
         }
         1 => {
             let unknown_format = 9;
             let checksum = xxh3_64(&[unknown_format]).to_le_bytes();
             tables.journal.insert(HEADER_RECORD, [&[unknown_format][..], &checksum].concat().into());
-            refusal = Some(DatabaseError::Format(unknown_format));
+            expected_error = Some(DatabaseError::Format(unknown_format));
         }
         2 => tables = foreign_tables(host, rng),
         3 | 4 => {
@@ -207,17 +207,17 @@ fn damage(host: &mut Host, stale: &Disk, rng: &mut Stream) {
             }
         }
         _ => {
-            tables = stale.tables();
+            tables = stale_disk.tables();
             if rng.chance(1, 2) {
-                host.disk = stale.after_power_loss();
+                host.disk = stale_disk.after_power_loss();
             }
         }
     }
     host.may_lack_state = true;
     host.disk.state().capacity = None;
     host.disk.state().replace(tables.clone());
-    assert_eq!(host.open().err(), refusal);
-    if refusal.is_some() {
+    assert_eq!(host.open().err(), expected_error);
+    if expected_error.is_some() {
         assert!(host.disk.tables() == tables, "a refused database was changed");
         host.disk.state().replace(Tables::default());
     }
@@ -225,15 +225,15 @@ fn damage(host: &mut Host, stale: &Disk, rng: &mut Stream) {
 
 /// Builds the database of another cluster. Once it has restored a snapshot, it must refuse all changes until a node checks it.
 fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
-    let mut other = host.clone();
-    other.disk = Disk::default();
-    other.history = History::default();
-    let mut stored = other.open().expect("it is new");
+    let mut foreign_host = host.clone();
+    foreign_host.disk = Disk::default();
+    foreign_host.history = History::default();
+    let mut stored = foreign_host.open().expect("it is new");
     assert!(stored.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
     let snapshot = stored.stored().expect("it is on disk").snapshot();
-    let usable = rng.between(1, 60);
-    for index in 1..usable + 3 {
-        if index == usable {
+    let restore_index = rng.between(1, 60);
+    for index in 1..restore_index + 3 {
+        if index == restore_index {
             stored.restore(&snapshot).expect("it is its own");
         }
         let context = Context::new(LogIndex::new(index), 1);
@@ -244,8 +244,8 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
         } else {
             stored.try_apply(&context, &command).is_ok()
         };
-        assert_eq!(is_applied, index < usable, "only a checked database applies commands");
+        assert_eq!(is_applied, index < restore_index, "only a checked database applies commands");
     }
     drop(stored);
-    other.disk.tables()
+    foreign_host.disk.tables()
 }

@@ -26,14 +26,14 @@ pub(super) struct Host {
     pub(super) disk: Disk,
     pub(super) history: History,
     /// The highest version that the installed binary supports.
-    pub(super) release: u16,
-    pub(super) method: CopyMethod,
+    pub(super) version_max: u16,
+    pub(super) copy_method: CopyMethod,
     /// Whether the database has a directory in which a copy can be spooled.
     pub(super) has_directory: bool,
     /// Whether a fault excuses the node for having no complete state.
     pub(super) may_lack_state: bool,
     pub(super) is_isolated: bool,
-    padding: usize,
+    padding_bytes: usize,
     journal_bytes: u64,
     transfer_rate: u64,
     limits: Limits,
@@ -44,8 +44,8 @@ impl Host {
     pub(super) fn random_hosts(rng: &mut Stream) -> [Host; 3] {
         let history = History::default();
         // The chance, in quarters, that a host copies its database as a file instead of row by row.
-        let files_in_four = *pick(rng, &[0, 0, 0, 2, 4, 4]);
-        let padding = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
+        let file_copy_quarters = *pick(rng, &[0, 0, 0, 2, 4, 4]);
+        let padding_bytes = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
         let limits = Limits {
             retained_entries: 0,
             snapshot_entries: rng.between(8, 40),
@@ -53,19 +53,19 @@ impl Host {
             ..Limits::default()
         };
         three_nodes().map(|id| {
-            let copies_file = rng.chance(files_in_four, 4);
+            let copies_file = rng.chance(file_copy_quarters, 4);
             let has_directory = copies_file || rng.chance(7, 8);
             Host {
                 id,
                 log: MemoryStorage::default(),
                 disk: Disk::default(),
                 history: Arc::clone(&history),
-                release: 1,
-                method: if copies_file { CopyMethod::File } else { CopyMethod::Rows },
+                version_max: 1,
+                copy_method: if copies_file { CopyMethod::File } else { CopyMethod::Rows },
                 has_directory,
                 may_lack_state: !has_directory,
                 is_isolated: false,
-                padding: if copies_file { padding } else { 0 },
+                padding_bytes: if copies_file { padding_bytes } else { 0 },
                 journal_bytes: *pick(rng, &[0, 5000, 100_000]),
                 transfer_rate: *pick(rng, &[100_000, 1_000_000]),
                 limits,
@@ -102,7 +102,7 @@ impl Host {
     }
 
     pub(super) fn in_memory(&self) -> InMemory {
-        InMemory { rows: Rows::default(), release: self.release }
+        InMemory { rows: Rows::default(), version_max: self.version_max }
     }
 
     pub(super) fn open(&self) -> Result<Stored, DatabaseError> {
@@ -110,24 +110,25 @@ impl Host {
             disk: self.disk.clone(),
             transaction: self.disk.tables(),
             history: Arc::clone(&self.history),
-            release: self.release,
-            method: self.method,
-            padding: self.padding,
-            views: Arc::default(),
+            version_max: self.version_max,
+            copy_method: self.copy_method,
+            padding_bytes: self.padding_bytes,
+            open_views: Arc::default(),
         };
-        let stored = Stored::open_with_import(table, self.in_memory(), |table, previous, version| {
-            assert_eq!(
-                table.transaction.rows.summary().effective_version(),
-                version,
-                "an import lacks its schema"
-            );
-            table.transaction.rows.0.extend(previous.rows.0.clone());
-            Ok(())
-        })?
-        .journal_bytes(self.journal_bytes)
-        .transfer_rate(self.transfer_rate)
-        .reserve_bytes(to_u64(RESERVE_BYTES))
-        .query_timeout(Duration::from_secs(2));
+        let stored =
+            Stored::open_with_import(table, self.in_memory(), |table, previous_machine, version| {
+                assert_eq!(
+                    table.transaction.rows.summary().effective_version(),
+                    version,
+                    "an import lacks its schema"
+                );
+                table.transaction.rows.0.extend(previous_machine.rows.0.clone());
+                Ok(())
+            })?
+            .journal_bytes(self.journal_bytes)
+            .transfer_rate(self.transfer_rate)
+            .reserve_bytes(to_u64(RESERVE_BYTES))
+            .query_timeout(Duration::from_secs(2));
         Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
     }
 

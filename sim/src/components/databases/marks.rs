@@ -4,7 +4,7 @@ use crate::cluster::observe::coverage::marks;
 
 marks! {
     Fetched "a node fetched its state",
-    NoRoom "a transfer lacked room",
+    OutOfSpace "a transfer lacked room",
     ReaderDropped "a reader was dropped",
     Recovered "a survivor continued alone",
     Adopted "a survivor adopted rows that its log does not lead to",

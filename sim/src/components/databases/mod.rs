@@ -42,7 +42,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     let _knobs = Knobs::from_iter(knobs).enter();
     let mut cluster = Cluster::new(rng, narrates);
     let result = caught(|| {
-        cluster.form();
+        cluster.bootstrap();
         cluster.on_read = Some(faults::step);
         for _ in 0..STEPS {
             faults::step(&mut cluster);

@@ -42,30 +42,33 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Co
     let durable = host.durable();
     let wall = WallSeconds(*pick(rng, &[0, 1_000_000]));
     survivor.write(&durable.survive_at(host.id, wall).expect("it is a member").batch);
-    let mut interrupted = survivor.fork(rng);
-    let recovered = recover(&mut survivor, rng, marks);
+    let mut interrupted_survivor = survivor.fork(rng);
+    let recovery_result = recover(&mut survivor, rng, marks);
     if let Err(error) = verify_database(&durable, &mut host.open().expect("it has been open")) {
         assert!(host.may_lack_state, "a node has lost its last whole state: {error}");
-        let is_refused = matches!(recovered, Err(StartError::Database(DatabaseError::Gap(_))));
-        assert!(is_refused, "the verification says that {error}, but the recovery ends with {recovered:?}");
+        let is_refused = matches!(recovery_result, Err(StartError::Database(DatabaseError::Gap(_))));
+        assert!(
+            is_refused,
+            "the verification says that {error}, but the recovery ends with {recovery_result:?}"
+        );
         return marks.add(Mark::Refused, 1);
     }
-    let expected = recovered.expect("a verified node can continue alone");
+    let expected_summary = recovery_result.expect("a verified node can continue alone");
     marks.add(Mark::Recovered, 1);
 
-    interrupted.disk.state().changes_left = Some(rng.below(12));
-    if let Err(error) = interrupted.start(rng, Instant::ORIGIN) {
-        assert!(interrupted.disk.state().has_failed, "a survivor does not start: {error}");
+    interrupted_survivor.disk.state().changes_until_crash = Some(rng.below(12));
+    if let Err(error) = interrupted_survivor.start(rng, Instant::ORIGIN) {
+        assert!(interrupted_survivor.disk.state().has_failed, "a survivor does not start: {error}");
     }
-    let repeated = recover(&mut interrupted.fork(rng), rng, marks);
-    assert_eq!(repeated, Ok(expected), "an interruption changes a recovery");
+    let repeated_result = recover(&mut interrupted_survivor.fork(rng), rng, marks);
+    assert_eq!(repeated_result, Ok(expected_summary), "an interruption changes a recovery");
 
     let mut stored = host.open().expect("it has been open");
     let backup = back_up(&mut host, &mut stored);
     let mut target = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
     target.history = host.history;
     restore(&mut target, &backup, rng);
-    assert_eq!(recover(&mut target, rng, marks), Ok(expected), "a restore differs from a recovery");
+    assert_eq!(recover(&mut target, rng, marks), Ok(expected_summary), "a restore differs from a recovery");
     marks.add(Mark::Restored, 1);
     if rng.chance(1, 4) {
         lose_database(target, rng);
@@ -88,7 +91,7 @@ fn lose_database(mut host: Host, rng: &mut Stream) {
 /// Completes a forced recovery without writing to the log, and checks the rows.
 fn recover(host: &mut Host, rng: &mut Stream, marks: &mut Counts) -> Result<Summary, StartError> {
     let commit = host.durable().hard_state.commit;
-    let committed = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
+    let last_committed_change = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
     let mut node = host.start(rng, Instant::ORIGIN)?;
     let rows = host.disk.after_power_loss().tables().rows;
     let summary = rows.summary();
@@ -104,7 +107,10 @@ fn recover(host: &mut Host, rng: &mut Stream, marks: &mut Counts) -> Result<Summ
     if outputs.any(|output| matches!(output, Output::Event(Event::DatabaseAdopted { .. }))) {
         marks.add(Mark::Adopted, 1);
     } else {
-        assert!(Some(summary.index) >= committed, "a survivor loses commands without reporting it");
+        assert!(
+            Some(summary.index) >= last_committed_change,
+            "a survivor loses commands without reporting it"
+        );
     }
     Ok(summary)
 }
@@ -122,26 +128,29 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
     if is_queried {
         host.disk = Disk::default();
     }
-    let mut first = host.clone();
+    let mut first_attempt = host.clone();
     match rng.below(7) {
-        0 => first.disk.state().changes_left = Some(rng.below(10)),
-        1 => first.disk.state().capacity = Some(below(rng, 3 * backup.len())),
-        2 => first.disk.state().corrupts_next_write = true,
+        0 => first_attempt.disk.state().changes_until_crash = Some(rng.below(10)),
+        1 => first_attempt.disk.state().capacity = Some(below(rng, 3 * backup.len())),
+        2 => first_attempt.disk.state().corrupts_next_write = true,
         3 => {
-            first.disk.state().replace(Tables::default());
-            first.disk.state().ignores_files = true;
+            first_attempt.disk.state().replace(Tables::default());
+            first_attempt.disk.state().ignores_files = true;
         }
         4 => {
-            first.has_directory = false;
-            first.method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
+            first_attempt.has_directory = false;
+            first_attempt.copy_method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
         }
         _ => {}
     }
-    let restored =
-        if is_queried { restore_during_query(&first, backup) } else { try_restore(&first, backup) };
+    let first_result = if is_queried {
+        restore_during_query(&first_attempt, backup)
+    } else {
+        try_restore(&first_attempt, backup)
+    };
     host.disk = host.disk.after_power_loss();
     host.disk.state().capacity = None;
-    host.log = match restored {
+    host.log = match first_result {
         Ok(log) => log,
         Err(_) => try_restore(host, backup).expect("a restore without faults succeeds"),
     };
@@ -178,11 +187,11 @@ fn restore_into(
 
 /// Restores the backup of a cluster that has had only the key-value store, which must empty the database.
 fn reset(mut host: Host, rng: &mut Stream) {
-    let mut previous = run_alone(&mut host, KeyValue::default(), rng);
-    let backup = back_up(&mut host, &mut previous);
-    host.release += 1;
-    let mut machine = WithMap::new(host.open().expect("it has been open")).machine_since(host.release);
-    host.disk.state().changes_left = Some(rng.below(8));
+    let mut previous_machine = run_alone(&mut host, KeyValue::default(), rng);
+    let backup = back_up(&mut host, &mut previous_machine);
+    host.version_max += 1;
+    let mut machine = WithMap::new(host.open().expect("it has been open")).machine_since(host.version_max);
+    host.disk.state().changes_until_crash = Some(rng.below(8));
     match restore_into(&mut machine, &host.owner(), &backup) {
         Ok(_) => {
             assert!(host.disk.after_power_loss().tables().rows.0.is_empty(), "a restore keeps later rows")
@@ -193,18 +202,22 @@ fn reset(mut host: Host, rng: &mut Stream) {
 
 /// Restores the backup of a state in memory into the database of the host.
 fn import(mut host: Host, rng: &mut Stream, marks: &mut Counts) {
-    let initial = host.in_memory();
-    let mut previous = run_alone(&mut host, initial, rng);
-    let backup = back_up(&mut host, &mut previous);
-    if host.method == CopyMethod::File {
-        let before = host.disk.tables().rows;
-        let is_kept = try_restore(&host, &backup).is_err() && host.disk.tables().rows == before;
+    let initial_machine = host.in_memory();
+    let mut previous_machine = run_alone(&mut host, initial_machine, rng);
+    let backup = back_up(&mut host, &mut previous_machine);
+    if host.copy_method == CopyMethod::File {
+        let previous_rows = host.disk.tables().rows;
+        let is_kept = try_restore(&host, &backup).is_err() && host.disk.tables().rows == previous_rows;
         assert!(is_kept || host.may_lack_state, "an import replaces a file that has a state");
         host.disk = Disk::default();
     }
     restore(&mut host, &backup, rng);
-    previous.rows.update(|summary| summary.recoveries += 1);
-    assert_eq!(recover(&mut host, rng, marks), Ok(previous.rows.summary()), "an import changes the state");
+    previous_machine.rows.update(|summary| summary.recoveries += 1);
+    assert_eq!(
+        recover(&mut host, rng, marks),
+        Ok(previous_machine.rows.summary()),
+        "an import changes the state"
+    );
     marks.add(Mark::Imported, 1);
 }
 

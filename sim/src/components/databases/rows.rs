@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Key of the row with the summary.
-const SUMMARY: u8 = 0;
+const SUMMARY_KEY: u8 = 0;
 /// All keys are below this one.
-const KEYS: u8 = 60;
+const KEY_END: u8 = 60;
 /// A write to a key below this one sets the timer.
-const TIMED_KEYS: u8 = 4;
+const TIMED_KEY_END: u8 = 4;
 
 /// Draws a command. It becomes the value of the row that its first byte selects.
 pub(super) fn command(rng: &mut Stream, bytes_max: u64) -> Bytes {
@@ -27,8 +27,8 @@ pub(super) fn command(rng: &mut Stream, bytes_max: u64) -> Bytes {
     command.into()
 }
 
-pub(super) fn rules(release: u16) -> Rules {
-    Rules::new("rows", 1..=release).formerly(KeyValue::NAME)
+pub(super) fn rules(version_max: u16) -> Rules {
+    Rules::new("rows", 1..=version_max).formerly(KeyValue::NAME)
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -57,39 +57,42 @@ pub(super) struct Rows(pub(super) SortedMap<u8, Bytes>);
 
 impl Rows {
     pub(super) fn summary(&self) -> Summary {
-        self.0.get(&SUMMARY).map(|row| codec::decode(row).expect("the summary is intact")).unwrap_or_default()
+        self.0
+            .get(&SUMMARY_KEY)
+            .map(|row| codec::decode(row).expect("the summary is intact"))
+            .unwrap_or_default()
     }
 
     /// Returns whether the rows match the checksum in their summary.
     pub(super) fn is_whole(&self) -> bool {
-        let hashes = self.0.range(SUMMARY + 1..).map(|(key, value)| hash(*key, value));
+        let hashes = self.0.range(SUMMARY_KEY + 1..).map(|(key, value)| hash(*key, value));
         hashes.fold(0, |checksum, row_hash| checksum ^ row_hash) == self.summary().checksum
     }
 
     pub(super) fn update(&mut self, change: impl FnOnce(&mut Summary)) {
         let mut summary = self.summary();
         change(&mut summary);
-        self.0.insert(SUMMARY, codec::encode(&summary).into());
+        self.0.insert(SUMMARY_KEY, codec::encode(&summary).into());
     }
 
     pub(super) fn write(&mut self, context: &Context, command: &[u8]) {
-        let key = (command[0] % KEYS).max(SUMMARY + 1);
-        let old = self.0.insert(key, Bytes::copy_from_slice(command));
+        let key = (command[0] % KEY_END).max(SUMMARY_KEY + 1);
+        let previous_value = self.0.insert(key, Bytes::copy_from_slice(command));
         self.update(|summary| {
             summary.index = context.index;
             summary.chain = xxh3_64_with_seed(command, summary.chain);
-            if let Some(old) = old {
-                summary.checksum ^= hash(key, &old);
+            if let Some(previous_value) = previous_value {
+                summary.checksum ^= hash(key, &previous_value);
             }
             summary.checksum ^= hash(key, command);
-            if key < TIMED_KEYS {
+            if key < TIMED_KEY_END {
                 summary.deadline = Some(context.time + Duration::from_millis(300));
             }
         });
     }
 
     pub(super) fn fire_timer(&mut self, context: &Context) {
-        self.write(context, &[TIMED_KEYS]);
+        self.write(context, &[TIMED_KEY_END]);
         self.update(|summary| summary.deadline = None);
     }
 }
@@ -102,12 +105,12 @@ fn hash(key: u8, value: &[u8]) -> u64 {
 #[derive(Clone)]
 pub(super) struct InMemory {
     pub(super) rows: Rows,
-    pub(super) release: u16,
+    pub(super) version_max: u16,
 }
 
 impl StateMachine for InMemory {
     fn rules(&self) -> Rules {
-        rules(self.release)
+        rules(self.version_max)
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {

@@ -27,42 +27,42 @@ pub(super) struct Table {
     /// The tables with the changes that are not committed yet.
     pub(super) transaction: Tables,
     pub(super) history: History,
-    pub(super) release: u16,
-    pub(super) method: CopyMethod,
-    pub(super) padding: usize,
+    pub(super) version_max: u16,
+    pub(super) copy_method: CopyMethod,
+    pub(super) padding_bytes: usize,
     /// Counts the open views, each of which holds a clone.
-    pub(super) views: Arc<()>,
+    pub(super) open_views: Arc<()>,
 }
 
 impl Table {
     /// Compares the last change with that of other nodes, and returns its answer.
     fn check_history(&self) -> Bytes {
         let summary = self.transaction.rows.summary();
-        let known = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
-        assert_eq!(summary.chain, known, "the histories differ at index {}", summary.index);
+        let recorded_chain = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
+        assert_eq!(summary.chain, recorded_chain, "the histories differ at index {}", summary.index);
         codec::encode(&Some(summary.chain)).into()
     }
 }
 
 impl Database for Table {
     fn rules(&self) -> Rules {
-        rows::rules(self.release)
+        rows::rules(self.version_max)
     }
 
     fn copy_method(&self) -> CopyMethod {
-        self.method
+        self.copy_method
     }
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
-        let before = self.transaction.rows.summary();
-        assert!(before.index < context.index, "a command is applied twice");
+        let previous_summary = self.transaction.rows.summary();
+        assert!(previous_summary.index < context.index, "a command is applied twice");
         assert_eq!(
-            before.effective_version(),
+            previous_summary.effective_version(),
             context.version,
             "the rows have another version than a command"
         );
         self.transaction.rows.write(context, command);
-        self.transaction.padding = self.padding;
+        self.transaction.padding_bytes = self.padding_bytes;
         Ok(self.check_history())
     }
 
@@ -100,7 +100,7 @@ impl Database for Table {
     }
 
     fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
-        assert_eq!(Arc::strong_count(&self.views), 1, "a file is installed while a view is open");
+        assert_eq!(Arc::strong_count(&self.open_views), 1, "a file is installed while a view is open");
         let mut disk = self.disk.state();
         disk.count_change(0)?;
         if disk.ignores_files {
@@ -132,7 +132,7 @@ impl Database for Table {
             tables: Arc::clone(&self.disk.state().committed),
             disk: self.disk.clone(),
             file: OnceLock::new(),
-            _count: Arc::clone(&self.views),
+            _open_view: Arc::clone(&self.open_views),
         }))
     }
 }
@@ -141,21 +141,21 @@ struct TableView {
     tables: Arc<Tables>,
     disk: Disk,
     file: OnceLock<Vec<u8>>,
-    _count: Arc<()>,
+    _open_view: Arc<()>,
 }
 
 impl TableView {
     fn read_page(&self) -> DatabaseResult<()> {
         let on_read = self.disk.state().on_read.take();
-        if let Some(others) = on_read {
-            others();
+        if let Some(run_other_threads) = on_read {
+            run_other_threads();
         }
         if self.disk.state().is_unreadable { Err(UNREADABLE.into()) } else { Ok(()) }
     }
 
     fn file(&self) -> &[u8] {
         self.file.get_or_init(|| {
-            let mut file = [codec::encode(&*self.tables), vec![0; self.tables.padding]].concat();
+            let mut file = [codec::encode(&*self.tables), vec![0; self.tables.padding_bytes]].concat();
             file.extend(xxh3_64(&file).to_le_bytes());
             file
         })

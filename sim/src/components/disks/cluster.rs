@@ -16,7 +16,7 @@ use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::rules::Rules;
+use super::rules::Checker;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver, Processes, Work, address, link_to};
@@ -24,7 +24,7 @@ use crate::kit::runtime::choice::pick;
 
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
 /// Size of a disk that no run fills, in segments.
-const LARGE_SEGMENTS: u64 = 1000;
+const LARGE_DISK_SEGMENTS: u64 = 1000;
 /// Time that a message, a task of a store or a job takes.
 const TICK: Duration = Duration::from_millis(5);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(4);
 
 pub(super) struct Host {
     pub(super) rack: Option<String>,
-    pub(super) capacity: u64,
+    pub(super) capacity_bytes: u64,
     folder: SimFolder,
     /// The store of the running process.
     store: Option<SegmentStorage<SimFolder>>,
@@ -44,34 +44,37 @@ pub(super) struct Cluster {
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, KeyValue>,
     /// Links that carry no records, each from its first node to its second.
-    pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
-    pub(super) rules: Rules,
+    pub(super) cut_links: BTreeSet<(NodeId, NodeId)>,
+    pub(super) checker: Checker,
     replies: SortedMap<RequestId, Reply>,
     narrates: bool,
 }
 
 impl Cluster {
     pub(super) fn new(mut rng: Stream, narrates: bool) -> Cluster {
-        let racks = *pick(&mut rng, &[0, 2, 3, 3]);
+        let rack_count = *pick(&mut rng, &[0, 2, 3, 3]);
         let mut hosts = SortedMap::new();
         for number in 1..=rng.between(3, 7) {
-            let segments =
-                if number == 1 { LARGE_SEGMENTS } else { *pick(&mut rng, &[9, 12, 20, LARGE_SEGMENTS]) };
-            let capacity = segments * SEGMENT_BYTES;
+            let segment_count = if number == 1 {
+                LARGE_DISK_SEGMENTS
+            } else {
+                *pick(&mut rng, &[9, 12, 20, LARGE_DISK_SEGMENTS])
+            };
+            let capacity = segment_count * SEGMENT_BYTES;
             let folder = SimFolder::default();
             folder.limit(Some(capacity));
-            let rack = if racks == 0 { None } else { Some(format!("rack{}", number % racks)) };
+            let rack = if rack_count == 0 { None } else { Some(format!("rack{}", number % rack_count)) };
             if narrates {
-                println!("node {number} is in {rack:?}, and has room for {segments} segments");
+                println!("node {number} is in {rack:?}, and has room for {segment_count} segments");
             }
-            hosts.insert(node_id(number), Host { rack, capacity, folder, store: None });
+            hosts.insert(node_id(number), Host { rack, capacity_bytes: capacity, folder, store: None });
         }
         Cluster {
             rng,
             hosts,
             processes: Processes::new(),
-            cuts: BTreeSet::new(),
-            rules: Rules::default(),
+            cut_links: BTreeSet::new(),
+            checker: Checker::default(),
             replies: SortedMap::new(),
             narrates,
         }
@@ -89,7 +92,7 @@ impl Cluster {
 
     /// Returns the newest metadata of any node.
     pub(super) fn metadata(&self) -> &Metadata {
-        &self.rules.metadata
+        &self.checker.metadata
     }
 
     /// Starts a node, unless it runs.
@@ -98,7 +101,7 @@ impl Cluster {
             return;
         }
         self.narrate(format_args!("node {node} starts"));
-        self.rules.down.remove(&node);
+        self.checker.down_nodes.remove(&node);
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
@@ -177,7 +180,7 @@ impl Driver for Cluster {
     fn handle_output(&mut self, node: NodeId, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
-                let is_cut = |to| message.lane() == Lane::Records && self.cuts.contains(&(node, to));
+                let is_cut = |to| message.lane() == Lane::Records && self.cut_links.contains(&(node, to));
                 if let Some(to) = self.recipient(&to)
                     && !is_cut(to)
                 {
@@ -190,7 +193,7 @@ impl Driver for Cluster {
                 self.replies.insert(id, reply.into());
             }
             NodeOutput::Event(Event::Metadata { at, .. }) => {
-                for change in self.rules.follow(at, self.processes.node(node).metadata()) {
+                for change in self.checker.observe_metadata(at, self.processes.node(node).metadata()) {
                     self.narrate(format_args!("{change}"));
                 }
             }
@@ -208,7 +211,7 @@ impl Driver for Cluster {
 
     fn end_turn(&mut self, node: NodeId, _: u32) {
         let is_full = self.processes.node(node).accepts_only_deletions();
-        let has_changed = self.rules.record_disk_state(node, is_full);
+        let has_changed = self.checker.record_disk_state(node, is_full);
         if has_changed {
             self.narrate(format_args!("node {node} is full: {is_full}"));
         }

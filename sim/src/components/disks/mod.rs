@@ -26,5 +26,5 @@ use crate::kit::runtime::panics::caught;
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), narrates);
     let result = caught(|| operator::operate(&mut cluster));
-    Outcome { trace: 0, marks: cluster.rules.marks.including(Mark::ALL), violation: result.err() }
+    Outcome { trace: 0, marks: cluster.checker.marks.including(Mark::ALL), violation: result.err() }
 }

@@ -51,9 +51,9 @@ pub(super) fn operate(cluster: &mut Cluster) {
             8 => change_factor(cluster),
             9 => drain(cluster, node),
             10 => {
-                let other = random_node(cluster);
-                cluster.narrate(format_args!("no records pass from node {other} to node {node}"));
-                cluster.cuts.insert((other, node));
+                let sender = random_node(cluster);
+                cluster.narrate(format_args!("no records pass from node {sender} to node {node}"));
+                cluster.cut_links.insert((sender, node));
             }
             _ => rebalance_or_delete(cluster),
         }
@@ -103,25 +103,28 @@ fn propose(cluster: &mut Cluster, command: Command) {
     send_to_leader(cluster, Request::Propose(Proposal::Metadata(Box::new(command))));
 }
 
-fn spec(cluster: &Cluster, replicas: u16) -> TopicSpec {
+fn spec(cluster: &Cluster, replication_factor: u16) -> TopicSpec {
     let name = format!("topic{}", cluster.processes.last_request);
     TopicSpec {
         name,
-        replicas,
-        min_in_sync: replicas / 2 + 1,
+        replicas: replication_factor,
+        min_in_sync: replication_factor / 2 + 1,
         recovery: Recovery::Manual,
         retention: Retention::default(),
     }
 }
 
 fn create_topic(cluster: &mut Cluster) {
-    let replicas = *pick(&mut cluster.rng, &[2, 3, 3, 3, 4, 5]);
-    let spec = spec(cluster, replicas);
+    let replication_factor = *pick(&mut cluster.rng, &[2, 3, 3, 3, 4, 5]);
+    let spec = spec(cluster, replication_factor);
     let first_partition = 0;
     let partition_count = 4;
-    if let Ok(assignments) =
-        planning::assign(cluster.metadata(), &spec.name, (first_partition, partition_count), replicas)
-    {
+    if let Ok(assignments) = planning::assign(
+        cluster.metadata(),
+        &spec.name,
+        (first_partition, partition_count),
+        replication_factor,
+    ) {
         propose(cluster, Command::CreateTopic { spec, assignments });
     }
 }
@@ -136,14 +139,14 @@ fn imitate_restore(cluster: &mut Cluster) {
     fill(cluster, topic);
     let version = 1;
     send_to_leader(cluster, Request::set_replication_factor(topic, version, 3));
-    let raise = Command::ConfigureTopic {
+    let raise_min_in_sync = Command::ConfigureTopic {
         topic,
         version: version + 1,
         min_in_sync: Some(2),
         recovery: None,
         retention: None,
     };
-    propose(cluster, raise);
+    propose(cluster, raise_min_in_sync);
     // An empty record checks that the move blocks no write.
     write_to(cluster, PartitionId { topic, number: 0 }, 0);
 }
@@ -151,16 +154,16 @@ fn imitate_restore(cluster: &mut Cluster) {
 fn change_factor(cluster: &mut Cluster) {
     let Some(topic) = random_topic(cluster) else { return };
     let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
-    let replicas = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
+    let replication_factor = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
     let has_surplus = |topic: &Topic| {
         topic.partitions.iter().any(|partition| partition.replicas.len() > topic.spec.replicas.into())
     };
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
-        let mut down = cluster.nodes();
-        down.retain(|node| !cluster.processes.running.contains_key(node));
-        cluster.rules.down.extend(down);
+        let mut down_nodes = cluster.nodes();
+        down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
+        cluster.checker.down_nodes.extend(down_nodes);
     }
-    send_to_leader(cluster, Request::set_replication_factor(topic, version, replicas));
+    send_to_leader(cluster, Request::set_replication_factor(topic, version, replication_factor));
 }
 
 fn drain(cluster: &mut Cluster, node: NodeId) {
@@ -188,10 +191,10 @@ fn produce(cluster: &mut Cluster) {
 
 /// Writes about one or two segments to each partition of a topic, as far as they accept records.
 fn fill(cluster: &mut Cluster, topic: TopicId) {
-    let partitions = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
+    let partition_count = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
     let bytes = cluster.rng.between(2000, 8000);
     cluster.narrate(format_args!("topic {topic} gets records of {bytes} bytes"));
-    for number in 0..saturating_u32(partitions) {
+    for number in 0..saturating_u32(partition_count) {
         for _ in 0..16 {
             let is_acknowledged = write_to(cluster, PartitionId { topic, number }, bytes);
             if !is_acknowledged {
@@ -200,7 +203,7 @@ fn fill(cluster: &mut Cluster, topic: TopicId) {
         }
     }
     cluster.run_for(PROPAGATION_DELAY);
-    cluster.rules.is_quiet = true;
+    cluster.checker.is_quiet = true;
 }
 
 /// Produces one record. Returns whether it was acknowledged.
@@ -212,18 +215,18 @@ fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
     let view = process
         .machine
         .replicas()
-        .and_then(|all| all.replica(partition))
-        .map(|it| it.view().partition.clone());
+        .and_then(|replicas| replicas.replica(partition))
+        .map(|replica| replica.view().partition.clone());
     let records = records::encode(&[Record { key: None, value: vec![7; to_usize(bytes)].into() }]);
     if bytes > 0 {
-        cluster.rules.count_produced(partition, to_u64(records.len()));
+        cluster.checker.count_produced(partition, to_u64(records.len()));
     }
     let produce =
         Produce { acks: Acks::All, timeout: Duration::from_millis(1500), count: 1, stamp: None, records };
     let reply = cluster
         .call(leader, Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) });
     if let Some(Reply::Told(Ok(Answer::Produced { first: Some(first) }))) = reply {
-        cluster.rules.acknowledged.insert(partition, first.next());
+        cluster.checker.acknowledged_ends.insert(partition, first.next());
         return true;
     }
     let lacks_replicas =
@@ -235,29 +238,31 @@ fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
 
 /// Checks that no replica has left the ISR, apart from those that a move has yet to complete.
 fn has_original_isr(record: &Partition) -> bool {
-    let original = record.reassignment.as_ref().map_or(&record.replicas, |moves| &moves.original);
-    record.eligible.is_empty() && original.iter().all(|node| record.in_sync.contains(node))
+    let original_replicas =
+        record.reassignment.as_ref().map_or(&record.replicas, |reassignment| &reassignment.original);
+    record.eligible.is_empty() && original_replicas.iter().all(|node| record.in_sync.contains(node))
 }
 
 /// Ends all faults. The cluster must reach its goal, and then stay as it is.
 fn settle(cluster: &mut Cluster) {
     cluster.narrate(format_args!("the faults end"));
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     start_all(cluster);
     let deadline = cluster.processes.now + SETTLE_TIMEOUT;
     let mut stable_since = cluster.processes.now;
     while cluster.processes.now < stable_since + STABLE_TIME {
-        let moves = cluster.rules.moves;
+        let moves_before = cluster.checker.move_count;
         cluster.run_for(Duration::from_secs(1));
-        let moved = (cluster.rules.moves != moves).then(|| "replicas keep moving".to_owned());
-        if let Some(work) = unfinished_work(cluster).or(moved) {
+        let recent_moves =
+            (cluster.checker.move_count != moves_before).then(|| "replicas keep moving".to_owned());
+        if let Some(work) = unfinished_work(cluster).or(recent_moves) {
             assert!(cluster.processes.now < deadline, "the cluster has not settled: {work}");
             stable_since = cluster.processes.now;
         }
     }
     let has_unlimited_space = |_, _| true;
     let is_short = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
-    cluster.rules.marks.add(Mark::LeftShort, is_short.into());
+    cluster.checker.marks.add(Mark::LeftShort, is_short.into());
     check_records(cluster);
 }
 
@@ -274,10 +279,10 @@ fn unfinished_work(cluster: &Cluster) -> Option<String> {
         return Some(format!("a node is not active, or there is a plan: {:?}", metadata.plan()));
     }
     for (id, record) in metadata.all_partitions() {
-        let lagging: Vec<&NodeId> =
+        let lagging_replicas: Vec<&NodeId> =
             record.replicas.iter().filter(|node| !record.in_sync.contains(node)).collect();
-        let waits_for_space = lagging.iter().any(|node| cluster.rules.full.contains(node));
-        let is_settled = lagging.is_empty() && record.reassignment.is_none();
+        let waits_for_space = lagging_replicas.iter().any(|node| cluster.checker.full_nodes.contains(node));
+        let is_settled = lagging_replicas.is_empty() && record.reassignment.is_none();
         if !is_settled && !waits_for_space {
             return Some(format!("partition {id} is not in sync, or still moves: {record:?}"));
         }
@@ -287,18 +292,18 @@ fn unfinished_work(cluster: &Cluster) -> Option<String> {
 
 /// Checks that a partition clearly fits on a node, beside the records that it has.
 fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
-    let size = |id| cluster.rules.sizes.get(&id).copied().unwrap_or(0);
-    let records = size(id) + cluster.metadata().partitions_of(node).map(size).sum::<u64>();
-    let needed = records + records / 2 + OVERHEAD_SEGMENTS * SEGMENT_BYTES;
-    needed <= cluster.hosts[&node].capacity
+    let size = |id| cluster.checker.produced_bytes.get(&id).copied().unwrap_or(0);
+    let record_bytes = size(id) + cluster.metadata().partitions_of(node).map(size).sum::<u64>();
+    let needed_bytes = record_bytes + record_bytes / 2 + OVERHEAD_SEGMENTS * SEGMENT_BYTES;
+    needed_bytes <= cluster.hosts[&node].capacity_bytes
 }
 
 fn check_records(cluster: &Cluster) {
-    for (id, end) in &cluster.rules.acknowledged {
+    for (id, end) in &cluster.checker.acknowledged_ends {
         for node in cluster.metadata().partition(*id).iter().flat_map(|record| &record.in_sync) {
-            let replica = cluster.processes.node(*node).replicas().and_then(|all| all.replica(*id));
+            let replica = cluster.processes.node(*node).replicas().and_then(|replicas| replicas.replica(*id));
             assert!(
-                replica.is_some_and(|it| it.log().end >= *end),
+                replica.is_some_and(|replica| replica.log().end >= *end),
                 "node {node} lacks records of partition {id}"
             );
         }

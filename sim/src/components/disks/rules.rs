@@ -10,37 +10,37 @@ use super::marks::Mark;
 use crate::components::Counts;
 
 #[derive(Default)]
-pub(super) struct Rules {
+pub(super) struct Checker {
     pub(super) marks: Counts,
     /// The newest metadata of any node, and the index of its last change.
     pub(super) metadata: Metadata,
-    changed_at: LogIndex,
+    changed_index: LogIndex,
     /// Number of changes of any partition's replicas.
-    pub(super) moves: u64,
+    pub(super) move_count: u64,
     /// Bytes that were sent to each partition.
-    pub(super) sizes: SortedMap<PartitionId, u64>,
+    pub(super) produced_bytes: SortedMap<PartitionId, u64>,
     /// End of the acknowledged records of each partition.
-    pub(super) acknowledged: SortedMap<PartitionId, Offset>,
-    pub(super) full: BTreeSet<NodeId>,
+    pub(super) acknowledged_ends: SortedMap<PartitionId, Offset>,
+    pub(super) full_nodes: BTreeSet<NodeId>,
     /// Nodes whose disks only moves can fill: each was in sync when a move to it began, and no record was produced since.
     filled_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had a replica too many.
-    pub(super) down: BTreeSet<NodeId>,
+    pub(super) down_nodes: BTreeSet<NodeId>,
     /// Whether the last record is so old that the controller knows of it.
     pub(super) is_quiet: bool,
 }
 
-impl Rules {
+impl Checker {
     /// Takes the metadata of a node if it is the newest. Returns a description of each change of replicas.
-    pub(super) fn follow(&mut self, at: LogIndex, metadata: &Metadata) -> Vec<String> {
-        if at <= self.changed_at {
+    pub(super) fn observe_metadata(&mut self, index: LogIndex, metadata: &Metadata) -> Vec<String> {
+        if index <= self.changed_index {
             return Vec::new();
         }
-        self.changed_at = at;
-        let earlier = core::mem::replace(&mut self.metadata, metadata.clone());
+        self.changed_index = index;
+        let previous_metadata = core::mem::replace(&mut self.metadata, metadata.clone());
         let mut changes = Vec::new();
         for (id, after) in metadata.all_partitions() {
-            let Some(before) = earlier.partition(id) else {
+            let Some(before) = previous_metadata.partition(id) else {
                 self.marks
                     .add(Mark::CreatedDuringRestart, (after.in_sync.len() < after.replicas.len()).into());
                 continue;
@@ -54,22 +54,28 @@ impl Rules {
     }
 
     fn record_move(&mut self, before: &Partition, after: &Partition) {
-        self.moves += 1;
+        self.move_count += 1;
         let drops_in_sync_replica =
             before.reassignment.is_none() && after.replicas.len() < before.in_sync.len();
         if drops_in_sync_replica {
-            let kept = after.replicas.iter().find(|node| self.down.contains(node));
-            assert_eq!(kept, None, "a partition has dropped a replica in favor of a node that is down");
+            let kept_down_node = after.replicas.iter().find(|node| self.down_nodes.contains(node));
+            assert_eq!(
+                kept_down_node, None,
+                "a partition has dropped a replica in favor of a node that is down"
+            );
         }
-        let original = before.reassignment.as_ref().map_or(&before.replicas, |moves| &moves.original);
+        let original_replicas =
+            before.reassignment.as_ref().map_or(&before.replicas, |reassignment| &reassignment.original);
         if after.reassignment.is_none() {
-            let is_respread = after.replicas.len() == original.len()
-                && self.rack_count(&after.replicas) > self.rack_count(original);
+            let is_respread = after.replicas.len() == original_replicas.len()
+                && self.rack_count(&after.replicas) > self.rack_count(original_replicas);
             self.marks.add(Mark::Respread, is_respread.into());
-            self.marks.add(Mark::Grown, (after.replicas.len() > original.len()).into());
-            self.marks.add(Mark::Shrunk, (after.replicas.len() < original.len()).into());
-            self.marks
-                .add(Mark::Canceled, (before.reassignment.is_some() && after.replicas == *original).into());
+            self.marks.add(Mark::Grown, (after.replicas.len() > original_replicas.len()).into());
+            self.marks.add(Mark::Shrunk, (after.replicas.len() < original_replicas.len()).into());
+            self.marks.add(
+                Mark::Canceled,
+                (before.reassignment.is_some() && after.replicas == *original_replicas).into(),
+            );
         }
         for node in after.adding().filter(|node| !before.replicas.contains(node)) {
             if self.is_quiet && !self.is_catching_up(node) {
@@ -94,14 +100,14 @@ impl Rules {
 
     /// Counts a batch that is being produced.
     pub(super) fn count_produced(&mut self, id: PartitionId, bytes: u64) {
-        *self.sizes.entry(id).or_default() += bytes;
+        *self.produced_bytes.entry(id).or_default() += bytes;
         self.is_quiet = false;
         self.filled_only_by_moves.clear();
     }
 
     /// Records whether a disk is full, which no move may cause. Returns whether that has changed.
     pub(super) fn record_disk_state(&mut self, node: NodeId, is_full: bool) -> bool {
-        let has_changed = if is_full { self.full.insert(node) } else { self.full.remove(&node) };
+        let has_changed = if is_full { self.full_nodes.insert(node) } else { self.full_nodes.remove(&node) };
         if has_changed {
             assert!(
                 !(is_full && self.filled_only_by_moves.contains(&node)),

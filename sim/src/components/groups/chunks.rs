@@ -6,36 +6,40 @@ use rivven_cluster::kv::{OPERATIONS_MAX, Operation, Test, Transaction};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::primitives::{to_u64, to_usize};
 
-use super::{FAULTS_UNTIL, Mark, Member, World, results_transaction};
+use super::{FAULTS_END_MILLIS, Mark, Member, World, results_transaction};
 
 /// A key that is never written.
-const ABSENT: &str = "absent";
+const ABSENT_KEY: &str = "absent";
 
 impl World {
     /// Finishes or commits a prefix of the records that the application took, and puts the rest back.
     pub(super) fn finish_chunk(&mut self, member: &mut Member, processed: &GroupRecords) {
-        let is_erratic = self.now < FAULTS_UNTIL;
-        let all = processed.records.len();
-        let count = if is_erratic { to_usize(self.rng.between(0, to_u64(all))) } else { all };
-        let offset = processed.records.get(count).map_or(processed.position.offset(), |next| next.offset);
-        let values = processed.records[..count].iter().map(|consumed| consumed.record.value.clone());
+        let injects_faults = self.now_millis < FAULTS_END_MILLIS;
+        let taken_count = processed.records.len();
+        let finished_count =
+            if injects_faults { to_usize(self.rng.between(0, to_u64(taken_count))) } else { taken_count };
+        let end_offset = processed
+            .records
+            .get(finished_count)
+            .map_or(processed.position.offset(), |next_record| next_record.offset);
+        let values = processed.records[..finished_count].iter().map(|consumed| consumed.record.value.clone());
         if self.rng.chance(1, 2) {
             for value in values {
-                let is_new = self.done.insert(value.clone());
+                let is_new = self.processed_records.insert(value.clone());
                 assert!(is_new || self.has_failures, "record {value:?} came twice without a failure");
                 if self.has_failures {
-                    self.may_repeat.insert(value);
+                    self.repeatable_records.insert(value);
                 }
             }
-            member.group.finish_before(self.instant(), offset);
+            member.group.finish_before(self.instant(), end_offset);
         } else {
-            let changes = self.random_commit(values, is_erratic);
-            member.group.commit_before(self.instant(), offset, changes);
+            let changes = self.random_commit(values, injects_faults);
+            member.group.commit_before(self.instant(), end_offset, changes);
             let awaits_commit = self.rng.chance(1, 2);
             if awaits_commit {
                 return;
             }
-            self.mark(Mark::Unawaited);
+            self.mark(Mark::CommitNotAwaited);
         }
         if member.is_leaving {
             member.group.handle(self.instant(), GroupInput::Leave);
@@ -48,10 +52,10 @@ impl World {
     fn random_commit(&mut self, values: impl Iterator<Item = Bytes>, may_fail: bool) -> Transaction {
         let mut transaction = results_transaction(values);
         if self.rng.chance(1, 8) {
-            transaction.then.resize(OPERATIONS_MAX - 1, Operation::get(ABSENT));
+            transaction.then.resize(OPERATIONS_MAX - 1, Operation::get(ABSENT_KEY));
         }
         if may_fail && self.rng.chance(1, 8) {
-            transaction = transaction.when(ABSENT, Test::Present);
+            transaction = transaction.when(ABSENT_KEY, Test::Present);
         }
         transaction
     }

@@ -11,7 +11,7 @@ use rivven_cluster::machine::Machine as _;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::{AssignedReader, Event, FAULTS_UNTIL, Mark, Member, World, results_transaction};
+use super::{AssignedReader, Event, FAULTS_END_MILLIS, Mark, Member, World, results_transaction};
 
 /// Time that an application has to finish the records of a revoked partition.
 const HAND_OVER_MILLIS: u64 = 1500;
@@ -19,58 +19,58 @@ const HAND_OVER_MILLIS: u64 = 1500;
 const TICK_MILLIS: u64 = 150;
 
 impl Member {
-    fn reads_any(&self) -> bool {
+    fn reads_any_partition(&self) -> bool {
         self.readers.iter().any(|(number, assigned)| self.group.reads(*number, assigned.token))
     }
 }
 
 impl World {
     pub(super) fn instant(&self) -> Instant {
-        Instant::ORIGIN + Duration::from_millis(self.now)
+        Instant::ORIGIN + Duration::from_millis(self.now_millis)
     }
 
     pub(super) fn join(&mut self) {
         let session = self.next_entry(None).index;
-        let partitions = self.count();
+        let partition_count = self.partition_count();
         let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
         let hand_over_within = Duration::from_millis(HAND_OVER_MILLIS);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
-        let group = Group::join(self.keys.clone(), session, settings, partitions, self.instant());
+        let group = Group::join(self.keys.clone(), session, settings, partition_count, self.instant());
         let readers = SortedMap::new();
         self.members.insert(
             session,
             Member {
                 group,
                 readers,
-                partition_count: partitions,
+                partition_count,
                 is_working: false,
                 is_leaving: false,
-                paused_until: 0,
+                paused_until_millis: 0,
             },
         );
-        self.sessions.insert(session);
+        self.live_sessions.insert(session);
         self.schedule(session, Event::Tick);
     }
 
     /// Ends a member. Its requests still arrive, and its session lasts for a while.
     pub(super) fn crash(&mut self, session: LogIndex) {
         self.members.remove(&session);
-        self.schedule(session, Event::Expire);
+        self.schedule(session, Event::EndSession);
     }
 
     pub(super) fn pause(&mut self, session: LogIndex) {
-        let until = self.now + self.rng.below(1000);
+        let end_millis = self.now_millis + self.rng.below(1000);
         if let Some(member) = self.members.get_mut(&session) {
-            member.paused_until = until;
+            member.paused_until_millis = end_millis;
         }
     }
 
     /// Lets the store answer a request, or passes an event to its member.
     pub(super) fn on_event(&mut self, session: LogIndex, event: Event) {
         let input = match event {
-            Event::Expire => return self.end_session(session),
-            Event::Transact(_) if !self.sessions.contains(&session) => {
-                return self.schedule(session, Event::Expired);
+            Event::EndSession => return self.end_session(session),
+            Event::Transact(_) if !self.live_sessions.contains(&session) => {
+                return self.schedule(session, Event::SessionLost);
             }
             Event::Transact(transaction) => {
                 GroupInput::Transacted(self.transact(Some(session), &transaction))
@@ -79,7 +79,7 @@ impl World {
             Event::Query(query) => {
                 let changes: Changes = self.query(&query);
                 if changes.changes.is_empty() {
-                    let retry_at = self.now + self.rng.between(1, TICK_MILLIS);
+                    let retry_at = self.now_millis + self.rng.between(1, TICK_MILLIS);
                     self.queue.push(retry_at, (session, Event::Query(query)));
                     return;
                 }
@@ -88,8 +88,8 @@ impl World {
             }
             Event::Read { .. }
             | Event::Input(_)
-            | Event::Worked(_)
-            | Event::Expired
+            | Event::Processed(_)
+            | Event::SessionLost
             | Event::Leave
             | Event::Tick => {
                 let Some(mut member) = self.members.remove(&session) else { return };
@@ -111,8 +111,8 @@ impl World {
     /// Returns whether the member is still running.
     fn on_member_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> bool {
         let now = self.instant();
-        if self.now < member.paused_until {
-            self.queue.push(member.paused_until, (session, event));
+        if self.now_millis < member.paused_until_millis {
+            self.queue.push(member.paused_until_millis, (session, event));
             return true;
         }
         match event {
@@ -124,20 +124,20 @@ impl World {
                     self.read(session, number, token, &mut assigned.reader);
                 }
             }
-            Event::Worked(records) => self.finish(member, records),
+            Event::Processed(records) => self.finish_processing(member, records),
             Event::Leave => member.is_leaving = true,
             Event::Tick => {
-                if member.partition_count != self.count() {
-                    member.partition_count = self.count();
+                if member.partition_count != self.partition_count() {
+                    member.partition_count = self.partition_count();
                     member.group.handle(now, GroupInput::Partitions(member.partition_count));
                 }
                 if member.group.deadline().is_some_and(|deadline| deadline <= now) {
                     member.group.handle_timeout(now);
                 }
-                self.queue.push(self.now + TICK_MILLIS, (session, Event::Tick));
+                self.queue.push(self.now_millis + TICK_MILLIS, (session, Event::Tick));
             }
-            Event::Expired => return false,
-            Event::Query(_) | Event::Transact(_) | Event::Expire => {
+            Event::SessionLost => return false,
+            Event::Query(_) | Event::Transact(_) | Event::EndSession => {
                 unreachable!("the store handles these events")
             }
         }
@@ -145,7 +145,7 @@ impl World {
         if !is_running {
             return false;
         }
-        self.work(session, member);
+        self.start_processing(session, member);
         self.drain(session, member)
     }
 
@@ -176,10 +176,10 @@ impl World {
                     member.group.handle(self.instant(), GroupInput::Finished);
                 }
                 GroupOutput::Ended(result) => {
-                    assert!(!member.reads_any(), "a member reads after its end");
+                    assert!(!member.reads_any_partition(), "a member reads after its end");
                     assert!(result.is_ok() || self.has_failures, "a member has ended with {result:?}");
                     if result.is_ok() {
-                        self.mark(Mark::Left);
+                        self.mark(Mark::MemberLeft);
                     }
                     return false;
                 }
@@ -189,13 +189,13 @@ impl World {
     }
 
     /// Lets an idle application take its next records, or leave.
-    fn work(&mut self, session: LogIndex, member: &mut Member) {
+    fn start_processing(&mut self, session: LogIndex, member: &mut Member) {
         if member.is_working {
             return;
         }
         if member.is_leaving {
             member.group.handle(self.instant(), GroupInput::Leave);
-            assert!(!member.reads_any(), "a member reads while it leaves");
+            assert!(!member.reads_any_partition(), "a member reads while it leaves");
             return;
         }
         let is_at_end = member.group.is_at_end();
@@ -203,14 +203,16 @@ impl World {
         let Some(records) = member.group.take_at_most(records_max) else { return };
         assert!(!is_at_end, "a member at the end of its partitions had records");
         member.is_working = true;
-        let is_too_slow = self.has_failures && self.now < FAULTS_UNTIL && self.rng.chance(1, 40);
+        let is_too_slow = self.has_failures && self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 40);
         if is_too_slow {
-            return self.queue.push(self.now + 2 * HAND_OVER_MILLIS, (session, Event::Worked(records)));
+            return self
+                .queue
+                .push(self.now_millis + 2 * HAND_OVER_MILLIS, (session, Event::Processed(records)));
         }
-        self.schedule(session, Event::Worked(records));
+        self.schedule(session, Event::Processed(records));
     }
 
-    fn finish(&mut self, member: &mut Member, processed: GroupRecords) {
+    fn finish_processing(&mut self, member: &mut Member, processed: GroupRecords) {
         let number = processed.position.partition().number;
         let has_reader =
             member.readers.get(&number).is_some_and(|assigned| assigned.token == processed.token);
@@ -225,13 +227,13 @@ impl World {
         let values = processed.records.into_iter().map(|consumed| consumed.record.value);
         if !member.group.has_work() {
             assert!(self.has_failures, "a partition was given up before its records were finished");
-            self.mark(Mark::Slow);
+            self.mark(Mark::SlowApplicationRevoked);
         } else if self.commits_results {
             member.group.handle(self.instant(), GroupInput::Commit(results_transaction(values)));
             return;
         } else {
             for value in values {
-                let is_new = self.done.insert(value.clone());
+                let is_new = self.processed_records.insert(value.clone());
                 assert!(is_new || self.has_failures, "record {value:?} came twice without a failure");
             }
         }
@@ -267,18 +269,18 @@ impl World {
 
     /// Repeats a read that has found no records after a random interval.
     fn poll_later(&mut self, session: LogIndex, read: Event) {
-        let delay_max = if self.now < FAULTS_UNTIL { 200 } else { 3000 };
+        let delay_max = if self.now_millis < FAULTS_END_MILLIS { 200 } else { 3000 };
         let delay = self.rng.between(1, delay_max);
-        self.queue.push(self.now + delay, (session, read));
+        self.queue.push(self.now_millis + delay, (session, read));
     }
 
     fn on_discontinuity(&mut self, number: u32, discontinuity: &Discontinuity) {
         if let Discontinuity::Differs { from: None, .. } = discontinuity {
             // The reader cannot tell where the logs diverge, so it reads the whole partition again.
             if let Some(partition) = self.partitions.get(&number) {
-                self.may_repeat.extend(partition.values());
+                self.repeatable_records.extend(partition.values());
             }
-            self.mark(Mark::DiffersAnywhere);
+            self.mark(Mark::LogDivergedAtUnknownOffset);
         } else if let Discontinuity::Differs { .. } = discontinuity {
             self.mark(Mark::LogDiverged);
         } else if *discontinuity == Discontinuity::Replaced {

@@ -38,30 +38,30 @@ use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
 
 /// Time after which no more faults are injected.
-const FAULTS_UNTIL: u64 = 6000;
+const FAULTS_END_MILLIS: u64 = 6000;
 /// Time at which the run ends.
-const END: u64 = 30_000;
+const RUN_END_MILLIS: u64 = 30_000;
 /// Prefix of the key that an application writes for each record.
-const RESULT: &[u8] = b"result/";
+const RESULT_PREFIX: &[u8] = b"result/";
 
 marks! {
     LogDiverged "a log differed from a known offset on",
-    DiffersAnywhere "a log differed from an unknown offset on",
+    LogDivergedAtUnknownOffset "a log differed from an unknown offset on",
     RecordsDeleted "unread records were deleted",
     TopicRecreated "a topic was created again",
-    Rejected "a transaction of a member was rejected",
-    Slow "a slow program lost its partition",
-    Unawaited "an application did not wait for its commit",
-    Left "a member left in order",
+    TransactionRejected "a transaction of a member was rejected",
+    SlowApplicationRevoked "a slow program lost its partition",
+    CommitNotAwaited "an application did not wait for its commit",
+    MemberLeft "a member left in order",
 }
 
 /// Runs one seed. With `narrates`, it prints the events of the run.
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("group", 0);
     // Some topics have more partitions than fit into one transaction.
-    let partitions = if rng.chance(1, 40) { 300 } else { rng.between(1, 6) };
+    let partition_count = if rng.chance(1, 40) { 300 } else { rng.between(1, 6) };
     let mut world = World {
-        now: 0,
+        now_millis: 0,
         narrates,
         has_failures: rng.chance(2, 3),
         commits_results: rng.chance(1, 2),
@@ -69,14 +69,16 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         rng,
         queue: Queue::default(),
         map: KeyValue::default(),
-        index: LogIndex::new(1),
-        sessions: BTreeSet::new(),
+        last_index: LogIndex::new(1),
+        live_sessions: BTreeSet::new(),
         keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
-        partitions: (0..saturating_u32(partitions)).map(|number| (number, Partition::default())).collect(),
+        partitions: (0..saturating_u32(partition_count))
+            .map(|number| (number, Partition::default()))
+            .collect(),
         members: SortedMap::new(),
-        done: BTreeSet::new(),
-        may_repeat: BTreeSet::new(),
+        processed_records: BTreeSet::new(),
+        repeatable_records: BTreeSet::new(),
         marks: Counts::default(),
     };
     let violation = caught(|| world.run()).err();
@@ -84,7 +86,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 }
 
 struct World {
-    now: u64,
+    now_millis: u64,
     rng: Stream,
     narrates: bool,
     has_failures: bool,
@@ -95,18 +97,18 @@ struct World {
     queue: Queue<(LogIndex, Event)>,
     map: KeyValue,
     /// Index of the last entry that the store has applied.
-    index: LogIndex,
+    last_index: LogIndex,
     /// Sessions that have not ended. A session can outlive its member, or end before it.
-    sessions: BTreeSet<LogIndex>,
+    live_sessions: BTreeSet<LogIndex>,
     keys: GroupKeys,
     topic: TopicId,
     partitions: SortedMap<u32, Partition>,
     /// The running members, by their sessions.
     members: SortedMap<LogIndex, Member>,
     /// Records that applications have finished, or whose results were committed.
-    done: BTreeSet<Bytes>,
+    processed_records: BTreeSet<Bytes>,
     /// Records whose results may be committed a second time.
-    may_repeat: BTreeSet<Bytes>,
+    repeatable_records: BTreeSet<Bytes>,
     marks: Counts,
 }
 
@@ -118,7 +120,7 @@ struct Member {
     /// Whether the application has taken records that it has not finished.
     is_working: bool,
     is_leaving: bool,
-    paused_until: u64,
+    paused_until_millis: u64,
 }
 
 /// The reader of a partition, and the fencing token of that assignment.
@@ -134,7 +136,7 @@ enum Event {
     /// A transaction of the member reaches the store.
     Transact(Transaction),
     /// The store ends the member's session.
-    Expire,
+    EndSession,
     /// The reader of partition `number` sends its next request, if its assignment still has this fencing token.
     Read {
         number: u32,
@@ -143,28 +145,32 @@ enum Event {
     /// A response reaches the member.
     Input(GroupInput),
     /// The application has processed these records.
-    Worked(GroupRecords),
+    Processed(GroupRecords),
     /// The member learns that its session has ended.
-    Expired,
+    SessionLost,
     Leave,
     Tick,
 }
 
 impl World {
     fn run(&mut self) {
-        while self.now < FAULTS_UNTIL {
+        while self.now_millis < FAULTS_END_MILLIS {
             self.inject_event();
-            let next = self.now + self.rng.between(1, 30);
-            self.run_until(next);
+            let next_injection_millis = self.now_millis + self.rng.between(1, 30);
+            self.run_until(next_injection_millis);
         }
         for partition in self.partitions.values_mut() {
-            partition.known_end = None;
+            partition.stale_high_watermark = None;
         }
         self.join();
-        self.run_until(END);
+        self.run_until(RUN_END_MILLIS);
         for (number, partition) in &self.partitions {
-            let skipped = partition.values().into_iter().find(|value| !self.done.contains(value));
-            assert!(skipped.is_none(), "the group has skipped record {skipped:?} of partition {number}");
+            let skipped_record =
+                partition.values().into_iter().find(|value| !self.processed_records.contains(value));
+            assert!(
+                skipped_record.is_none(),
+                "the group has skipped record {skipped_record:?} of partition {number}"
+            );
         }
         self.check_balance();
     }
@@ -180,22 +186,22 @@ impl World {
         );
     }
 
-    fn run_until(&mut self, until: u64) {
-        while self.queue.next_at().is_some_and(|at| at < until)
-            && let Some((at, (session, event))) = self.queue.pop()
+    fn run_until(&mut self, end_millis: u64) {
+        while self.queue.next_at().is_some_and(|due_millis| due_millis < end_millis)
+            && let Some((due_millis, (session, event))) = self.queue.pop()
         {
-            self.now = at;
+            self.now_millis = due_millis;
             if self.narrates {
-                println!("{at:>6} member {session}: {event:?}");
+                println!("{due_millis:>6} member {session}: {event:?}");
             }
             self.on_event(session, event);
         }
-        self.now = until;
+        self.now_millis = end_millis;
     }
 
     fn inject_event(&mut self) {
-        let count = self.count();
-        let number = saturating_u32(self.rng.below(count.into()));
+        let partition_count = self.partition_count();
+        let number = saturating_u32(self.rng.below(partition_count.into()));
         // There is no session if fewer members run than the draw needs, so groups stay small.
         let session = self.members.keys().nth(to_usize(self.rng.below(4))).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
@@ -206,19 +212,19 @@ impl World {
             (0..6, Some(session)) => self.schedule(session, Event::Leave),
             (8, _) => self.add_partition(),
             (9..40, _) => partition.elect(&mut self.rng),
-            (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.rng)),
+            (180..187, _) => self.repeatable_records.extend(partition.elect_uncleanly(&mut self.rng)),
             (187..189, _) => partition.trim(&mut self.rng),
             (189, _) if self.rng.chance(1, 4) => self.recreate_topic(number + 1),
             (190..192, _) => self.reset_position(number),
             (192..195, Some(session)) => self.crash(session),
             (195..198, Some(session)) => self.pause(session),
             (198.., Some(session)) => self.end_session(session),
-            _ => partition.append(self.now, saturating_u32(self.rng.between(1, 3))),
+            _ => partition.append(self.now_millis, saturating_u32(self.rng.between(1, 3))),
         }
     }
 
     fn add_partition(&mut self) {
-        self.partitions.insert(self.count(), Partition::default());
+        self.partitions.insert(self.partition_count(), Partition::default());
     }
 
     fn recreate_topic(&mut self, partition_count: u32) {
@@ -229,13 +235,13 @@ impl World {
     /// Rewinds the committed offset of a partition as an operator does. The group must process its records again.
     fn reset_position(&mut self, number: u32) {
         for value in self.partitions[&number].values() {
-            self.done.remove(&value);
+            self.processed_records.remove(&value);
         }
         let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());
         self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
     }
 
-    fn count(&self) -> u32 {
+    fn partition_count(&self) -> u32 {
         saturating_u32(self.partitions.len())
     }
 
@@ -245,46 +251,46 @@ impl World {
 
     /// Schedules an event after a random network delay.
     fn schedule(&mut self, session: LogIndex, event: Event) {
-        let delay_max = if self.now < FAULTS_UNTIL && self.rng.chance(1, 8) { 300 } else { 5 };
-        self.queue.push(self.now + self.rng.between(1, delay_max), (session, event));
+        let delay_max = if self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 8) { 300 } else { 5 };
+        self.queue.push(self.now_millis + self.rng.between(1, delay_max), (session, event));
     }
 
     fn next_entry(&mut self, session: Option<LogIndex>) -> Context {
-        self.index = self.index.next();
-        let mut context = Context::new(self.index, kv::SYSTEM_KEYS);
+        self.last_index = self.last_index.next();
+        let mut context = Context::new(self.last_index, kv::SYSTEM_KEYS);
         context.session = session;
         context
     }
 
     fn end_session(&mut self, session: LogIndex) {
         let context = self.next_entry(None);
-        self.sessions.remove(&session);
+        self.live_sessions.remove(&session);
         self.map.session_ended(&context, session);
     }
 
     fn transact(&mut self, session: Option<LogIndex>, transaction: &Transaction) -> Transacted {
         let context = self.next_entry(session);
-        let done: Transacted = decode(&self.map.apply_in(&context, &transaction.encode()));
-        if !done.is_met {
-            self.mark(Mark::Rejected);
-            return done;
+        let transacted: Transacted = decode(&self.map.apply_in(&context, &transaction.encode()));
+        if !transacted.is_met {
+            self.mark(Mark::TransactionRejected);
+            return transacted;
         }
         for operation in &transaction.then {
             if let Operation::Put { key, value, .. } = operation
-                && key.starts_with(RESULT)
+                && key.starts_with(RESULT_PREFIX)
             {
-                let is_new = self.done.insert(value.clone());
+                let is_new = self.processed_records.insert(value.clone());
                 assert!(
-                    is_new || self.may_repeat.contains(value),
+                    is_new || self.repeatable_records.contains(value),
                     "the result of record {value:?} was committed twice"
                 );
             }
         }
-        let mut owned = BTreeSet::new();
+        let mut owned_partitions = BTreeSet::new();
         for number in self.stored_members().into_iter().flat_map(|member| member.partitions) {
-            assert!(owned.insert(number), "partition {number} has two owners");
+            assert!(owned_partitions.insert(number), "partition {number} has two owners");
         }
-        done
+        transacted
     }
 
     fn query<T: DeserializeOwned>(&self, query: &Query) -> T {
@@ -303,7 +309,7 @@ impl World {
 
 /// Returns a transaction that stores one result for each record value.
 fn results_transaction(values: impl Iterator<Item = Bytes>) -> Transaction {
-    let puts = values.map(|value| Operation::put([RESULT, &value].concat(), value)).collect();
+    let puts = values.map(|value| Operation::put([RESULT_PREFIX, &value].concat(), value)).collect();
     Transaction { then: puts, ..Transaction::new() }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Partition {
     /// Log of the leader before the last unclean election. The next unclean election can bring it back.
     previous_log: Vec<Batch>,
     /// The outdated high watermark that a new leader reports until its first write.
-    pub(super) known_end: Option<Offset>,
+    pub(super) stale_high_watermark: Option<Offset>,
 }
 
 impl Partition {
@@ -27,60 +27,60 @@ impl Partition {
     }
 
     /// Appends a batch. The time makes the values of its records unique.
-    pub(super) fn append(&mut self, name: u64, count: u32) {
-        let all: Vec<Record> = (0..count)
-            .map(|position| Record { key: None, value: format!("{name}.{position}").into() })
+    pub(super) fn append(&mut self, time_millis: u64, count: u32) {
+        let new_records: Vec<Record> = (0..count)
+            .map(|position| Record { key: None, value: format!("{time_millis}.{position}").into() })
             .collect();
         let first = self.end();
         let epoch = self.epoch;
         let time = WallSeconds::UNKNOWN;
-        let records = records::encode(&all);
+        let records = records::encode(&new_records);
         self.batches.push(Batch { first, epoch, count, stamp: None, time, records });
-        self.known_end = None;
+        self.stale_high_watermark = None;
     }
 
     pub(super) fn elect(&mut self, rng: &mut Stream) {
         self.epoch = self.epoch.next();
         let end = self.random_boundary(rng);
-        self.known_end = rng.chance(1, 2).then_some(end);
+        self.stale_high_watermark = rng.chance(1, 2).then_some(end);
     }
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
     pub(super) fn elect_uncleanly(&mut self, rng: &mut Stream) -> Vec<Bytes> {
-        let before = self.values();
+        let previous_values = self.values();
         let end = self.random_boundary(rng);
         if self.previous_log.is_empty() || rng.chance(1, 2) {
             self.previous_log = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
         }
         core::mem::swap(&mut self.batches, &mut self.previous_log);
         self.elect(rng);
-        let after = self.values();
-        before.into_iter().filter(|value| !after.contains(value)).collect()
+        let remaining_values = self.values();
+        previous_values.into_iter().filter(|value| !remaining_values.contains(value)).collect()
     }
 
     pub(super) fn trim(&mut self, rng: &mut Stream) {
         self.start = self.random_boundary(rng);
-        self.known_end = None;
+        self.stale_high_watermark = None;
         self.previous_log.clear();
     }
 
     /// Draws an offset, and rounds it down to the end of a batch.
     fn random_boundary(&self, rng: &mut Stream) -> Offset {
-        let any = Offset::new(rng.between(self.start.value(), self.end().value() + 1));
-        self.batches.iter().map(Batch::end).rfind(|end| *end <= any).unwrap_or_default()
+        let offset = Offset::new(rng.between(self.start.value(), self.end().value() + 1));
+        self.batches.iter().map(Batch::end).rfind(|end| *end <= offset).unwrap_or_default()
     }
 
     /// Returns the values of all records from the start on.
     pub(super) fn values(&self) -> Vec<Bytes> {
-        let kept = self.batches.iter().filter(|batch| self.start < batch.end());
-        let decoded =
-            kept.flat_map(|batch| records::decode(&batch.records, batch.count).expect("it was encoded here"));
+        let retained_batches = self.batches.iter().filter(|batch| self.start < batch.end());
+        let decoded = retained_batches
+            .flat_map(|batch| records::decode(&batch.records, batch.count).expect("it was encoded here"));
         decoded.map(|record| record.value).collect()
     }
 
     pub(super) fn answer(&self, request: &PartitionRequest) -> Result<Answer, PartitionRequestError> {
         let start = self.start;
-        let end = self.known_end.unwrap_or(self.end());
+        let end = self.stale_high_watermark.unwrap_or(self.end());
         let PartitionRequest::Consume(consume) = request else {
             return Ok(Answer::Offsets {
                 start,
@@ -90,13 +90,14 @@ impl Partition {
             });
         };
         // With an outdated high watermark, a leader cannot tell that an offset is beyond the end.
-        let is_beyond_end = end < consume.from && self.known_end.is_none();
+        let is_beyond_end = end < consume.from && self.stale_high_watermark.is_none();
         if consume.from < start || is_beyond_end {
             return Err(PartitionRequestError::OutOfRange { start, end });
         }
-        let later = self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= end);
+        let unread_batches =
+            self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= end);
         let batch_count_max = if consume.bytes == 1 { 1 } else { 3 };
-        let batches = later.take(batch_count_max).cloned().collect();
+        let batches = unread_batches.take(batch_count_max).cloned().collect();
         Ok(Answer::Consumed { batches, high_watermark: end })
     }
 }

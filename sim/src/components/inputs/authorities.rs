@@ -5,7 +5,7 @@ use rivven_cluster::access::CertificateId;
 use rivven_cluster::quic::{Authority, Credentials};
 use rivven_cluster::rng::{Seed, Stream};
 
-use super::credentials::save;
+use super::credentials::save_pem;
 use super::marks::Mark;
 use crate::components::Counts;
 use crate::kit::quic::tls::key_pair;
@@ -27,7 +27,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let path = |name: &str| directory.path().join(name);
     let root = issue(rng, "root", None, None);
     // An earlier root has the same name, but another key.
-    let earlier = issue(rng, "root", None, None);
+    let earlier_root = issue(rng, "root", None, None);
     let intermediate = issue(rng, "intermediate", None, Some(&root));
     let (names, has_holder) = *pick(rng, &NAMES);
     let leaf = issue(rng, "leaf", Some(names), Some(&intermediate));
@@ -35,30 +35,38 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let (signer, is_authority) = *pick(rng, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
     let has_root = rng.chance(1, 2);
     let bundled_key = rng.chance(1, 2).then(|| signer.key().serialize_pem());
-    let mut trusted = vec![signer.pem(), earlier.pem()];
+    let mut trusted = vec![signer.pem(), earlier_root.pem()];
     if has_root {
         trusted.push(root.pem());
     }
     trusted.extend(bundled_key);
-    save(rng, &path("ca.pem"), trusted);
+    save_pem(rng, &path("ca.pem"), trusted);
     assert!(!Authority::exists(directory.path()), "a CA needs its key");
-    save(rng, &path("ca.key"), vec![signer.key().serialize_pem()]);
-    let found = Authority::read(directory.path()).map(|authority| authority.has_root());
-    assert_eq!(found.ok(), is_authority.then_some(has_root), "wrong verdict on the chain of a CA");
+    save_pem(rng, &path("ca.key"), vec![signer.key().serialize_pem()]);
+    let reported_has_root = Authority::read(directory.path()).map(|authority| authority.has_root());
+    assert_eq!(
+        reported_has_root.ok(),
+        is_authority.then_some(has_root),
+        "wrong verdict on the chain of a CA"
+    );
 
-    save(rng, &path("ca.pem"), vec![root.pem()]);
-    let mut chain = vec![leaf.pem(), intermediate.pem(), earlier.pem()];
+    save_pem(rng, &path("ca.pem"), vec![root.pem()]);
+    let mut chain = vec![leaf.pem(), intermediate.pem(), earlier_root.pem()];
     if has_root {
         chain.push(root.pem());
     }
-    save(rng, &path("own.pem"), chain);
-    save(rng, &path("own.key"), vec![leaf.key().serialize_pem()]);
-    let read = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
+    save_pem(rng, &path("own.pem"), chain);
+    save_pem(rng, &path("own.key"), vec![leaf.key().serialize_pem()]);
+    let read_result = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
         .map_err(|error| error.to_string());
     assert_eq!(CertificateId::read(&path("own.pem")).is_ok(), has_holder, "the ID of the holder of a chain");
-    let cluster = read.as_ref().map(|credentials| credentials.identity().cluster.as_str());
-    assert_eq!(cluster.ok(), has_holder.then_some("demo"), "wrong verdict on the names {names:?}: {read:?}");
-    marks.add(Mark::CredentialsRefused, read.is_err().into());
+    let cluster = read_result.as_ref().map(|credentials| credentials.identity().cluster.as_str());
+    assert_eq!(
+        cluster.ok(),
+        has_holder.then_some("demo"),
+        "wrong verdict on the names {names:?}: {read_result:?}"
+    );
+    marks.add(Mark::CredentialsRefused, read_result.is_err().into());
 }
 
 /// Creates a leaf certificate with these DNS names, or a CA's if `names` is `None`. Without an issuer, it is self-signed.
@@ -76,9 +84,9 @@ fn issue(
     if names.is_none() {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
-    let signed = match issuer {
+    let certificate = match issuer {
         Some(issuer) => Certificate::signed_by(params, key, issuer),
         None => Certificate::self_signed(params, key),
     };
-    signed.expect("a valid certificate")
+    certificate.expect("a valid certificate")
 }

@@ -33,50 +33,62 @@ pub(super) fn check(rng: &mut Stream, _: &mut Counts) {
     run_paused(seed, async {
         let mut cluster = Cluster::start(Wire::new(100, Duration::ZERO, Duration::ZERO, seed), None).await;
         let client = cluster.far_client();
-        let partitions = manager(client.clone()).await;
-        let topic = partitions.create_topic(NewTopic::new(TOPIC, 1)).await.expect("a topic is created");
-        let count = *pick(rng, &[1, 2]);
-        let again = partitions.create_topic(NewTopic::new(TOPIC, count)).await;
-        assert_eq!(again.ok(), (count == 1).then_some(topic), "only an identical topic can be created twice");
-        let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
+        let partition_manager = manager(client.clone()).await;
+        let topic =
+            partition_manager.create_topic(NewTopic::new(TOPIC, 1)).await.expect("a topic is created");
+        let partition_count = *pick(rng, &[1, 2]);
+        let second_creation = partition_manager.create_topic(NewTopic::new(TOPIC, partition_count)).await;
+        assert_eq!(
+            second_creation.ok(),
+            (partition_count == 1).then_some(topic),
+            "only an identical topic can be created twice"
+        );
+        let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
         for _ in 0..RECORDS {
             producer.send(Record::default()).await.expect("a record is written");
         }
-        let mut member = consume_in_group(rng, &partitions).await;
-        delete_from_position(rng, &partitions).await;
-        let beyond_log = client.watch(Range::key("a"), Some(LogIndex::new(1 << 40))).await.err();
+        let mut member = consume_in_group(rng, &partition_manager).await;
+        delete_from_position(rng, &partition_manager).await;
+        let watch_error = client.watch(Range::key("a"), Some(LogIndex::new(1 << 40))).await.err();
         assert!(
-            matches!(beyond_log, Some(ClientError::Refused(_))),
-            "a watch beyond the log: {beyond_log:?}"
+            matches!(watch_error, Some(ClientError::Refused(_))),
+            "a watch beyond the log: {watch_error:?}"
         );
-        let foreign = client.typed::<Ledger<2>>().query(&Query::Deposited(0)).await;
-        assert!(matches!(foreign, Err(ClientError::Answer(_))), "a query of another machine: {foreign:?}");
+        let foreign_query_result = client.typed::<Ledger<2>>().query(&Query::Deposited(0)).await;
+        assert!(
+            matches!(foreign_query_result, Err(ClientError::Answer(_))),
+            "a query of another machine: {foreign_query_result:?}"
+        );
         client.shutdown().await;
         assert!(member.next().await.is_err(), "a member outlives its client");
         member.close().await.expect("a member has committed all records");
         change_access(rng, &cluster.open_client(1, Caller::Operator), &cluster.far_client()).await;
-        let stranger = cluster.far_client();
-        stranger.expect_lineage("1.1.1".parse().expect("a lineage"));
-        let refusal = stranger.get("a").await.expect_err("the cluster has another lineage").to_string();
+        let foreign_client = cluster.far_client();
+        foreign_client.expect_lineage("1.1.1".parse().expect("a lineage"));
+        let refusal = foreign_client.get("a").await.expect_err("the cluster has another lineage").to_string();
         assert!(refusal.contains("lineage"), "{refusal}");
     });
 }
 
 /// Reads to the end. Each commit first tries a transaction that it must refuse, or whose condition fails.
-async fn consume_in_group(rng: &mut Stream, partitions: &Arc<PartitionManager>) -> GroupConsumer {
-    let member = GroupConsumer::join(Arc::clone(partitions), GROUP, TOPIC, GroupSettings::default()).await;
+async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) -> GroupConsumer {
+    let member =
+        GroupConsumer::join(Arc::clone(partition_manager), GROUP, TOPIC, GroupSettings::default()).await;
     let mut member = member.expect("a member joins");
     let mut end = Offset::default();
     while let Some(records) = member.next_before_end().await.expect("records are read") {
         end = records.position.offset();
         let put = Operation::put("result", "1");
         // `None` stands for a transaction that the member must refuse.
-        let (changes, expected) = match rng.below(3) {
+        let (changes, expected_is_met) = match rng.below(3) {
             0 => (Transaction::new().otherwise(put), None),
             1 => (Transaction { then: vec![put; OPERATIONS_MAX], ..Transaction::new() }, None),
             _ => (Transaction::new().when("absent", Test::Present).then(put), Some(false)),
         };
-        assert_eq!(member.commit_with(changes).await.ok().map(|done| done.is_met), expected);
+        assert_eq!(
+            member.commit_with(changes).await.ok().map(|transacted| transacted.is_met),
+            expected_is_met
+        );
         if rng.chance(1, 2) {
             member.commit().await.expect("a position is committed");
         }
@@ -87,32 +99,38 @@ async fn consume_in_group(rng: &mut Stream, partitions: &Arc<PartitionManager>) 
 }
 
 /// Deletes with a consumer that has resumed at a position, and has not validated it yet.
-async fn delete_from_position(rng: &mut Stream, partitions: &Arc<PartitionManager>) {
+async fn delete_from_position(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) {
     let offset = Offset::new(rng.below(RECORDS));
-    let found =
-        GroupPositions::new(Arc::clone(partitions), GROUP, TOPIC).find(0, StartAt::Offset(offset)).await;
-    let found = found.expect("the offset is in the log");
-    assert_eq!(found.offset(), offset, "the position of an offset");
-    let position = if rng.chance(1, 3) { RecordPosition::new(found.partition(), offset) } else { found };
-    let start = Consumer::resume(Arc::clone(partitions), TOPIC, position).delete_before(offset).await;
+    let found_position = GroupPositions::new(Arc::clone(partition_manager), GROUP, TOPIC)
+        .find(0, StartAt::Offset(offset))
+        .await;
+    let found_position = found_position.expect("the offset is in the log");
+    assert_eq!(found_position.offset(), offset, "the position of an offset");
+    let position = if rng.chance(1, 3) {
+        RecordPosition::new(found_position.partition(), offset)
+    } else {
+        found_position
+    };
+    let start = Consumer::resume(Arc::clone(partition_manager), TOPIC, position).delete_before(offset).await;
     assert_eq!(start, Ok(offset), "the start of the log after a deletion");
 }
 
 async fn change_access(rng: &mut Stream, operator: &Client, client: &Client) {
     let name = *pick(rng, &["client", "a.client", "operator"]);
-    let renewed = credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, 0);
+    let new_credentials =
+        credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, 0);
     assert_eq!(
-        client.certificate_reloader().renew(&renewed).is_ok(),
+        client.certificate_reloader().renew(&new_credentials).is_ok(),
         name == "client",
         "a renewal as {name}"
     );
 
     let node = node_id(rng.between(1, 5));
     let certificate = credentials(Caller::Node(node), 0).sender().certificate.expect("it has an ID");
-    let revoked = operator.revoke(Revocation::Certificate(certificate)).await;
-    let is_protected = matches!(revoked, Err(AccessError::Refused(PolicyError::Member(_))));
+    let revoke_result = operator.revoke(Revocation::Certificate(certificate)).await;
+    let is_protected = matches!(revoke_result, Err(AccessError::Refused(PolicyError::Member(_))));
     let is_member = node.value() <= 3;
-    assert_eq!(is_protected, is_member, "revoking the certificate of node {node}: {revoked:?}");
+    assert_eq!(is_protected, is_member, "revoking the certificate of node {node}: {revoke_result:?}");
 
     let resource = *pick(rng, &[Resource::Group, Resource::Key]);
     let grants = vec![Grant::new(Access::Read, resource, "team/")];

@@ -23,29 +23,31 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
-    let text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
+    let read_text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
     let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
-    let old = credentials(Holder { principal, certificate: 1 }, 0);
-    let latest = credentials(Holder { principal, certificate: 2 }, 0);
+    let old_credentials = credentials(Holder { principal, certificate: 1 }, 0);
+    let latest_credentials = credentials(Holder { principal, certificate: 2 }, 0);
     assert!(!Authority::exists(directory.path()));
     authority(0).write(directory.path()).expect("a writable directory");
     assert!(Authority::exists(directory.path()));
     assert_eq!(Authority::read(directory.path()).expect("its own files").name(), authority(0).name());
 
     // The PEM sections of the three files: those of the CA, of the certificates and of the keys.
-    let mut files = [vec![text("ca.pem")], Vec::new(), Vec::new()];
+    let mut files = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
     let has_old = rng.chance(1, 2);
-    let holders = if has_old { vec![&latest, &old] } else { vec![&latest] };
+    let holders =
+        if has_old { vec![&latest_credentials, &old_credentials] } else { vec![&latest_credentials] };
     for holder in holders {
         // A new key keeps the mode of the key that it replaces. If the file was empty, the key is private.
-        let (earlier, mode) = *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
-        fs::write(path("own.key"), earlier).expect("a writable directory");
+        let (previous_content, mode) =
+            *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
+        fs::write(path("own.key"), previous_content).expect("a writable directory");
         fs::set_permissions(path("own.key"), fs::Permissions::from_mode(mode)).expect("its own file");
         holder.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
-        let found = path("own.key").metadata().expect("a file that was written").mode() & 0o777;
-        assert_eq!(found, if earlier.is_empty() { 0o600 } else { mode }, "the mode of a key");
-        files[CERTIFICATE_FILE].push(text("own.pem"));
-        files[KEY_FILE].push(text("own.key"));
+        let actual_mode = path("own.key").metadata().expect("a file that was written").mode() & 0o777;
+        assert_eq!(actual_mode, if previous_content.is_empty() { 0o600 } else { mode }, "the mode of a key");
+        files[CERTIFICATE_FILE].push(read_text("own.pem"));
+        files[KEY_FILE].push(read_text("own.key"));
     }
     let is_sound = rng.chance(2, 3);
     if !is_sound {
@@ -58,31 +60,40 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
             .zip(&files)
             .filter(|(file_name, _)| **file_name == name)
             .flat_map(|(_, sections)| sections);
-        save(rng, &path(name), sections.cloned().collect());
+        save_pem(rng, &path(name), sections.cloned().collect());
     }
-    let [trusted, certificate, key] = names.map(path);
-    let result = Credentials::read(&trusted, &certificate, &key);
+    let [ca_path, certificate, key_path] = names.map(path);
+    let result = Credentials::read(&ca_path, &certificate, &key_path);
     assert_eq!(result.is_ok(), is_sound, "wrong verdict on {names:?}: {result:?}");
-    let Ok(read) = result else { return marks.add(Mark::CredentialsRefused, 1) };
-    assert!(read == latest && read != old, "{names:?} were read as other credentials");
+    let Ok(read_credentials) = result else { return marks.add(Mark::CredentialsRefused, 1) };
+    assert!(
+        read_credentials == latest_credentials && read_credentials != old_credentials,
+        "{names:?} were read as other credentials"
+    );
     assert_eq!(CertificateId::read(&certificate).is_err(), has_old, "an ID must name one certificate");
 
-    assert!(read != read.clone().trusting(&credentials(Holder { principal, certificate: 2 }, 1)));
-    let unusable = directory.path().join(pick(rng, &["absent", ".", "loop"]));
+    assert!(
+        read_credentials
+            != read_credentials.clone().trusting(&credentials(Holder { principal, certificate: 2 }, 1))
+    );
+    let unusable_path = directory.path().join(pick(rng, &["absent", ".", "loop"]));
     std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
-    assert!(Credentials::read(&trusted, &unusable, &key).is_err(), "{unusable:?} was read");
+    assert!(Credentials::read(&ca_path, &unusable_path, &key_path).is_err(), "{unusable_path:?} was read");
     assert_eq!(
-        read.write(&unusable, &unusable).is_ok(),
-        unusable.ends_with("absent"),
-        "writing {unusable:?}"
+        read_credentials.write(&unusable_path, &unusable_path).is_ok(),
+        unusable_path.ends_with("absent"),
+        "writing {unusable_path:?}"
     );
 
     // A service may read its file through another name.
     let link = if rng.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
-    link(key.clone(), path("link")).expect("a writable directory");
-    read.write(&key, &key).expect("a writable directory");
-    let again = Credentials::read(&path("link"), &path("link"), &path("link"));
-    assert!(again.is_ok_and(|again| again == latest), "a link does not lead to the new credentials");
+    link(key_path.clone(), path("link")).expect("a writable directory");
+    read_credentials.write(&key_path, &key_path).expect("a writable directory");
+    let reread = Credentials::read(&path("link"), &path("link"), &path("link"));
+    assert!(
+        reread.is_ok_and(|reread| reread == latest_credentials),
+        "a link does not lead to the new credentials"
+    );
 }
 
 /// Empties a file, marks the keys as encrypted, or puts an invalid character into the sections of a file.
@@ -98,7 +109,7 @@ fn damage(rng: &mut Stream, files: &mut [Vec<String>; 3]) {
 }
 
 /// Writes sections in a random order, as one of several editors would.
-pub(super) fn save(rng: &mut Stream, path: &Path, mut sections: Vec<String>) {
+pub(super) fn save_pem(rng: &mut Stream, path: &Path, mut sections: Vec<String>) {
     sections.sort_by_cached_key(|_| rng.draw());
     let line_break = *pick(rng, &["\n", "\r\n", "\r", "\n    "]);
     let text = sections.concat().replace('\n', line_break);

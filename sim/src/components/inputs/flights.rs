@@ -21,11 +21,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     for _ in 0..4 {
         let mut damaged = file.clone();
         // Half of the damage hits the header.
-        let reach = *pick(rng, &[32, file.len()]);
+        let damage_end = *pick(rng, &[32, file.len()]);
         match rng.below(4) {
-            0 => damaged.truncate(below(rng, reach)),
+            0 => damaged.truncate(below(rng, damage_end)),
             1 => damaged.push(0),
-            _ => damaged[below(rng, reach)] ^= 1 << rng.below(8),
+            _ => damaged[below(rng, damage_end)] ^= 1 << rng.below(8),
         }
         // `Malformed` would mean that the damage has passed the checksum.
         let is_detected = !matches!(Flight::decode(&damaged), Ok(_) | Err(FlightError::Malformed(_)));
@@ -33,29 +33,30 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     }
     let mut flight = Flight::decode(&file).expect("the recording is intact");
     assert_eq!(first_difference(&flight), None, "an intact recording does not replay");
-    let outputs: Vec<usize> =
-        (0..flight.steps.len()).filter(|at| matches!(flight.steps[*at], Step::Output(_))).collect();
-    let at = *pick(rng, &outputs);
-    let other = *pick(rng, &outputs);
-    let is_same = flight.steps[at] == flight.steps[other];
-    flight.steps[at] = if is_same { Step::Settled } else { flight.steps[other].clone() };
-    assert_eq!(first_difference(&flight), Some(at), "a replay misses a changed output");
+    let output_positions: Vec<usize> = (0..flight.steps.len())
+        .filter(|position| matches!(flight.steps[*position], Step::Output(_)))
+        .collect();
+    let position = *pick(rng, &output_positions);
+    let other_position = *pick(rng, &output_positions);
+    let is_same = flight.steps[position] == flight.steps[other_position];
+    flight.steps[position] = if is_same { Step::Settled } else { flight.steps[other_position].clone() };
+    assert_eq!(first_difference(&flight), Some(position), "a replay misses a changed output");
     marks.add(Mark::DifferenceFound, 1);
 }
 
 fn record(rng: &mut Stream, payloads: Payloads) -> Vec<u8> {
-    let mut single = SingleNode::start(Seed::new(rng.draw()));
-    single.ring = Some(Ring::new(1 << 20, payloads, Key::draw(rng)));
+    let mut single_node = SingleNode::start(Seed::new(rng.draw()));
+    single_node.ring = Some(Ring::new(1 << 20, payloads, Key::draw(rng)));
     for _ in 0..rng.between(2, 5) {
         if rng.chance(1, 3) {
-            let reply = single.send_request(Request::snapshot());
+            let reply = single_node.send_request(Request::snapshot());
             assert!(!matches!(reply, Reply::Rejected(_)), "a snapshot failed: {reply:?}");
         }
         let command = Command::Put { key: rng.below(3).to_string().into(), value: SECRET.into() };
-        let reply = single.send_request(Request::Propose(Proposal::Command(command.encode())));
+        let reply = single_node.send_request(Request::Propose(Proposal::Command(command.encode())));
         assert!(matches!(reply, Reply::Done { .. }), "a write failed: {reply:?}");
     }
-    let tape = single.ring.and_then(|mut ring| ring.take(Reason::Asked)).expect("the node was recorded");
+    let tape = single_node.ring.and_then(|mut ring| ring.take(Reason::Asked)).expect("the node was recorded");
     tape.into_chunks().flatten().collect()
 }
 

@@ -34,15 +34,19 @@ impl SingleNode {
         let started_at = Instant::ORIGIN;
         let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), started_at)
             .expect("valid settings");
-        let mut single = SingleNode { node, ring: None, now: started_at, last_request: RequestId::default() };
-        single.drain();
-        while single.node.metadata().feature_level() < FEATURE_LEVEL {
-            assert!(single.now < started_at + Duration::from_secs(60), "the node does not form a cluster");
-            single.now = single.now + Duration::from_millis(100);
-            single.node.handle_timeout(single.now);
-            single.drain();
+        let mut single_node =
+            SingleNode { node, ring: None, now: started_at, last_request: RequestId::default() };
+        single_node.drain();
+        while single_node.node.metadata().feature_level() < FEATURE_LEVEL {
+            assert!(
+                single_node.now < started_at + Duration::from_secs(60),
+                "the node does not form a cluster"
+            );
+            single_node.now = single_node.now + Duration::from_millis(100);
+            single_node.node.handle_timeout(single_node.now);
+            single_node.drain();
         }
-        single
+        single_node
     }
 
     /// Sends the request of an operator.

@@ -30,10 +30,10 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
         _ => Vec::new(),
     };
     changes.extend((0..30).map(|_| random_change(rng)));
-    let mut single = SingleNode::start(Seed::new(rng.draw()));
+    let mut single_node = SingleNode::start(Seed::new(rng.draw()));
     let mut model = Model::default();
     for change in changes {
-        match (model.apply(&change), single.send_request(envelope::request(CHANGE_POLICY, &change))) {
+        match (model.apply(&change), single_node.send_request(envelope::request(CHANGE_POLICY, &change))) {
             (Ok(()), Reply::Done { .. }) => {}
             (Err(error), Reply::Answer { answer, .. }) if answer.ends_with(&codec::encode(&error)) => {
                 let mark = if matches!(change, Change::Revoke(_)) {
@@ -46,8 +46,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
             (expected, reply) => panic!("expected {expected:?}, but got {reply:?} for `{change}`"),
         }
     }
-    let policy = single.node.cluster_state().policy();
-    assert!(policy.revocations().eq(&model.revoked), "the revocations differ from the model");
+    let policy = single_node.node.cluster_state().policy();
+    assert!(policy.revocations().eq(&model.revocations), "the revocations differ from the model");
     let clients = policy.clients().map(|(client, grants)| (*client, grants.iter().cloned().collect()));
     assert!(clients.eq(model.clients), "the grants differ from the model");
 }
@@ -55,11 +55,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
 fn random_change(rng: &mut Stream) -> Change {
     let names = ["1.client", "1.client", "a.client", "client", "operator", "a.operator", "node-1", "node-2"];
     let principal = pick(rng, &names).parse().expect("a principal");
-    let grant = |length| Grant::new(Access::Read, Resource::Topic, "t".repeat(length));
+    let topic_grant = |length| Grant::new(Access::Read, Resource::Topic, "t".repeat(length));
     let grants = match rng.below(12) {
-        0 => (0..*pick(rng, &[GRANTS_MAX, GRANTS_MAX + 1])).map(grant).collect(),
-        1 => vec![grant(*pick(rng, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
-        2..=5 => vec![grant(1)],
+        0 => (0..*pick(rng, &[GRANTS_MAX, GRANTS_MAX + 1])).map(topic_grant).collect(),
+        1 => vec![topic_grant(*pick(rng, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
+        2..=5 => vec![topic_grant(1)],
         _ => vec![random_grant(rng)],
     };
     match rng.below(8) {
@@ -75,7 +75,7 @@ fn random_change(rng: &mut Stream) -> Change {
 #[derive(Default)]
 struct Model {
     clients: SortedMap<Principal, BTreeSet<Grant>>,
-    revoked: BTreeSet<Revocation>,
+    revocations: BTreeSet<Revocation>,
 }
 
 impl Model {
@@ -84,12 +84,12 @@ impl Model {
             Change::Restrict(client, grants) => self.set_grants(client, grants.iter().cloned().collect()),
             Change::Grant(client, grants) => {
                 let added = grants.iter().cloned().collect();
-                self.admit(client, &added)?;
+                self.validate(client, &added)?;
                 self.set_grants(client, self.grants_of(client)? | &added)
             }
             Change::Withdraw(client, grants) => {
                 let withdrawn = grants.iter().cloned().collect();
-                self.admit(client, &withdrawn)?;
+                self.validate(client, &withdrawn)?;
                 self.set_grants(client, self.grants_of(client)? - &withdrawn)
             }
             Change::Unrestrict(client) if client.role() != Caller::Client => Err(PolicyError::NotAClient),
@@ -99,7 +99,7 @@ impl Model {
             }
             Change::Revoke(Revocation::Name(name)) => self.revoke(name),
             Change::Reinstate(revocation) => {
-                self.revoked.remove(revocation);
+                self.revocations.remove(revocation);
                 Ok(())
             }
             Change::Revoke(_) | _ => unreachable!("`{change}` is never drawn"),
@@ -113,28 +113,28 @@ impl Model {
     }
 
     fn set_grants(&mut self, client: &Principal, grants: BTreeSet<Grant>) -> Result<(), PolicyError> {
-        self.admit(client, &grants)?;
+        self.validate(client, &grants)?;
         self.clients.insert(*client, grants);
         Ok(())
     }
 
     fn revoke(&mut self, name: &Principal) -> Result<(), PolicyError> {
         let revocation = Revocation::Name(*name);
-        let is_full = self.revoked.len() == REVOCATIONS_MAX && !self.revoked.contains(&revocation);
+        let is_full = self.revocations.len() == REVOCATIONS_MAX && !self.revocations.contains(&revocation);
         match name.role() {
             // The unnamed operator sends the changes, and node 1 is the only member.
             Caller::Operator if name.name().is_none() => Err(PolicyError::OwnAccess),
             Caller::Node(node) if node.value() == 1 => Err(PolicyError::Member(node)),
             _ if is_full => Err(PolicyError::Full),
             Caller::Client | Caller::Operator | Caller::Node(_) => {
-                self.revoked.insert(revocation);
+                self.revocations.insert(revocation);
                 Ok(())
             }
         }
     }
 
     /// Checks that the principal is a client, and that these grants and its entry are within the limits.
-    fn admit(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
+    fn validate(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
         if client.role() != Caller::Client {
             Err(PolicyError::NotAClient)
         } else if grants.len() > GRANTS_MAX

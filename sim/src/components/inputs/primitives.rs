@@ -24,12 +24,13 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
 
 /// A tape of recorded bytes can dictate any draw. After it, the stream continues as if there had been no tape.
 fn check_tape(rng: &mut Stream) {
-    let (bound, width) = *pick(rng, &[(256, 1), (257, 2), (65_536, 2), (65_537, 8), ((1 << 63) + 1, 8)]);
+    let (bound, width_bytes) =
+        *pick(rng, &[(256, 1), (257, 2), (65_536, 2), (65_537, 8), ((1 << 63) + 1, 8)]);
     let values = [rng.below(bound), bound - 1];
-    let tape = values.map(|value| value.to_le_bytes()[..width].to_vec()).concat();
-    let mut taped = rng.clone().behind(&tape);
+    let tape = values.map(|value| value.to_le_bytes()[..width_bytes].to_vec()).concat();
+    let mut taped_rng = rng.clone().behind(&tape);
     for value in values.into_iter().chain([rng.below(bound)]) {
-        assert_eq!(taped.below(bound), value, "wrong draw below {bound}");
+        assert_eq!(taped_rng.below(bound), value, "wrong draw below {bound}");
     }
 }
 
@@ -39,7 +40,7 @@ fn check_map(rng: &mut Stream) {
     let mut model = SortedMap::new();
     for _ in 0..32 {
         let copy = map.clone();
-        let before = model.clone();
+        let previous_model = model.clone();
         let key = rng.below(8);
         let value = rng.below(3);
         let is_removal = value == 0;
@@ -48,7 +49,11 @@ fn check_map(rng: &mut Stream) {
         } else {
             assert_eq!(map.insert(key, value), model.insert(key, value), "wrong replaced value");
         }
-        assert!(copy.iter().eq(&before), "a change affected a copy");
-        assert_eq!(map == copy, model == before, "wrong comparison of {model:?} and {before:?}");
+        assert!(copy.iter().eq(&previous_model), "a change affected a copy");
+        assert_eq!(
+            map == copy,
+            model == previous_model,
+            "wrong comparison of {model:?} and {previous_model:?}"
+        );
     }
 }

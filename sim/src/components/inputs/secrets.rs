@@ -16,13 +16,17 @@ const BASE64: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012345
 const LINE_BREAKS: [&str; 8] = ["\n", "\r\n", " ", "", "\\n", "\n    ", "\", \"", "%0A"];
 
 pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
-    let before = random_harmless_text(rng);
-    let after = random_harmless_text(rng);
-    let quote = |value: &str| format!("{before}: {value} is wrong: {after}");
+    let prefix = random_harmless_text(rng);
+    let suffix = random_harmless_text(rng);
+    let quote = |value: &str| format!("{prefix}: {value} is wrong: {suffix}");
     assert_eq!(redact(&quote("it")), quote("it"), "harmless text was redacted");
     let (secret, placeholder) = if rng.chance(1, 6) {
         (
-            format!("rivven1-prod-{}-{}", word(rng, &[HEXADECIMAL], 40), word(rng, &[HEXADECIMAL], 44)),
+            format!(
+                "rivven1-prod-{}-{}",
+                random_word(rng, &[HEXADECIMAL], 40),
+                random_word(rng, &[HEXADECIMAL], 44)
+            ),
             "<token>",
         )
     } else {
@@ -37,11 +41,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
 fn random_harmless_text(rng: &mut Stream) -> String {
     // Each text resembles a secret: a path with a hash, a hash, a path in mixed case, a host name and a long word.
     match rng.below(5) {
-        0 => format!("/var/lib/volumes/{}/_data", word(rng, &[HEXADECIMAL], 64)),
-        1 => word(rng, &[HEXADECIMAL], 64).to_uppercase(),
-        2 => word(rng, &["/", UPPER, LOWER, DIGITS, UPPER, LOWER], 48),
-        3 => format!("rivven1-{}:9093", word(rng, &[LOWER], 8)),
-        _ => word(rng, &[UPPER, LOWER, LOWER, LOWER, LOWER, LOWER, LOWER], 40),
+        0 => format!("/var/lib/volumes/{}/_data", random_word(rng, &[HEXADECIMAL], 64)),
+        1 => random_word(rng, &[HEXADECIMAL], 64).to_uppercase(),
+        2 => random_word(rng, &["/", UPPER, LOWER, DIGITS, UPPER, LOWER], 48),
+        3 => format!("rivven1-{}:9093", random_word(rng, &[LOWER], 8)),
+        _ => random_word(rng, &[UPPER, LOWER, LOWER, LOWER, LOWER, LOWER, LOWER], 40),
     }
 }
 
@@ -49,22 +53,22 @@ fn random_key_material(rng: &mut Stream) -> String {
     let line_break = *pick(rng, &LINE_BREAKS);
     match rng.below(5) {
         // An Ed25519 key in PKCS #8: in Base64, in hexadecimal, as lossy text and in PEM.
-        0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", word(rng, &[BASE64], 43)),
-        1 => word(rng, &[HEXADECIMAL], 96),
-        2 => format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", word(rng, &[BASE64, "\x01\x7f\n"], 30)),
+        0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", random_word(rng, &[BASE64], 43)),
+        1 => random_word(rng, &[HEXADECIMAL], 96),
+        2 => format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", random_word(rng, &[BASE64, "\x01\x7f\n"], 30)),
         3 => {
-            let body = [64, 64, 20].map(|length| word(rng, &[BASE64], length)).join(line_break);
+            let body = [64, 64, 20].map(|length| random_word(rng, &[BASE64], length)).join(line_break);
             ["-----BEGIN PRIVATE KEY-----", &body, "-----END PRIVATE KEY-----"].join(line_break)
         }
         // Without markers, a key is recognized by its statistics. These lines are certain to look random.
         _ => {
             let lengths = [64, 64, 4 + 4 * below(rng, 16)];
-            lengths.map(|length| word(rng, &[UPPER, LOWER, DIGITS], length)).join(line_break)
+            lengths.map(|length| random_word(rng, &[UPPER, LOWER, DIGITS], length)).join(line_break)
         }
     }
 }
 
 /// Draws a word whose letters come from the alphabets in turn.
-fn word(rng: &mut Stream, alphabets: &[&str], length: usize) -> String {
+fn random_word(rng: &mut Stream, alphabets: &[&str], length: usize) -> String {
     alphabets.iter().cycle().take(length).map(|letters| char::from(*pick(rng, letters.as_bytes()))).collect()
 }

@@ -18,8 +18,11 @@ use crate::kit::runtime::choice::pick;
 pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let mut partitioning =
         Partitioning { weight: *pick(rng, &[0, 1, 1, u32::MAX]), ..Partitioning::default() };
-    let usual = partitioning.settings.beat_interval;
-    let beat_interval = *pick(rng, &[usual, usual, usual, Duration::from_nanos(1), Duration::MAX]);
+    let default_interval = partitioning.settings.beat_interval;
+    let beat_interval = *pick(
+        rng,
+        &[default_interval, default_interval, default_interval, Duration::from_nanos(1), Duration::MAX],
+    );
     partitioning.settings.beat_interval = beat_interval;
     let mut config = config();
     config.limits.proposals_max = *pick(rng, &[0, 1, 100, usize::MAX]);
@@ -31,15 +34,15 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
         timing: Timing::LAN,
         datagram_max: *pick(rng, &[511, 512, 65_000, 65_001]),
     });
-    let is_partitioning_valid = partitioning.weight > 0 && beat_interval == usual;
+    let is_partitioning_valid = partitioning.weight > 0 && beat_interval == default_interval;
     let is_gossip_valid =
         config.gossip.as_ref().is_none_or(|gossip| (512..=65_000).contains(&gossip.datagram_max));
     let is_valid = is_partitioning_valid && is_gossip_valid && config.limits.proposals_max > 0;
     config.partitioning = Some(partitioning);
     assert_eq!(config.validate().is_ok(), is_valid, "validating {config:?}");
-    let started =
+    let start_result =
         Node::start(config.clone(), Seed::new(1), Durable::default(), KeyValue::default(), Instant::ORIGIN);
-    assert_eq!(started.is_ok(), is_valid, "starting with {config:?}");
+    assert_eq!(start_result.is_ok(), is_valid, "starting with {config:?}");
     marks.add(Mark::SettingsAccepted, u64::from(is_valid));
     check_rules(rng);
 }
@@ -47,18 +50,18 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
 /// A binary runs the versions that it supports of its own state machine. Otherwise the error says what it supports.
 fn check_rules(rng: &mut Stream) {
     let name = *pick(rng, &["", "shop", "store"]);
-    let latest = *pick(rng, &[2, 3]);
+    let version_max = *pick(rng, &[2, 3]);
     let version = *pick(rng, &[1, 2, 3, 4]);
-    let is_supported = name == "store" && (2..=latest).contains(&version);
-    let Err(error) = Rules::new(name, 2..=latest).check(&RulesInForce::new("store", version)) else {
+    let is_supported = name == "store" && (2..=version_max).contains(&version);
+    let Err(error) = Rules::new(name, 2..=version_max).check(&RulesInForce::new("store", version)) else {
         assert!(is_supported, "{name:?} runs version {version}");
         return;
     };
     assert!(!is_supported, "{error}");
-    let supported = match name {
+    let expected_text = match name {
         "" => "without a name".to_owned(),
-        "store" => format!(" {latest}:"),
-        other => format!("{other:?}"),
+        "store" => format!(" {version_max}:"),
+        other_name => format!("{other_name:?}"),
     };
-    assert!(error.to_string().contains(&supported), "{error}");
+    assert!(error.to_string().contains(&expected_text), "{error}");
 }

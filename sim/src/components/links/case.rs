@@ -35,12 +35,12 @@ pub(super) enum Neighbor {
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
     pub(super) transfer: Transfer,
-    pub(super) partitions: u32,
+    pub(super) partition_count: u32,
     pub(super) mbits: u64,
     pub(super) round_trip: Duration,
     pub(super) record_bytes: u64,
     /// Longest time for which a packet waits in the link's queue.
-    pub(super) queue: Duration,
+    pub(super) queue_delay_max: Duration,
     pub(super) neighbor: Option<Neighbor>,
     /// Whether the node that catches up has had other records at the same offsets.
     pub(super) has_diverged: bool,
@@ -51,47 +51,51 @@ impl Case {
     #[must_use]
     pub fn of(seed: u64) -> Case {
         // Each digit of the corner's number, in a mixed radix, selects the value of one dimension.
-        let mut rest = to_usize(seed % CORNERS);
+        let mut remaining_digits = to_usize(seed % CORNERS);
         let mut next_digit = |base| {
-            let digit = rest % base;
-            rest /= base;
+            let digit = remaining_digits % base;
+            remaining_digits /= base;
             digit
         };
         let corner = Case {
             transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][next_digit(3)],
-            partitions: [1, 64][next_digit(2)],
+            partition_count: [1, 64][next_digit(2)],
             round_trip: Duration::from_millis([200, 2][next_digit(2)]),
             mbits: [2, 20, 200][next_digit(3)],
             record_bytes: 1000,
-            queue: Duration::from_millis(50),
+            queue_delay_max: Duration::from_millis(50),
             neighbor: None,
             has_diverged: false,
         };
         let mut rng = Seed::new(seed).stream("link", 0);
         let round_trip = Duration::from_millis(rng.between(2, 201));
         let record_bytes = 1000 << rng.below(7);
-        let queue = Duration::from_millis(10 << rng.below(10));
+        let queue_delay_max = Duration::from_millis(10 << rng.below(10));
         let prefers_noisy_neighbor = rng.chance(1, 2);
         let neighbor = match (corner.transfer, prefers_noisy_neighbor) {
             (Transfer::CatchUp, _) => None,
-            (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
+            (Transfer::Produce, true) if corner.partition_count == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
             (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled(400)),
             // One batch takes several seconds.
             (Transfer::Consume, true) if corner.mbits == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
-        let has_diverged = corner.transfer == Transfer::CatchUp && corner.partitions == 1 && rng.chance(2, 3);
-        let drawn = Case { round_trip, record_bytes, queue, neighbor, has_diverged, ..corner };
-        if seed <= CORNERS { corner } else { drawn }
+        let has_diverged =
+            corner.transfer == Transfer::CatchUp && corner.partition_count == 1 && rng.chance(2, 3);
+        let random_case =
+            Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..corner };
+        if seed <= CORNERS { corner } else { random_case }
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
-    pub(super) fn records(&self) -> u64 {
-        let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
-        let rounds = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
-        let bytes = (self.bytes_per_milli() * millis).max(6_000_000).max(self.first_round_bytes() * rounds);
-        bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
+    pub(super) fn records_per_partition(&self) -> u64 {
+        let duration_millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
+        let rounds_min = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
+        let bytes = (self.bytes_per_milli() * duration_millis)
+            .max(6_000_000)
+            .max(self.first_round_bytes() * rounds_min);
+        bytes.div_ceil(self.record_bytes * u64::from(self.partition_count))
     }
 
     /// Returns the bandwidth of the link in bytes per millisecond.
@@ -101,36 +105,44 @@ impl Case {
 
     /// Returns the bytes of one full batch of each partition.
     pub(super) fn first_round_bytes(&self) -> u64 {
-        BATCH_BYTES * u64::from(self.partitions)
+        BATCH_BYTES * u64::from(self.partition_count)
     }
 
-    pub(super) fn payload(&self) -> u64 {
-        self.records() * self.record_bytes * u64::from(self.partitions)
+    pub(super) fn payload_bytes(&self) -> u64 {
+        self.records_per_partition() * self.record_bytes * u64::from(self.partition_count)
     }
 
     /// Returns the percentage of the link that a transfer must fill. Behind a very short queue, each loss leaves the link idle.
     pub(super) fn used_percent_min(&self) -> u64 {
-        if self.queue <= Duration::from_millis(20) { 50 } else { 70 }
+        if self.queue_delay_max <= Duration::from_millis(20) { 50 } else { 70 }
     }
 
     /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
-    pub(super) fn start_limit(&self) -> Duration {
-        Duration::from_secs(2) + self.round_trip * 15 + self.time_of(512 * 1024)
+    pub(super) fn restart_timeout(&self) -> Duration {
+        Duration::from_secs(2) + self.round_trip * 15 + self.transmission_time(512 * 1024)
     }
 
     /// Returns the time that this many bytes take on the link.
-    pub(super) fn time_of(&self, bytes: u64) -> Duration {
+    pub(super) fn transmission_time(&self, bytes: u64) -> Duration {
         Duration::from_micros(bytes * 8 / self.mbits)
     }
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Case { transfer, partitions, mbits, round_trip, record_bytes, queue, neighbor, has_diverged } =
-            self;
+        let Case {
+            transfer,
+            partition_count: partitions,
+            mbits,
+            round_trip,
+            record_bytes,
+            queue_delay_max,
+            neighbor,
+            has_diverged,
+        } = self;
         write!(
             f,
-            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue:?}, records of {record_bytes} bytes"
+            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue_delay_max:?}, records of {record_bytes} bytes"
         )?;
         if *has_diverged {
             f.write_str(", after an unclean election")?;

@@ -38,9 +38,9 @@ const TICK: Duration = Duration::from_millis(5);
 pub(in crate::components) struct Cluster {
     pub(super) wire: Wire,
     /// A node whose disk never has space for a batch.
-    overloaded: Option<u8>,
+    overloaded_node: Option<u8>,
     /// Number of sockets that were opened.
-    sockets: u16,
+    socket_count: u16,
     nodes: SortedMap<u8, RaftNode>,
     media: SortedMap<u8, Medium>,
 }
@@ -65,16 +65,21 @@ fn leader_of(partition: u32) -> u8 {
 
 impl Cluster {
     /// Starts the nodes, and waits until they can host replicas.
-    pub(in crate::components) async fn start(wire: Wire, overloaded: Option<u8>) -> Cluster {
-        let mut cluster =
-            Cluster { wire, overloaded, sockets: 0, nodes: SortedMap::new(), media: SortedMap::new() };
+    pub(in crate::components) async fn start(wire: Wire, overloaded_node: Option<u8>) -> Cluster {
+        let mut cluster = Cluster {
+            wire,
+            overloaded_node,
+            socket_count: 0,
+            nodes: SortedMap::new(),
+            media: SortedMap::new(),
+        };
         for host in 1..=FAR_NODE {
             cluster.start_node(host).await;
         }
         cluster.nodes[&1].wait_ready().await.expect("the cluster forms");
-        let partitions = manager(cluster.near_client()).await;
-        partitions.wait_for_nodes(FAR_NODE.into()).await;
-        while partitions.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
+        let partition_manager = manager(cluster.near_client()).await;
+        partition_manager.wait_for_nodes(FAR_NODE.into()).await;
+        while partition_manager.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
             sleep(TICK).await;
         }
         cluster
@@ -82,8 +87,8 @@ impl Cluster {
 
     /// Opens a socket. Without a port, it gets an unused one.
     fn environment(&mut self, host: u8, port: Option<u16>) -> Environment {
-        self.sockets += 1;
-        let address = address(host, port.unwrap_or(self.sockets));
+        self.socket_count += 1;
+        let address = address(host, port.unwrap_or(self.socket_count));
         self.wire.environment(address, address)
     }
 
@@ -91,14 +96,14 @@ impl Cluster {
         let mut config = Config::new(
             id(host),
             name(host),
-            (1..=FAR_NODE).filter(|other| *other != host).map(name).collect(),
+            (1..=FAR_NODE).filter(|peer| *peer != host).map(name).collect(),
         );
         config.partitioning = Some(Partitioning::default());
         let environment = self.environment(host, Some(PORT));
         let own_client = self.environment(host, None);
         let (storage, mut durable) = self.media.entry(host).or_default().open();
         // The overloaded node believes that it lacks more space than any deletion could free.
-        let missing = (self.overloaded == Some(host)).then_some(u64::MAX);
+        let missing = (self.overloaded_node == Some(host)).then_some(u64::MAX);
         durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
         let parts = Parts { seams: environment, gossip: None, storage, durable, clock: self.wire.clone() };
         let builder = NodeBuilder::new(
@@ -109,12 +114,12 @@ impl Cluster {
         );
         // The node may open only one further socket, which is that of its own client.
         let own_client = Mutex::new(Some(own_client));
-        let sockets = move |_| lock(&own_client).take().ok_or(io::ErrorKind::AddrInUse.into());
+        let open_socket = move |_| lock(&own_client).take().ok_or(io::ErrorKind::AddrInUse.into());
         let operator = credentials(Caller::Operator, 0);
         let node = RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
-            sockets,
+            open_socket,
             operator,
             tokio::spawn,
             KeyValue::default(),
@@ -133,13 +138,14 @@ impl Cluster {
     }
 
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
-    pub(super) async fn create_topic(&self, partitions: u32, is_replicated: bool) {
+    pub(super) async fn create_topic(&self, partition_count: u32, is_replicated: bool) {
         let replicas = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
-        self.create(TOPIC, (0..partitions).map(leader_of).map(replicas).collect(), 1).await;
+        self.create_with_replicas(TOPIC, (0..partition_count).map(leader_of).map(replicas).collect(), 1)
+            .await;
     }
 
     /// Creates a topic with a partition on each of these lists of nodes.
-    pub(super) async fn create(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
+    pub(super) async fn create_with_replicas(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
         let replicas = u16::try_from(hosts[0].len()).expect("there are three nodes");
         let spec = TopicSpec {
             name: name.to_owned(),
@@ -150,13 +156,13 @@ impl Cluster {
         };
         let assignments =
             hosts.into_iter().map(|replica_hosts| replica_hosts.into_iter().map(id).collect()).collect();
-        let created = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
-        created.expect("the cluster answers").answer.expect("the topic is valid");
+        let result = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
+        result.expect("the cluster answers").answer.expect("the topic is valid");
     }
 
     /// Makes a node the leader of the first partition without one, although it lacks records.
     pub(super) async fn elect_uncleanly(&mut self, host: u8) {
-        let partitions = manager(self.near_client()).await;
+        let partition_manager = manager(self.near_client()).await;
         let election_command = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
             let epoch = metadata.partition(partition)?.epoch;
@@ -166,9 +172,9 @@ impl Cluster {
         let operator = self.open_client(host, Caller::Operator);
         loop {
             // The node may not be active yet.
-            if let Some(command) = partitions.with_metadata(election_command) {
+            if let Some(command) = partition_manager.with_metadata(election_command) {
                 let result = operator.propose_metadata(command).await;
-                if result.is_ok_and(|it| it.answer.is_ok()) {
+                if result.is_ok_and(|response| response.answer.is_ok()) {
                     return;
                 }
             }
@@ -207,11 +213,11 @@ impl Cluster {
     }
 
     /// Waits until each leader of the topic has sent records to a node. Returns the number of records on its disk.
-    pub(super) async fn wait_for_all_leaders(&self, host: u8, partitions: u32) -> u64 {
+    pub(super) async fn wait_for_all_leaders(&self, host: u8, partition_count: u32) -> u64 {
         let has_sent_records = |leader| {
             self.media[&host].nonempty_partitions().into_iter().any(|number| leader_of(number) == leader)
         };
-        while !(0..partitions).map(leader_of).all(has_sent_records) {
+        while !(0..partition_count).map(leader_of).all(has_sent_records) {
             sleep(TICK).await;
         }
         self.records(host)
@@ -224,8 +230,8 @@ pub(in crate::components) async fn manager(client: Client) -> Arc<PartitionManag
 
 /// Panics when one of these tasks does, and never returns.
 pub(super) async fn propagate_panics(tasks: &mut JoinSet<()>) {
-    while let Some(ended) = tasks.join_next().await {
-        if let Err(error) = ended {
+    while let Some(result) = tasks.join_next().await {
+        if let Err(error) = result {
             std::panic::resume_unwind(error.into_panic());
         }
     }

@@ -52,8 +52,8 @@ impl Medium {
 
     fn lengths(&self) -> SortedMap<PartitionId, u64> {
         let content = lock(&self.0);
-        let of_records = content.logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
-        of_records.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()
+        let record_logs = content.logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
+        record_logs.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()
     }
 }
 
@@ -90,8 +90,8 @@ impl Disk for MemoryDisk {
     }
 
     async fn completed(&mut self) -> Completion {
-        let Some((due, _)) = self.in_flight.front() else { return core::future::pending().await };
-        sleep_until(*due).await;
+        let Some((due_at, _)) = self.in_flight.front() else { return core::future::pending().await };
+        sleep_until(*due_at).await;
         let (_, completion) = self.in_flight.pop_front().expect("it was the first");
         completion
     }

@@ -85,9 +85,9 @@ impl fmt::Display for Measured {
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let case = Case::of(seed);
     let seed = Seed::new(seed);
-    let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
-    let measured = caught(|| run_paused(seed, async { timeout(limit, run(case, seed)).await }));
-    let (is_ok, result) = match measured {
+    let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
+    let measured = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
+    let (is_ok, summary) = match measured {
         Ok(Ok(measured)) => {
             let is_efficient = measured.used >= case.used_percent_min() && measured.sent <= SENT_PERCENT_MAX;
             (is_efficient, measured.to_string())
@@ -96,17 +96,18 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         Err(panic) => (false, panic),
     };
     if narrates {
-        println!("{case}: {result}");
+        println!("{case}: {summary}");
     }
-    let violation = if is_ok { None } else { Some(format!("{case}: {result}")) };
+    let violation = if is_ok { None } else { Some(format!("{case}: {summary}")) };
     Outcome { violation, ..Outcome::default() }
 }
 
 async fn run(case: Case, seed: Seed) -> Measured {
-    let overloaded = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
+    let overloaded_node = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
     let mut cluster =
-        Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue, seed), overloaded).await;
-    cluster.create_topic(case.partitions, case.transfer == Transfer::CatchUp).await;
+        Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue_delay_max, seed), overloaded_node)
+            .await;
+    cluster.create_topic(case.partition_count, case.transfer == Transfer::CatchUp).await;
     if case.has_diverged {
         diverge(&mut cluster).await;
     } else if case.transfer == Transfer::CatchUp {
@@ -119,29 +120,36 @@ async fn run(case: Case, seed: Seed) -> Measured {
         produce(manager(cluster.near_client()).await, case).await;
     }
     let client = cluster.far_client();
-    let partitions = manager(client.clone()).await;
+    let partition_manager = manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
     let mut neighbors = match case.neighbor {
-        Some(neighbor) => neighbor.start(&cluster, &partitions, case).await,
+        Some(neighbor) => neighbor.start(&cluster, &partition_manager, case).await,
         None => JoinSet::new(),
     };
     let term = cluster.term().await;
     let to_far = case.transfer != Transfer::Produce;
-    let before = cluster.wire.sent(to_far);
-    let mut missing = case.payload();
+    let sent_before = cluster.wire.sent_bytes(to_far);
+    let mut remaining_bytes = case.payload_bytes();
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
-        let received =
-            timeout(case.start_limit(), cluster.wait_for_all_leaders(FAR_NODE, case.partitions)).await;
-        missing -= received.expect("each leader sends records soon after the restart") * case.record_bytes;
+        let received_records =
+            timeout(case.restart_timeout(), cluster.wait_for_all_leaders(FAR_NODE, case.partition_count))
+                .await;
+        remaining_bytes -=
+            received_records.expect("each leader sends records soon after the restart") * case.record_bytes;
     }
     let started_at = Instant::now();
     let transfer = async {
         match case.transfer {
-            Transfer::Produce => produce(partitions, case).await,
-            Transfer::Consume => consume(partitions, case).await,
+            Transfer::Produce => produce(partition_manager, case).await,
+            Transfer::Consume => consume(partition_manager, case).await,
             Transfer::CatchUp => {
-                cluster.wait_for_records(FAR_NODE, case.records() * u64::from(case.partitions)).await
+                cluster
+                    .wait_for_records(
+                        FAR_NODE,
+                        case.records_per_partition() * u64::from(case.partition_count),
+                    )
+                    .await
             }
         }
     };
@@ -153,25 +161,26 @@ async fn run(case: Case, seed: Seed) -> Measured {
         () = propagate_panics(&mut neighbors) => {}
     }
     let elapsed = started_at.elapsed();
-    let sent_bytes = cluster.wire.sent(to_far) - before;
+    let sent_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         stall_commits(&mut cluster).await;
     }
-    let used = saturating_u64(case.time_of(missing).as_micros() * 100 / elapsed.as_micros());
-    Measured { used, sent: (sent_bytes * 100).div_ceil(case.payload()), slowest_write }
+    let used =
+        saturating_u64(case.transmission_time(remaining_bytes).as_micros() * 100 / elapsed.as_micros());
+    Measured { used, sent: (sent_bytes * 100).div_ceil(case.payload_bytes()), slowest_write }
 }
 
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
 async fn diverge(cluster: &mut Cluster) {
     cluster.stop(1).await;
-    let partitions = manager(cluster.far_client()).await;
-    let producer = Producer::new(Arc::clone(&partitions), TOPIC, ProducerSettings::default());
+    let partition_manager = manager(cluster.far_client()).await;
+    let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
     for _ in 0..DIVERGED_RECORDS {
         producer.send(Record::default()).await.expect("the far node takes a record");
     }
-    let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Earliest);
+    let mut consumer = Consumer::new(partition_manager, TOPIC, 0, StartAt::Earliest);
     let end = consumer.offsets().await.expect("the far node leads").high_watermark;
     consumer.delete_before(end).await.expect("the records are deleted");
     cluster.stop(FAR_NODE).await;
@@ -186,45 +195,50 @@ async fn stall_commits(cluster: &mut Cluster) {
     let producer = Producer::new(manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
     // The records and deletions of the previous check may still be on their way.
-    let mut before = 0;
-    while cluster.records(1) != before {
-        before = cluster.records(1);
+    let mut records_before = 0;
+    while cluster.records(1) != records_before {
+        records_before = cluster.records(1);
         sleep(Duration::from_secs(1)).await;
     }
     cluster.kill(FAR_NODE);
-    let second = async {
+    let send_partial_batch = async {
         sleep(Duration::from_millis(100)).await;
         producer.send(Record::default()).await
     };
-    let full = Record { key: None, value: vec![7; settings.batch_bytes].into() };
-    let both = async { tokio::join!(producer.send(full), second) };
-    timeout(settings.timeout / 3, both).await.expect_err("nothing commits without the follower");
-    assert_eq!(cluster.records(1) - before, 2, "a partial batch waits for the commit of the one before it");
+    let full_batch_record = Record { key: None, value: vec![7; settings.batch_bytes].into() };
+    let both_sends = async { tokio::join!(producer.send(full_batch_record), send_partial_batch) };
+    timeout(settings.timeout / 3, both_sends).await.expect_err("nothing commits without the follower");
+    assert_eq!(
+        cluster.records(1) - records_before,
+        2,
+        "a partial batch waits for the commit of the one before it"
+    );
 }
 
-async fn keep_writing(client: &Client, slowest: &mut Duration) {
+async fn keep_writing(client: &Client, slowest_write: &mut Duration) {
     loop {
         let started_at = Instant::now();
-        let written = timeout(WRITE_TIMEOUT, client.put("key", "value")).await;
-        assert!(matches!(written, Ok(Ok(_))), "a write beside the records has failed: {written:?}");
-        *slowest = started_at.elapsed().max(*slowest);
+        let result = timeout(WRITE_TIMEOUT, client.put("key", "value")).await;
+        assert!(matches!(result, Ok(Ok(_))), "a write beside the records has failed: {result:?}");
+        *slowest_write = started_at.elapsed().max(*slowest_write);
         sleep(Duration::from_millis(500)).await;
     }
 }
 
-async fn produce(partitions: Arc<PartitionManager>, case: Case) {
+async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
-    let producer = Arc::new(Producer::new(partitions, TOPIC, settings));
+    let producer = Arc::new(Producer::new(partition_manager, TOPIC, settings));
     let mut sends = JoinSet::new();
     let value = Bytes::from(vec![7; to_usize(case.record_bytes)]);
-    let callers = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partitions)).clamp(1, case.records());
+    let caller_count = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count))
+        .clamp(1, case.records_per_partition());
     for (caller, partition) in
-        (0..callers).flat_map(|caller| (0..case.partitions).map(move |number| (caller, number)))
+        (0..caller_count).flat_map(|caller| (0..case.partition_count).map(move |number| (caller, number)))
     {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };
         sends.spawn(async move {
-            for _ in 0..(case.records() - caller).div_ceil(callers) {
+            for _ in 0..(case.records_per_partition() - caller).div_ceil(caller_count) {
                 producer.send_to(partition, record.clone()).await.expect("a record is written");
             }
         });
@@ -232,18 +246,22 @@ async fn produce(partitions: Arc<PartitionManager>, case: Case) {
     sends.join_all().await;
 }
 
-async fn consume(partitions: Arc<PartitionManager>, case: Case) {
+async fn consume(partition_manager: Arc<PartitionManager>, case: Case) {
     let read = |number| {
-        let mut consumer = Consumer::new(Arc::clone(&partitions), TOPIC, number, StartAt::Earliest);
+        let mut consumer = Consumer::new(Arc::clone(&partition_manager), TOPIC, number, StartAt::Earliest);
         async move {
-            let mut next = 0;
-            while next < case.records() {
+            let mut next_offset = 0;
+            while next_offset < case.records_per_partition() {
                 for record in consumer.next().await.expect("records are read") {
-                    assert_eq!(record.offset.value(), next, "a consumer gets each record once, in order");
-                    next += 1;
+                    assert_eq!(
+                        record.offset.value(),
+                        next_offset,
+                        "a consumer gets each record once, in order"
+                    );
+                    next_offset += 1;
                 }
             }
         }
     };
-    (0..case.partitions).map(read).collect::<JoinSet<()>>().join_all().await;
+    (0..case.partition_count).map(read).collect::<JoinSet<()>>().join_all().await;
 }

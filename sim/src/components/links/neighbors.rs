@@ -27,22 +27,31 @@ const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 impl Neighbor {
     /// Creates the neighbor's topic, and the conditions that the neighbor stands for.
     pub(super) async fn prepare(self, cluster: &mut Cluster) {
-        let on = |partitions: u32, hosts: &[u8]| (0..partitions).map(|_| hosts.to_vec()).collect();
+        let assignments =
+            |partition_count: u32, hosts: &[u8]| (0..partition_count).map(|_| hosts.to_vec()).collect();
         match self {
-            Neighbor::Quiet => cluster.create(NEIGHBOR_TOPIC, on(2, &[1]), 1).await,
+            Neighbor::Quiet => cluster.create_with_replicas(NEIGHBOR_TOPIC, assignments(2, &[1]), 1).await,
             Neighbor::OutOfSync => {
-                cluster.create(NEIGHBOR_TOPIC, on(BLOCKED_PARTITIONS, &[1, FAR_NODE]), 2).await;
+                cluster
+                    .create_with_replicas(NEIGHBOR_TOPIC, assignments(BLOCKED_PARTITIONS, &[1, FAR_NODE]), 2)
+                    .await;
                 cluster.stop(FAR_NODE).await;
                 // By then, the node is fenced.
                 sleep(Duration::from_secs(15)).await;
             }
             Neighbor::Overloaded => {
-                cluster.create(NEIGHBOR_TOPIC, on(BLOCKED_PARTITIONS, &[OVERLOADED_NODE]), 1).await
+                cluster
+                    .create_with_replicas(
+                        NEIGHBOR_TOPIC,
+                        assignments(BLOCKED_PARTITIONS, &[OVERLOADED_NODE]),
+                        1,
+                    )
+                    .await
             }
-            Neighbor::Stalled(count) => {
-                cluster.create(NEIGHBOR_TOPIC, on(count, &[1]), 1).await;
-                let bytes = to_usize(BACKLOG_BYTES / count);
-                write_to_each(manager(cluster.near_client()).await, count, bytes).join_all().await;
+            Neighbor::Stalled(partition_count) => {
+                cluster.create_with_replicas(NEIGHBOR_TOPIC, assignments(partition_count, &[1]), 1).await;
+                let bytes = to_usize(BACKLOG_BYTES / partition_count);
+                write_to_each(manager(cluster.near_client()).await, partition_count, bytes).join_all().await;
             }
         }
     }
@@ -51,31 +60,39 @@ impl Neighbor {
     pub(super) async fn start(
         self,
         cluster: &Cluster,
-        partitions: &Arc<PartitionManager>,
+        partition_manager: &Arc<PartitionManager>,
         case: Case,
     ) -> JoinSet<()> {
-        let partitions = Arc::clone(partitions);
+        let partition_manager = Arc::clone(partition_manager);
         match self {
-            Neighbor::Quiet => quiet::start(cluster, partitions, case).await,
+            Neighbor::Quiet => quiet::start(cluster, partition_manager, case).await,
             Neighbor::OutOfSync | Neighbor::Overloaded => {
-                let writers = write_to_each(partitions, BLOCKED_PARTITIONS, BLOCKED_BYTES);
-                sleep(case.time_of(8_000_000) + case.round_trip * 20).await;
+                let writers = write_to_each(partition_manager, BLOCKED_PARTITIONS, BLOCKED_BYTES);
+                sleep(case.transmission_time(8_000_000) + case.round_trip * 20).await;
                 writers
             }
             Neighbor::Stalled(_) => {
                 let to_far = true;
-                let before = cluster.wire.sent(to_far);
-                let member =
-                    GroupConsumer::join(partitions, "stalled", NEIGHBOR_TOPIC, GroupSettings::default())
-                        .await;
+                let sent_before = cluster.wire.sent_bytes(to_far);
+                let member = GroupConsumer::join(
+                    partition_manager,
+                    "stalled",
+                    NEIGHBOR_TOPIC,
+                    GroupSettings::default(),
+                )
+                .await;
                 let member = member.expect("the member joins");
-                sleep(case.time_of(BUDGET_BYTES * 5 / 4) + Duration::from_secs(5) + case.round_trip * 60)
-                    .await;
+                sleep(
+                    case.transmission_time(BUDGET_BYTES * 5 / 4)
+                        + Duration::from_secs(5)
+                        + case.round_trip * 60,
+                )
+                .await;
                 // The member holds no more than has crossed the link.
-                let received = cluster.wire.sent(to_far) - before;
+                let received_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
                 assert!(
-                    (1 << 20..BUDGET_BYTES).contains(&received),
-                    "a member has received {received} bytes"
+                    (1 << 20..BUDGET_BYTES).contains(&received_bytes),
+                    "a member has received {received_bytes} bytes"
                 );
                 JoinSet::from_iter([async move {
                     let _member = member;
@@ -86,10 +103,14 @@ impl Neighbor {
     }
 }
 
-/// Writes one record of `bytes` to each of `count` partitions, however long that takes.
-fn write_to_each(partitions: Arc<PartitionManager>, count: u32, bytes: usize) -> JoinSet<()> {
+/// Writes one record of `bytes` to each of `partition_count` partitions, however long that takes.
+fn write_to_each(
+    partition_manager: Arc<PartitionManager>,
+    partition_count: u32,
+    bytes: usize,
+) -> JoinSet<()> {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
-    let producer = Arc::new(Producer::new(partitions, NEIGHBOR_TOPIC, settings));
+    let producer = Arc::new(Producer::new(partition_manager, NEIGHBOR_TOPIC, settings));
     let value = Bytes::from(vec![7; bytes]);
     let write = |number| {
         let producer = Arc::clone(&producer);
@@ -98,5 +119,5 @@ fn write_to_each(partitions: Arc<PartitionManager>, count: u32, bytes: usize) ->
             producer.send_to(number, record).await.expect("a record is written or waits");
         }
     };
-    (0..count).map(write).collect()
+    (0..partition_count).map(write).collect()
 }

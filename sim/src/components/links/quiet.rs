@@ -16,50 +16,57 @@ use super::cluster::{Cluster, NEIGHBOR_TOPIC, TOPIC, address, manager};
 use crate::components::wire::Wire;
 
 /// Starts the producers and consumers of the topic.
-pub(super) async fn start(cluster: &Cluster, far: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
-    let quiet = Quiet { case, wire: cluster.wire.clone() };
-    let near = manager(cluster.near_client()).await;
-    let mut tasks = JoinSet::from_iter([quiet.clone().exchange_small_records(Arc::clone(&far))]);
+pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
+    let quiet = QuietTopic { case, wire: cluster.wire.clone() };
+    let near_manager = manager(cluster.near_client()).await;
+    let mut tasks = JoinSet::from_iter([quiet.clone().exchange_small_records(Arc::clone(&far_manager))]);
     if case.transfer == Transfer::Consume {
-        tasks.spawn(quiet.clone().delete_in_backlog(Arc::clone(&far)));
+        tasks.spawn(quiet.clone().delete_in_backlog(Arc::clone(&far_manager)));
     }
     // The large record crosses the link once, in the direction of the transfer.
-    let (writer, reader) = if case.transfer == Transfer::Produce { (far, near) } else { (near, far) };
+    let (writer, reader) = if case.transfer == Transfer::Produce {
+        (far_manager, near_manager)
+    } else {
+        (near_manager, far_manager)
+    };
     tasks.spawn(quiet.pass_large_record(writer, reader));
     tasks
 }
 
 #[derive(Clone)]
-struct Quiet {
+struct QuietTopic {
     case: Case,
     wire: Wire,
 }
 
-impl Quiet {
+impl QuietTopic {
     /// Returns the bytes that the connection of node 2 has sent in the direction of the transfer.
     fn sent_by_other_node(&self) -> u64 {
-        self.wire.sent_of(self.case.transfer != Transfer::Produce, address(2, 0).ip())
+        self.wire.sent_bytes_of(self.case.transfer != Transfer::Produce, address(2, 0).ip())
     }
 
     /// Checks that a call for a record of some bytes waits for no more than the smallest window and two batches. A large
     /// record may also follow one more of its size, because a busy partition looks quiet while its own batches are all in flight.
     async fn assert_prompt(&self, action: &str, bytes: u64, call: impl Future<Output = ()>) {
         let started_at = Instant::now();
-        let before = self.sent_by_other_node();
+        let sent_before = self.sent_by_other_node();
         call.await;
         let elapsed = started_at.elapsed();
-        let other_bytes = self.sent_by_other_node() - before;
-        let on_link = self.case.time_of((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + other_bytes);
-        let limit = Duration::from_millis(350) + self.case.round_trip * 3 + on_link;
+        let other_bytes = self.sent_by_other_node() - sent_before;
+        let transmission_time =
+            self.case.transmission_time((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + other_bytes);
+        let time_limit = Duration::from_millis(350) + self.case.round_trip * 3 + transmission_time;
         assert!(
-            elapsed <= limit,
-            "a record of {bytes} bytes is {action} in {elapsed:?}, not in {limit:?}, beside {other_bytes} bytes of node 2"
+            elapsed <= time_limit,
+            "a record of {bytes} bytes is {action} in {elapsed:?}, not in {time_limit:?}, beside {other_bytes} bytes of node 2"
         );
     }
 
-    async fn exchange_small_records(self, partitions: Arc<PartitionManager>) {
-        let producer = Producer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, ProducerSettings::default());
-        let mut consumer = Consumer::new(partitions, NEIGHBOR_TOPIC, 0, StartAt::Offset(Offset::default()));
+    async fn exchange_small_records(self, partition_manager: Arc<PartitionManager>) {
+        let producer =
+            Producer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, ProducerSettings::default());
+        let mut consumer =
+            Consumer::new(partition_manager, NEIGHBOR_TOPIC, 0, StartAt::Offset(Offset::default()));
         loop {
             sleep(Duration::from_millis(300)).await;
             self.assert_prompt("written", 0, write(&producer, 0, 0)).await;
@@ -73,15 +80,15 @@ impl Quiet {
         let mut consumer = Consumer::new(reader, NEIGHBOR_TOPIC, 1, StartAt::Offset(Offset::default()));
         timeout(self.first_round_time(), read(&mut consumer)).await.expect_err("the partition is empty");
         for bytes in [100, BATCH_BYTES] {
-            let passing = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
-            self.assert_prompt("written and read", bytes, passing).await;
+            let round_trip_call = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
+            self.assert_prompt("written and read", bytes, round_trip_call).await;
         }
     }
 
     /// Deletes in a partition of the transfer, when its first batch has been read.
-    async fn delete_in_backlog(self, partitions: Arc<PartitionManager>) {
+    async fn delete_in_backlog(self, partition_manager: Arc<PartitionManager>) {
         sleep(self.first_round_time()).await;
-        let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Earliest);
+        let mut consumer = Consumer::new(partition_manager, TOPIC, 0, StartAt::Earliest);
         let deletion =
             async { _ = consumer.delete_before(Offset::new(1)).await.expect("a deletion is committed") };
         self.assert_prompt("deleted", 0, deletion).await;
@@ -89,7 +96,7 @@ impl Quiet {
 
     /// Returns a time in which each busy partition has had its first batch.
     fn first_round_time(&self) -> Duration {
-        self.case.time_of(self.case.first_round_bytes() * 3 / 2) + self.case.round_trip * 10
+        self.case.transmission_time(self.case.first_round_bytes() * 3 / 2) + self.case.round_trip * 10
     }
 }
 

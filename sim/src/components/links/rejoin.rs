@@ -23,55 +23,57 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 
 /// Restarts the far node of an idle cluster. The records take up to a quarter of the link, and may be deleted at once.
 pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
-    let partitions = manager(cluster.near_client()).await;
+    let partition_manager = manager(cluster.near_client()).await;
     // On a fast link, the node has its records before the controller has unfenced it.
     let is_active =
         |metadata: &Metadata| metadata.node(id(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active);
-    while !partitions.with_metadata(is_active) {
+    while !partition_manager.with_metadata(is_active) {
         sleep(INTERVAL).await;
     }
-    cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
+    cluster.create_with_replicas(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
     // A record occupies the link for 1, 1/8 or 1/64 of a millisecond.
     let record_bytes = case.bytes_per_milli() >> (3 * rng.below(3));
     let value = Bytes::from(vec![7; to_usize(record_bytes)]);
     let retention = rng.chance(1, 2).then(|| Duration::from_millis(1 << rng.below(11)));
     cluster.stop(FAR_NODE).await;
-    wait_for_isr(&partitions, 1).await;
+    wait_for_isr(&partition_manager, 1).await;
     let mut load = JoinSet::new();
-    load.spawn(write_steadily(Arc::clone(&partitions), value, retention));
+    load.spawn(write_steadily(Arc::clone(&partition_manager), value, retention));
     sleep(DOWNTIME).await;
     cluster.start_node(FAR_NODE).await;
     tokio::select! {
         biased;
-        joined = timeout(case.start_limit() * 3, wait_for_isr(&partitions, 2)) => {
-            assert!(joined.is_ok(), "under steady writes, a follower stays outside the ISR (deletion after {retention:?})");
+        result = timeout(case.restart_timeout() * 3, wait_for_isr(&partition_manager, 2)) => {
+            assert!(result.is_ok(), "under steady writes, a follower stays outside the ISR (deletion after {retention:?})");
         }
         () = propagate_panics(&mut load) => {}
     }
 }
 
-async fn wait_for_isr(partitions: &PartitionManager, size: usize) {
+async fn wait_for_isr(partition_manager: &PartitionManager, size: usize) {
     let isr_size = |metadata: &Metadata| {
         let (_, topic) = metadata.topic_named(NEIGHBOR_TOPIC)?;
         Some(topic.partitions[0].in_sync.len())
     };
-    while partitions.with_metadata(isr_size) != Some(size) {
+    while partition_manager.with_metadata(isr_size) != Some(size) {
         sleep(INTERVAL).await;
     }
 }
 
-async fn write_steadily(partitions: Arc<PartitionManager>, value: Bytes, retention: Option<Duration>) {
+async fn write_steadily(partition_manager: Arc<PartitionManager>, value: Bytes, retention: Option<Duration>) {
     let producer =
-        Arc::new(Producer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, ProducerSettings::default()));
+        Arc::new(Producer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, ProducerSettings::default()));
     let mut calls = JoinSet::new();
     loop {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };
-        let mut consumer = Consumer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, 0, StartAt::Earliest);
+        let mut consumer =
+            Consumer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, 0, StartAt::Earliest);
         calls.spawn(async move {
-            let written = producer.send(record).await.expect("a record is written while a follower joins");
+            let acknowledgment =
+                producer.send(record).await.expect("a record is written while a follower joins");
             if let Some(retention) = retention
-                && let Some(offset) = written.offset
+                && let Some(offset) = acknowledgment.offset
             {
                 sleep(retention).await;
                 consumer

@@ -41,7 +41,7 @@ const SCENARIOS: [(&str, Disturbance); 7] = [
 /// Runs one seed. With `narrates`, it prints the events of the run.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let (name, play) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
+    let (name, disturbance) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
     let mut rng = Seed::new(seed).stream("load", 0);
     let limits = Limits { lease_reads: rng.chance(1, 2), retained_entries: 0, ..Limits::default() };
     if narrates {
@@ -49,12 +49,12 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     }
     // An earlier run on this thread may have ended in the middle of a step.
     _ = rivven_cluster::effort::take();
-    let violation = caught(|| play(&mut World::start(rng, limits))).err();
+    let violation = caught(|| disturbance(&mut World::start(rng, limits))).err();
     Outcome { trace: 0, marks: Counts([(name, 1)].into()), violation }
 }
 
-fn put(key: u64, bytes: usize) -> Request {
-    let command = Command::Put { key: key.to_string().into(), value: vec![7; bytes].into() };
+fn put(key: u64, value_bytes: usize) -> Request {
+    let command = Command::Put { key: key.to_string().into(), value: vec![7; value_bytes].into() };
     Request::Propose(Proposal::Command(command.encode()))
 }
 
@@ -64,30 +64,33 @@ fn get() -> Request {
 
 impl World {
     /// Returns whether a follower applies in time what the leader has applied so far.
-    fn catches_up(&mut self, follower: NodeId, leader: NodeId, timeout: Duration) -> bool {
-        let written = self.processes.applied(leader);
-        self.run_until(timeout, |world| world.processes.applied(follower) >= written)
+    fn run_until_caught_up(&mut self, follower: NodeId, leader: NodeId, timeout: Duration) -> bool {
+        let leader_applied = self.processes.applied(leader);
+        self.run_until(timeout, |world| world.processes.applied(follower) >= leader_applied)
     }
 
-    fn is_served(&mut self, at: NodeId, request: Request, timeout: Duration) -> bool {
-        let before = self.served;
-        self.send_request(at, request);
-        self.run_until(timeout, |world| world.served > before)
+    fn send_and_await_success(&mut self, node: NodeId, request: Request, timeout: Duration) -> bool {
+        let served_before = self.served_count;
+        self.send_request(node, request);
+        self.run_until(timeout, |world| world.served_count > served_before)
     }
 
-    fn write(&mut self, at: NodeId, key: u64, bytes: usize) {
-        assert!(self.is_served(at, put(key, bytes), SECOND), "a write at node {at} has failed");
+    fn write(&mut self, node: NodeId, key: u64, value_bytes: usize) {
+        assert!(
+            self.send_and_await_success(node, put(key, value_bytes), SECOND),
+            "a write at node {node} has failed"
+        );
     }
 
     /// Lets a random time pass without requests.
     fn idle(&mut self, micros_min: u64, micros_max: u64) {
-        let time = Duration::from_micros(self.rng.between(micros_min, micros_max));
-        self.run_for(time);
+        let duration = Duration::from_micros(self.rng.between(micros_min, micros_max));
+        self.run_for(duration);
     }
 }
 
 fn flood(world: &mut World) {
-    let [leader, ..] = world.roles();
+    let [leader, ..] = world.leader_and_followers();
     let soft_state = world.processes.node(leader).standing();
     for key in 0..world.rng.between(5000, 30_000) {
         world.send_request(leader, if key % 2 == 0 { put(key, 50) } else { get() });
@@ -98,21 +101,21 @@ fn flood(world: &mut World) {
         soft_state,
         "its own callers have deposed the leader"
     );
-    assert!(world.served >= FLOOD_SERVED_MIN, "only {} callers were served", world.served);
+    assert!(world.served_count >= FLOOD_SERVED_MIN, "only {} callers were served", world.served_count);
 }
 
 fn constant_reads(world: &mut World) {
-    let [leader, follower, _] = world.roles();
-    world.cut_off.insert(follower);
+    let [leader, follower, _] = world.leader_and_followers();
+    world.isolated_nodes.insert(follower);
     for key in 0..4 {
         world.write(leader, key, 10);
     }
-    let back_at = world.processes.now + SECOND / 10;
-    let written = world.processes.applied(leader);
-    while world.processes.applied(follower) < written {
-        assert!(world.processes.now < back_at + SECOND, "reads keep a follower from its log");
-        if world.processes.now >= back_at {
-            world.cut_off.clear();
+    let reconnect_at = world.processes.now + SECOND / 10;
+    let leader_applied = world.processes.applied(leader);
+    while world.processes.applied(follower) < leader_applied {
+        assert!(world.processes.now < reconnect_at + SECOND, "reads keep a follower from its log");
+        if world.processes.now >= reconnect_at {
+            world.isolated_nodes.clear();
         }
         world.send_request(leader, get());
         world.idle(1, 200);
@@ -120,47 +123,58 @@ fn constant_reads(world: &mut World) {
 }
 
 fn quiet_commit(world: &mut World) {
-    let [leader, follower, _] = world.roles();
+    let [leader, follower, _] = world.leader_and_followers();
     let two_round_trips = world.latency * 4 + SYNC_TIME;
     for key in 0..10 {
         world.idle(20_000, 100_000);
         world.write(leader, key, 10);
-        assert!(world.catches_up(follower, leader, two_round_trips), "a follower learns of a commit late");
+        assert!(
+            world.run_until_caught_up(follower, leader, two_round_trips),
+            "a follower learns of a commit late"
+        );
         for _ in 0..2 {
             world.write(leader, key, 10);
         }
         assert!(
-            world.is_served(follower, get(), two_round_trips),
+            world.send_and_await_success(follower, get(), two_round_trips),
             "a read after a write takes long at a follower"
         );
     }
 }
 
 fn busy_commits(world: &mut World) {
-    let [leader, follower, _] = world.roles();
+    let [leader, follower, _] = world.leader_and_followers();
     let until = world.processes.now + SECOND;
-    let before = world.heartbeats;
+    let heartbeats_before = world.heartbeat_count;
     while world.processes.now < until {
         world.write(leader, 0, 10);
     }
     // Each of the two followers gets twenty periodic heartbeats, and one for the first commit. One more is tolerated.
-    let heartbeats = world.heartbeats - before;
-    assert!(heartbeats <= 2 * 22, "the leader sends {heartbeats} heartbeats in a second of writes");
+    let heartbeat_count = world.heartbeat_count - heartbeats_before;
+    assert!(heartbeat_count <= 2 * 22, "the leader sends {heartbeat_count} heartbeats in a second of writes");
     let timeout = world.latency * 4 + SYNC_TIME + Duration::from_millis(1);
-    assert!(world.catches_up(follower, leader, timeout), "a follower learns of the last commit late");
+    assert!(
+        world.run_until_caught_up(follower, leader, timeout),
+        "a follower learns of the last commit late"
+    );
 }
 
 fn pause(world: &mut World) {
     for _ in 0..10 {
         world.idle(3_000_000, 4_000_000);
-        let [leader, followers @ ..] = world.roles();
+        let [leader, followers @ ..] = world.leader_and_followers();
         let soft_state = world.processes.node(leader).standing();
         let pause = Duration::from_millis(world.rng.between(100, 900));
         world.processes.process_mut(leader).busy_until = world.processes.now + pause;
         world.run_for(pause + world.latency * 2);
-        let follows =
-            |id: &NodeId| world.processes.node(*id).standing().is_some_and(|it| it.leader == Some(leader));
-        if followers.iter().all(follows) {
+        let follows_leader = |id: &NodeId| {
+            world
+                .processes
+                .node(*id)
+                .standing()
+                .is_some_and(|follower_state| follower_state.leader == Some(leader))
+        };
+        if followers.iter().all(follows_leader) {
             world.run_for(SECOND);
             assert_eq!(
                 world.processes.node(leader).standing(),
@@ -175,18 +189,19 @@ fn pause(world: &mut World) {
 ///
 /// Lets a follower miss a state of 8 to 15 MiB, and receive a part of it. Only the leader has removed these entries.
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
-    let roles @ [leader, follower, _] = world.roles();
-    world.cut_off.insert(follower);
+    let roles @ [leader, follower, _] = world.leader_and_followers();
+    world.isolated_nodes.insert(follower);
     for key in 0..world.rng.between(16, 30) {
         world.write(leader, key, 512 * 1024);
     }
     world.run_for(SECOND * 2);
     world.send_request(leader, Request::snapshot());
     world.run_for(SECOND);
-    world.cut_off.clear();
-    let part = world.rng.between(2 << 20, 6 << 20);
+    world.isolated_nodes.clear();
+    let partial_bytes = world.rng.between(2 << 20, 6 << 20);
     assert!(
-        world.run_until(SECOND * 3, |world| world.processes.node(follower).snapshot_bytes_received() >= part),
+        world.run_until(SECOND * 3, |world| world.processes.node(follower).snapshot_bytes_received()
+            >= partial_bytes),
         "no snapshot is sent"
     );
     roles
@@ -196,7 +211,7 @@ fn restart_in_transfer(world: &mut World) {
     let [leader, follower, _] = begin_transfer(world);
     world.restart(follower);
     assert!(
-        world.catches_up(follower, leader, SECOND),
+        world.run_until_caught_up(follower, leader, SECOND),
         "a follower waits long for its snapshot after a restart"
     );
     assert!(
@@ -206,12 +221,12 @@ fn restart_in_transfer(world: &mut World) {
 }
 
 fn lost_sender(world: &mut World) {
-    let [leader, follower, other] = begin_transfer(world);
-    world.cut_off.insert(leader);
+    let [leader, follower, other_follower] = begin_transfer(world);
+    world.isolated_nodes.insert(leader);
     world.run_for(SECOND * 8);
     assert_eq!(
         world.processes.applied(follower),
-        world.processes.applied(other),
+        world.processes.applied(other_follower),
         "the follower has not caught up"
     );
     assert_eq!(

@@ -28,16 +28,16 @@ const JOB_TIME: Duration = Duration::from_millis(15);
 pub(super) struct World {
     pub(super) processes: Processes<NodeId, KeyValue>,
     pub(super) rng: Stream,
-    pub(super) cut_off: BTreeSet<NodeId>,
+    pub(super) isolated_nodes: BTreeSet<NodeId>,
     /// Longest time that a message takes. It takes at least half as long.
     pub(super) latency: Duration,
     /// Number of successful requests.
-    pub(super) served: u64,
-    pub(super) heartbeats: u64,
+    pub(super) served_count: u64,
+    pub(super) heartbeat_count: u64,
     limits: Limits,
     disks: SortedMap<NodeId, MemoryStorage>,
     /// Arrival of the last message from each sender to each recipient. No message overtakes another.
-    links: SortedMap<(NodeId, NodeId), Instant>,
+    last_arrivals: SortedMap<(NodeId, NodeId), Instant>,
 }
 
 impl World {
@@ -47,12 +47,12 @@ impl World {
             processes: Processes::new(),
             latency: Duration::from_micros(rng.between(100, 2000)),
             rng,
-            cut_off: BTreeSet::new(),
-            served: 0,
-            heartbeats: 0,
+            isolated_nodes: BTreeSet::new(),
+            served_count: 0,
+            heartbeat_count: 0,
             limits,
             disks: SortedMap::new(),
-            links: SortedMap::new(),
+            last_arrivals: SortedMap::new(),
         };
         for id in three_nodes() {
             world.restart(id);
@@ -71,30 +71,30 @@ impl World {
     }
 
     /// Returns the leader, and then the followers.
-    pub(super) fn roles(&self) -> [NodeId; 3] {
-        let mut all = three_nodes();
-        all.sort_by_key(|id| !self.processes.node(*id).has_committed_in_its_term());
-        all
+    pub(super) fn leader_and_followers(&self) -> [NodeId; 3] {
+        let mut nodes = three_nodes();
+        nodes.sort_by_key(|id| !self.processes.node(*id).has_committed_in_its_term());
+        nodes
     }
 
     /// Lets a caller in the process of a node send a request.
-    pub(super) fn send_request(&mut self, at: NodeId, request: Request) {
-        let input = self.processes.request(at, Caller::Operator, request);
-        self.processes.schedule(at, Duration::ZERO, Work::Input(input));
+    pub(super) fn send_request(&mut self, node: NodeId, request: Request) {
+        let input = self.processes.request(node, Caller::Operator, request);
+        self.processes.schedule(node, Duration::ZERO, Work::Input(input));
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let is_heartbeat =
             matches!(&message, Message::Raft(raft) if matches!(raft.body, Body::Heartbeat { .. }));
         if is_heartbeat {
-            self.heartbeats += 1;
+            self.heartbeat_count += 1;
         }
-        if self.cut_off.contains(&from) || self.cut_off.contains(&to) {
+        if self.isolated_nodes.contains(&from) || self.isolated_nodes.contains(&to) {
             return self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
         }
         let now = self.processes.now;
         let delay = self.latency * saturating_u32(self.rng.between(50, 100)) / 100;
-        let arrival = self.links.entry((from, to)).or_insert(now);
+        let arrival = self.last_arrivals.entry((from, to)).or_insert(now);
         *arrival = (now + delay).max(*arrival);
         self.processes.schedule(
             to,
@@ -122,7 +122,7 @@ impl Driver for World {
             }
             NodeOutput::Reply { reply, .. } => {
                 if matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. }) {
-                    self.served += 1;
+                    self.served_count += 1;
                 }
             }
             _ => {}
@@ -133,8 +133,8 @@ impl Driver for World {
         task.run(self.disks.entry(id).or_default())
     }
 
-    fn end_turn(&mut self, id: NodeId, inputs: u32) {
-        let elapsed = INPUT_COST * (inputs + 1) + effort::UNIT * saturating_u32(effort::take());
+    fn end_turn(&mut self, id: NodeId, input_count: u32) {
+        let elapsed = INPUT_COST * (input_count + 1) + effort::UNIT * saturating_u32(effort::take());
         assert!(elapsed <= STEP_MAX, "one step of node {id} takes {elapsed:?}");
         self.processes.process_mut(id).busy_until = self.processes.now + elapsed;
     }

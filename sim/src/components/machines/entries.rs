@@ -7,7 +7,7 @@ use rivven_cluster::wire::codec;
 use serde::Serialize;
 
 // The kinds of control entries.
-pub(super) const IN_FORCE: u8 = 0;
+pub(super) const RULES_IN_FORCE: u8 = 0;
 pub(super) const ENROLL: u8 = 4;
 pub(super) const TIMER: u8 = 5;
 pub(super) const ACCESS: u8 = 10;
@@ -24,7 +24,7 @@ pub(super) struct CallerInfo {
     pub(super) is_restricted: bool,
 }
 
-pub(super) fn control(time: ClusterTime, kind: u8, content: &impl Serialize) -> Bytes {
+pub(super) fn control_entry(time: ClusterTime, kind: u8, content: &impl Serialize) -> Bytes {
     codec::encode(&(CONTROL, time, kind, content)).into()
 }
 

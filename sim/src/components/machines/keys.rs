@@ -19,10 +19,10 @@ use crate::cluster::checkers::transactions::{Applied, Model, agrees};
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
-const NAMES: [&str; 8] =
+const KEYS: [&str; 8] =
     ["a", "a/1", "a/2", "b/a key that is longer than most", "rivven/a", "rivven/b", "s", "z"];
 /// Number of `Query::Held` in the wire format. Only the library can construct that variant.
-const HELD: u8 = 4;
+const HELD_QUERY_TAG: u8 = 4;
 /// Length of the prefix that all encoded queries share.
 const QUERY_PREFIX_BYTES: usize = 16;
 /// Size of the largest ephemeral value that a node with a full disk still stores.
@@ -31,7 +31,7 @@ const SMALL_VALUE_BYTES_MAX: usize = 1024;
 const EXACT_SCANS_LEVEL: u16 = 6;
 
 #[derive(Default)]
-pub(super) struct Keys {
+pub(super) struct KeyValueChecker {
     /// The keys and values from which commands are drawn.
     names: Vec<Bytes>,
     values: Vec<Bytes>,
@@ -40,9 +40,9 @@ pub(super) struct Keys {
     last_session_end: LogIndex,
 }
 
-impl Keys {
-    pub(super) fn new(rng: &mut Stream) -> Keys {
-        let mut names = Vec::from(NAMES.map(Bytes::from));
+impl KeyValueChecker {
+    pub(super) fn new(rng: &mut Stream) -> KeyValueChecker {
+        let mut names = Vec::from(KEYS.map(Bytes::from));
         let mut values = Vec::from(["", "1", "2"].map(Bytes::from));
         // One very long key or one large value reaches the limits on the size of a page.
         match rng.below(64) {
@@ -51,7 +51,7 @@ impl Keys {
             2..=5 => values.push(vec![0; 600_000].into()),
             _ => values.push(vec![0; 1100].into()),
         }
-        Keys { names, values, ..Keys::default() }
+        KeyValueChecker { names, values, ..KeyValueChecker::default() }
     }
 
     pub(super) fn random_command(&self, rng: &mut Stream) -> Bytes {
@@ -89,9 +89,9 @@ impl Keys {
 
     /// Draws the index of a recent write since the history began.
     fn random_index(&self, rng: &mut Stream) -> Option<LogIndex> {
-        let recent = self.model.changes.iter().nth_back(below(rng, 10))?;
-        let first = self.model.first?;
-        Some(recent.at.max(first.at))
+        let recent_change = self.model.changes.iter().nth_back(below(rng, 10))?;
+        let history_start = self.model.first?;
+        Some(recent_change.at.max(history_start.at))
     }
 
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
@@ -104,30 +104,30 @@ impl Keys {
         let result = kv::decode_answer::<Transacted>(answer).expect("the answer to a transaction");
         let operations = self.model.branch(&transaction).to_vec();
         let reads_history =
-            operations.iter().any(|it| matches!(it, Operation::Scan(Scan { at: Some(_), .. })));
+            operations.iter().any(|operation| matches!(operation, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(result, Err(Refusal::Compacted(_))) {
             self.model.level = applied.level;
             return;
         }
         let expected = self.model.transact(applied, transaction);
         assert_eq!(result.as_ref().err(), expected.as_ref().err(), "wrong refusal of a transaction");
-        let Ok(done) = result else { return };
+        let Ok(transacted) = result else { return };
         let Ok(mut expected) = expected else { return };
-        for ((operation, found), expected_outcome) in
-            operations.iter().zip(&done.outcomes).zip(&mut expected.outcomes)
+        for ((operation, actual_outcome), expected_outcome) in
+            operations.iter().zip(&transacted.outcomes).zip(&mut expected.outcomes)
         {
             if let Operation::Scan(scan) = operation
                 && let Some(at) = &scan.at
-                && let Outcome::Scanned(page) = found
+                && let Outcome::Scanned(page) = actual_outcome
             {
                 if context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end {
                     self.check_page(scan, page);
                 }
                 // Scans of the past are left to `check_page`, so `agrees` must not compare this outcome.
-                *expected_outcome = found.clone();
+                *expected_outcome = actual_outcome.clone();
             }
         }
-        assert!(agrees(&done, &expected), "wrong outcomes of the transaction at {}", context.index);
+        assert!(agrees(&transacted, &expected), "wrong outcomes of the transaction at {}", context.index);
     }
 
     pub(super) fn end_session(&mut self, at: LogIndex, session: LogIndex) {
@@ -149,11 +149,15 @@ impl Keys {
                 assert!(scan.at.is_some() && matches!(refusal, Refusal::Compacted(_)), "{refusal}")
             }
         }
-        let count = Query::Count(scan.range.clone()).encode();
+        let count_query = Query::Count(scan.range.clone()).encode();
         let expected = self.model.keys_in(&scan.range).count();
-        assert_eq!(kv::decode_answer(&machine.query(&count)), Ok(Ok(expected)), "wrong count of {scan:?}");
+        assert_eq!(
+            kv::decode_answer(&machine.query(&count_query)),
+            Ok(Ok(expected)),
+            "wrong count of {scan:?}"
+        );
 
-        self.check_ephemeral_keys(&count[..QUERY_PREFIX_BYTES], machine);
+        self.check_ephemeral_keys(&count_query[..QUERY_PREFIX_BYTES], machine);
     }
 
     /// Checks the first page of the keys that sessions hold.
@@ -173,14 +177,14 @@ impl Keys {
         }
         let all_sessions = 0..=u64::MAX;
         let start_key = "";
-        let query = [query_prefix, &codec::encode(&(HELD, all_sessions, start_key))].concat();
+        let query = [query_prefix, &codec::encode(&(HELD_QUERY_TAG, all_sessions, start_key))].concat();
         assert!(kv::decode_answer(&machine.query(&query)) == Ok(Ok(expected)), "wrong keys of the sessions");
     }
 
     /// Checks a watch of each key.
     pub(super) fn check_watches(&self, after: LogIndex, machine: &dyn StateMachine, marks: &mut Counts) {
-        if self.model.first.is_some_and(|first| first.at <= after) {
-            for name in NAMES {
+        if self.model.first.is_some_and(|history_start| history_start.at <= after) {
+            for name in KEYS {
                 self.check_watch(&Range::key(name), after, machine, marks);
             }
         }
@@ -188,17 +192,17 @@ impl Keys {
 
     fn check_watch(&self, range: &Range, after: LogIndex, machine: &dyn StateMachine, marks: &mut Counts) {
         let watch = Query::Watch { range: range.clone(), after };
-        let expected: Vec<_> = self
+        let expected_changes: Vec<_> = self
             .model
             .changes
             .iter()
-            .filter(|it| it.at > after && self.model.covers(range, &it.key))
+            .filter(|change| change.at > after && self.model.covers(range, &change.key))
             .collect();
         assert!(
-            expected.is_empty() || machine.waits_for(&watch.encode()).is_none(),
+            expected_changes.is_empty() || machine.waits_for(&watch.encode()).is_none(),
             "{watch:?} waits despite a change"
         );
-        let Changes { changes: found, until } =
+        let Changes { changes: actual_changes, until } =
             match kv::decode_answer(&machine.query(&watch.encode())).expect("changes") {
                 Ok(changes) => changes,
                 Err(Refusal::Compacted(compacted)) if after < compacted.kept => {
@@ -206,12 +210,19 @@ impl Keys {
                 }
                 Err(refusal) => panic!("{watch:?} was refused: {refusal}"),
             };
-        assert_eq!(found.is_empty(), expected.is_empty(), "whether {watch:?} returns no change");
+        assert_eq!(
+            actual_changes.is_empty(),
+            expected_changes.is_empty(),
+            "whether {watch:?} returns no change"
+        );
         // A large answer leaves the earlier values out.
-        let effect = |it: &Change<Entry>| (it.at, it.key.clone(), it.after.clone());
-        let due = expected.into_iter().filter(|it| it.at <= until).map(effect);
-        assert!(due.eq(found.iter().map(effect)), "{watch:?} misses or invents a change");
-        marks.add(Mark::Watched, u64::from(!found.is_empty()));
+        let effect = |change: &Change<Entry>| (change.at, change.key.clone(), change.after.clone());
+        let covered_changes = expected_changes.into_iter().filter(|change| change.at <= until).map(effect);
+        assert!(
+            covered_changes.eq(actual_changes.iter().map(effect)),
+            "{watch:?} misses or invents a change"
+        );
+        marks.add(Mark::Watched, u64::from(!actual_changes.is_empty()));
     }
 
     fn check_page(&self, scan: &Scan, page: &Page) {
@@ -239,10 +250,10 @@ impl Keys {
 /// Checks that a node with a full disk refuses every transaction that stores a persistent key, or a large ephemeral one.
 pub(super) fn check_growth(command: &[u8], machine: &dyn StateMachine) {
     let Some(Transaction { then, .. }) = decode_transaction(command) else { return };
-    let grows = then
+    let must_report_growth = then
         .iter()
-        .any(|it| matches!(it, Operation::Put { value, is_held, .. } if !is_held || value.len() > SMALL_VALUE_BYTES_MAX));
-    assert!(!grows || machine.grows(command), "a transaction grows the state unnoticed");
+        .any(|operation| matches!(operation, Operation::Put { value, is_held, .. } if !is_held || value.len() > SMALL_VALUE_BYTES_MAX));
+    assert!(!must_report_growth || machine.grows(command), "a transaction grows the state unnoticed");
 }
 
 /// Decodes the transaction that follows the tag of a command.
@@ -251,11 +262,11 @@ fn decode_transaction(command: &[u8]) -> Option<Transaction> {
 }
 
 pub(super) fn random_range(rng: &mut Stream) -> Range {
-    let start = *pick(rng, &NAMES);
+    let start = *pick(rng, &KEYS);
     match rng.below(4) {
         0 => Range::key(start),
         1 => Range::prefix(start),
-        2 => Range::between(start, *pick(rng, &NAMES)),
+        2 => Range::between(start, *pick(rng, &KEYS)),
         _ => Range::all(),
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Replica {
 #[derive(PartialEq)]
 pub(super) enum Call {
     Command { context: Context, command: Vec<u8>, answer: Bytes },
-    Ended(LogIndex),
+    SessionEnded(LogIndex),
 }
 
 impl Replica {
@@ -32,13 +32,13 @@ impl Replica {
         self.state.rules().map_or(1, |rules| rules.version)
     }
 
-    pub(super) fn level(&self) -> u16 {
+    pub(super) fn feature_level(&self) -> u16 {
         self.state.metadata().feature_level()
     }
 
     pub(super) fn apply(&mut self, at: Position, entry: &[u8]) -> (Applied, Vec<Call>) {
-        let mut observed = Observed { machine: &mut self.machine, calls: Vec::new() };
-        (self.state.apply_to(at, entry, &mut observed), observed.calls)
+        let mut recorder = CallRecorder { machine: &mut self.machine, calls: Vec::new() };
+        (self.state.apply_to(at, entry, &mut recorder), recorder.calls)
     }
 
     pub(super) fn snapshot(&self) -> Bytes {
@@ -47,35 +47,40 @@ impl Replica {
 
     /// Installs a snapshot in one of the two ways that a node has.
     pub(super) fn restore(&mut self, rng: &mut Stream, snapshot: &[u8]) {
-        let (state, bytes) = ClusterState::restore(snapshot).expect("the snapshot is intact");
+        let (state, machine_snapshot) = ClusterState::restore(snapshot).expect("the snapshot is intact");
         self.state = state;
         let version = self.version();
         if rng.chance(1, 2) {
-            self.machine.restore_as(version, bytes).expect("the snapshot is intact");
+            self.machine.restore_as(version, machine_snapshot).expect("the snapshot is intact");
         } else {
             let decoder = self.machine.decoder().expect("a typed state machine has a decoder");
-            let mut decoded = decoder.decode(version, bytes).expect("the snapshot is intact");
+            let mut decoded = decoder.decode(version, machine_snapshot).expect("the snapshot is intact");
             assert!(self.machine.exchange(&mut decoded), "a decoded state was refused");
         }
         if let Some(verifier) = self.machine.verifier() {
-            assert_eq!(verifier.decode(version, bytes).err(), None, "an intact snapshot was refused");
+            assert_eq!(
+                verifier.decode(version, machine_snapshot).err(),
+                None,
+                "an intact snapshot was refused"
+            );
         }
-        let others: [&dyn StateMachine; 2] = [&KeyValue::default(), &WithMap::new(KeyValue::default())];
-        for other in others {
-            let decoder = other.decoder().expect("the key-value store has a decoder");
-            let mut decoded = decoder.decode(1, &other.snapshot()).expect("the snapshot is intact");
+        let foreign_machines: [&dyn StateMachine; 2] =
+            [&KeyValue::default(), &WithMap::new(KeyValue::default())];
+        for foreign_machine in foreign_machines {
+            let decoder = foreign_machine.decoder().expect("the key-value store has a decoder");
+            let mut decoded = decoder.decode(1, &foreign_machine.snapshot()).expect("the snapshot is intact");
             assert!(!self.machine.exchange(&mut decoded), "the state of another type was installed");
         }
     }
 }
 
 /// Forwards to a state machine, and records the calls that the models check.
-struct Observed<'a> {
+struct CallRecorder<'a> {
     machine: &'a mut dyn StateMachine,
     calls: Vec<Call>,
 }
 
-impl StateMachine for Observed<'_> {
+impl StateMachine for CallRecorder<'_> {
     fn rules(&self) -> Rules {
         self.machine.rules()
     }
@@ -99,7 +104,7 @@ impl StateMachine for Observed<'_> {
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.calls.push(Call::Ended(session));
+        self.calls.push(Call::SessionEnded(session));
         self.machine.session_ended(context, session);
     }
 

@@ -17,9 +17,9 @@ use crate::components::Counts;
 pub(super) struct Session {
     pub(super) owner: Option<CallerInfo>,
     pub(super) lifetime: Duration,
-    pub(super) expires: ClusterTime,
+    pub(super) expires_at: ClusterTime,
     /// The lowest sequence number above all that were used.
-    pub(super) next: u64,
+    pub(super) next_sequence: u64,
     /// The client has released the answers below this sequence number.
     pub(super) oldest: u64,
     /// Whether an operator or the client has ended the session.
@@ -27,7 +27,7 @@ pub(super) struct Session {
     /// Whether the table was full at a feature level that evicts sessions.
     pub(super) may_be_evicted: bool,
     /// The restricted client that has sent commands.
-    pub(super) claimant: Option<Principal>,
+    pub(super) restricted_caller: Option<Principal>,
     /// The answer to each sequence number.
     pub(super) answers: SortedMap<u64, Bytes>,
 }
@@ -42,7 +42,7 @@ pub(super) struct SessionUse {
 
 impl Session {
     pub(super) fn is_live(&self, now: ClusterTime) -> bool {
-        !self.is_ended && now < self.expires
+        !self.is_ended && now < self.expires_at
     }
     /// Checks the result of a request against the model, and updates the model.
     pub(super) fn check(
@@ -52,22 +52,22 @@ impl Session {
         applied: &Applied,
         marks: &mut Counts,
     ) {
-        let number = request.ticket.number;
+        let sequence = request.ticket.number;
         self.oldest = self.oldest.max(request.ticket.oldest);
         let is_live = self.is_live(now);
         let Applied::Answered { answer, is_new, .. } = applied else {
             // A session retains at least its last answer, until a client releases it.
-            let lowest = self.oldest.max(self.next.saturating_sub(1));
-            let is_valid = is_live && request.caller_info == self.owner && number >= lowest;
+            let sequence_min = self.oldest.max(self.next_sequence.saturating_sub(1));
+            let is_valid = is_live && request.caller_info == self.owner && sequence >= sequence_min;
             assert!(!is_valid || self.may_be_evicted, "{request:?} was refused");
             // A retry whose answer is forgotten still renews the session.
             if is_live && request.caller_info == self.owner {
-                self.expires = now.after(self.lifetime);
+                self.expires_at = now.after(self.lifetime);
             }
             return;
         };
         assert!(is_live, "{request:?} was served after the end of the session");
-        self.expires = now.after(self.lifetime);
+        self.expires_at = now.after(self.lifetime);
         if let Some(owner) = self.owner
             && let Some(caller_info) = request.caller_info
         {
@@ -82,20 +82,24 @@ impl Session {
             return;
         }
         if let Some(CallerInfo { caller, is_restricted: true }) = request.caller_info {
-            let first_caller = *self.claimant.get_or_insert(caller);
+            let first_caller = *self.restricted_caller.get_or_insert(caller);
             assert_eq!(first_caller, caller, "restricted clients share a session");
         }
-        self.next = self.next.max(number + 1);
+        self.next_sequence = self.next_sequence.max(sequence + 1);
         if *is_new {
-            let previous = self.answers.insert(number, answer.clone());
-            assert!(previous.is_none(), "{request:?} was applied twice");
+            let previous_answer = self.answers.insert(sequence, answer.clone());
+            assert!(previous_answer.is_none(), "{request:?} was applied twice");
             return;
         }
-        assert!(self.answers.get(&number) == Some(answer), "{request:?} got another answer than before");
-        let retained: Vec<usize> = self.answers.range(number..).map(|(_, answer)| answer.len()).collect();
-        assert!(retained.len() <= Knob::SessionAnswers.or(ANSWERS_MAX), "too many answers are retained");
+        assert!(self.answers.get(&sequence) == Some(answer), "{request:?} got another answer than before");
+        let retained_sizes: Vec<usize> =
+            self.answers.range(sequence..).map(|(_, answer)| answer.len()).collect();
         assert!(
-            retained.len() == 1 || retained.iter().sum::<usize>() <= ANSWER_BYTES_MAX,
+            retained_sizes.len() <= Knob::SessionAnswers.or(ANSWERS_MAX),
+            "too many answers are retained"
+        );
+        assert!(
+            retained_sizes.len() == 1 || retained_sizes.iter().sum::<usize>() <= ANSWER_BYTES_MAX,
             "too many bytes are retained"
         );
         marks.add(Mark::Retried, 1);

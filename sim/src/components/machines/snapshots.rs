@@ -11,9 +11,9 @@ use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
 // Each version of the state machine has its own encoding. The custom one is CBOR with one more byte.
-const BINCODE: u16 = 1;
-const CBOR: u16 = 2;
-const CUSTOM: u16 = 3;
+const BINCODE_VERSION: u16 = 1;
+const CBOR_VERSION: u16 = 2;
+const CUSTOM_VERSION: u16 = 3;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct Sample {
@@ -46,19 +46,19 @@ impl Replicated for Sample {
     fn query(&self, (): ()) {}
 
     fn snapshot_format(version: u16) -> SnapshotFormat {
-        if version == BINCODE { SnapshotFormat::Bincode } else { SnapshotFormat::Cbor }
+        if version == BINCODE_VERSION { SnapshotFormat::Bincode } else { SnapshotFormat::Cbor }
     }
 
     fn save(&self, version: u16) -> Vec<u8> {
         let mut bytes = Sample::snapshot_format(version).encode(self);
-        if version == CUSTOM {
+        if version == CUSTOM_VERSION {
             bytes.push(0);
         }
         bytes
     }
 
     fn load(version: u16, bytes: &[u8]) -> Result<Sample, RestoreError> {
-        let bytes = if version == CUSTOM { &bytes[..bytes.len() - 1] } else { bytes };
+        let bytes = if version == CUSTOM_VERSION { &bytes[..bytes.len() - 1] } else { bytes };
         let mut sample: Sample = Sample::snapshot_format(version).decode(bytes)?;
         match sample.flaw {
             Flaw::None => {}
@@ -88,11 +88,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
         Flaw::Unreadable => false,
     };
     let mut machine = Typed::new(sample.clone());
-    for version in [BINCODE, CBOR, CUSTOM] {
-        let saved = caught(|| sample.save(version));
-        let is_ambiguous = version != BINCODE && sample.nested == Some(None);
-        assert_eq!(saved.is_err(), is_ambiguous, "saving {sample:?} in version {version}");
-        let Ok(mut snapshot) = saved else { continue };
+    for version in [BINCODE_VERSION, CBOR_VERSION, CUSTOM_VERSION] {
+        let save_result = caught(|| sample.save(version));
+        let is_ambiguous = version != BINCODE_VERSION && sample.nested == Some(None);
+        assert_eq!(save_result.is_err(), is_ambiguous, "saving {sample:?} in version {version}");
+        let Ok(mut snapshot) = save_result else { continue };
         let verifier = machine.verifier().expect("a typed state machine has a verifier");
         let is_verified = verifier.decode(version, &snapshot).is_ok();
         assert_eq!(is_verified, is_lossless, "verifying {sample:?} in version {version}");
@@ -103,6 +103,6 @@ pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
         assert_eq!(*machine.state(), sample, "a refused snapshot changed the state");
     }
     machine
-        .restore_as(CBOR, &sample.save(BINCODE))
+        .restore_as(CBOR_VERSION, &sample.save(BINCODE_VERSION))
         .expect("the initial snapshot survives a change of the format");
 }

@@ -31,10 +31,10 @@ fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change 
     // The position after the last token stands for one that may not exist.
     let token_position = below(rng, model.tokens.len() + 1);
     let token = *model.tokens.keys().nth(token_position).unwrap_or(&key);
-    let next = model.last.unwrap_or_default() + 1;
-    let node = 1 + rng.below(next);
+    let next_node = model.last.unwrap_or_default() + 1;
+    let node = 1 + rng.below(next_node);
     let joiner = match model.admissions.get(&node) {
-        Some(open) if rng.chance(1, 3) => open.newcomer.clone(),
+        Some(admission) if rng.chance(1, 3) => admission.newcomer.clone(),
         Some(_) | None => JoiningNode { token, key, address: "host:1".to_owned(), replaces: None },
     };
     match rng.below(roll_count) {
@@ -42,7 +42,7 @@ fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change 
             let lifetime = *pick(rng, &[DAY / 100_000, DAY, DAY * 3, Duration::MAX]);
             Change::Create { key, authority: [0; 20], uses: *pick(rng, &[1, 3, 100]), lifetime }
         }
-        1 | 2 => Change::Admit(next, joiner),
+        1 | 2 => Change::Admit(next_node, joiner),
         3 => Change::Admit(node, joiner),
         // The ID is empty, correct or too long.
         4 => Change::Revoke(id_of(&token).repeat(below(rng, 3))),
@@ -57,7 +57,7 @@ fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change 
 pub(super) fn check(model: &Enrollment, state: &ClusterState) {
     /// Mirrors the private fields of [`ClusterState`], up to the enrollment.
     type FirstFields = (Sessions, Directory, Metadata, Option<RulesInForce>, Enrollment);
-    let ((.., stored), _) =
+    let ((.., stored_enrollment), _) =
         codec::decode_prefix::<FirstFields>(&codec::encode(state)).expect("the mirror matches");
-    assert!(stored == *model, "the tokens or admissions differ from the model");
+    assert!(stored_enrollment == *model, "the tokens or admissions differ from the model");
 }

@@ -17,7 +17,7 @@ use crate::kit::runtime::choice::{below, pick};
 pub(super) const NAME: &str = "counter";
 pub(super) const VERSION_MAX: u16 = 3;
 /// First byte of a typed command. The minimum version and the encoded [`Number`] follow.
-const TYPED: u8 = 0xfd;
+const TYPED_COMMAND_TAG: u8 = 0xfd;
 /// Length of the prefix that `own_command` adds, and of the tag.
 const COMMAND_PREFIX_BYTES: usize = 2;
 // The encoded variants of `Number`.
@@ -27,13 +27,13 @@ const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
 const DEPTH_LIMITED_LEVEL: u16 = 5;
 /// Suffix of a query that waits until its reply changes.
-const WATCH: u8 = 1;
+const WATCH_SUFFIX: u8 = 1;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Counter {
     pub(super) total: u64,
     pub(super) deadline: Option<Duration>,
-    pub(super) changed: LogIndex,
+    pub(super) changed_index: LogIndex,
     /// Whether the counter tells the node which keys have changed.
     pub(super) reports_keys: bool,
 }
@@ -66,7 +66,7 @@ impl Replicated for Counter {
 
     fn apply(&mut self, context: &Context, command: Number) -> u64 {
         self.total += command.value();
-        self.changed = context.index;
+        self.changed_index = context.index;
         self.deadline = Some(context.time + Duration::from_secs(1));
         self.total
     }
@@ -75,8 +75,8 @@ impl Replicated for Counter {
         self.total
     }
 
-    fn waits(&self, seen: &u64) -> bool {
-        *seen == self.total
+    fn waits(&self, seen_total: &u64) -> bool {
+        *seen_total == self.total
     }
 
     fn watched_prefix(_: &u64) -> Bytes {
@@ -85,7 +85,7 @@ impl Replicated for Counter {
 
     /// Forgets the changes that lead to an odd total, as if they had been compacted.
     fn keys_changed_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
-        let is_known = index >= self.changed || self.total.is_multiple_of(2);
+        let is_known = index >= self.changed_index || self.total.is_multiple_of(2);
         (self.reports_keys && is_known).then(|| vec![NAME.into()])
     }
 
@@ -108,9 +108,9 @@ impl Replicated for Counter {
 
 /// The expected total. It also serves the same requests as a database would.
 #[derive(Default)]
-pub(super) struct Total(u64);
+pub(super) struct CounterModel(u64);
 
-impl DatabaseApi for Total {
+impl DatabaseApi for CounterModel {
     type Command = Number;
     type Answer = u64;
     type Query = u64;
@@ -120,8 +120,8 @@ impl DatabaseApi for Total {
         Counter::rules()
     }
 
-    fn keeps_waiting(seen: &u64, total: &u64) -> bool {
-        seen == total
+    fn keeps_waiting(seen_total: &u64, total: &u64) -> bool {
+        seen_total == total
     }
 }
 
@@ -136,7 +136,7 @@ enum CommandResult {
 pub(super) fn random_command(rng: &mut Stream) -> Bytes {
     let version_min = *pick(rng, &[1, 1, 2, 3]);
     let depth = *pick(rng, &[1, 2, 3, DEPTH_MAX + 1]);
-    let mut bytes = vec![TYPED, version_min];
+    let mut bytes = vec![TYPED_COMMAND_TAG, version_min];
     bytes.extend(vec![NEXT; depth]);
     bytes.push(ZERO);
     match rng.below(8) {
@@ -147,12 +147,17 @@ pub(super) fn random_command(rng: &mut Stream) -> Bytes {
     own_command(&bytes)
 }
 
-impl Total {
+impl CounterModel {
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
         let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED_LEVEL;
         if !is_too_deep {
-            let served = Total::serve_command(context, command, |number| Ok(self.0 + number.value()));
-            assert_eq!(served.ok().as_deref(), Some(answer), "a database answers {command:?} differently");
+            let database_result =
+                CounterModel::serve_command(context, command, |number| Ok(self.0 + number.value()));
+            assert_eq!(
+                database_result.ok().as_deref(),
+                Some(answer),
+                "a database answers {command:?} differently"
+            );
         }
         let expected = match &command[COMMAND_PREFIX_BYTES..] {
             [version_min, ..] if u16::from(*version_min) > context.version => {
@@ -173,12 +178,12 @@ impl Total {
         let mut query = codec::encode(&(seen_total, suffix));
         let dropped_bytes = below(rng, 2);
         query.truncate(query.len() - dropped_bytes);
-        let served = Total::serve_query(&query, |_| Ok(self.0));
-        assert_eq!(served.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
+        let database_result = CounterModel::serve_query(&query, |_| Ok(self.0));
+        assert_eq!(database_result.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
     }
 
     /// Returns a query that waits for the next change.
     pub(super) fn watch(&self) -> Bytes {
-        own_query(&codec::encode(&(self.0, WATCH)))
+        own_query(&codec::encode(&(self.0, WATCH_SUFFIX)))
     }
 }

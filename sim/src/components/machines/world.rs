@@ -21,13 +21,13 @@ use rivven_cluster::state_machine::RulesInForce;
 use rivven_cluster::{StateMachine as _, Typed};
 use serde::Serialize;
 
-use super::entries::{self, CallerInfo, control, with_caller_info};
-use super::keys::{self, Keys};
+use super::entries::{self, CallerInfo, control_entry, with_caller_info};
+use super::keys::{self, KeyValueChecker};
 use super::marks::Mark;
 use super::replica::{Call, Replica};
 use super::sessions::{Session, SessionUse};
 use super::tokens;
-use super::typed::{self, Counter, Total};
+use super::typed::{self, Counter, CounterModel};
 use crate::cluster::checkers::model::tokens::{Change as EnrollmentChange, DAY, Enrollment};
 use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
@@ -35,7 +35,7 @@ use crate::kit::runtime::choice::pick;
 
 const STEPS: usize = 200;
 /// Number of changes that fill the tables of tokens and admissions.
-const FLOOD: usize = 500;
+const FLOOD_CHANGES: usize = 500;
 const KNOBS: [Knob; 8] = [
     Knob::HistoryChanges,
     Knob::ChangeGroups,
@@ -68,13 +68,13 @@ pub(super) struct World {
     /// First version of the application that has the counter.
     counter_version_min: u16,
     /// A replica in its initial state, into which snapshots are restored.
-    empty: Replica,
+    empty_replica: Replica,
     /// The replica that only applies entries.
-    steady: Replica,
+    reference_replica: Replica,
     /// The replica that is restored from its snapshot at random points.
-    restored: Replica,
-    keys: Keys,
-    total: Total,
+    restored_replica: Replica,
+    store_checker: KeyValueChecker,
+    counter_model: CounterModel,
     sessions: SortedMap<LogIndex, Session>,
     enrollment: Enrollment,
 }
@@ -85,9 +85,9 @@ impl World {
         let counter = Counter { reports_keys: rng.chance(1, 2), ..Counter::default() };
         let machine =
             WithMap::new(Typed::new(counter)).map_since(store_version_min).machine_since(counter_version_min);
-        let empty = Replica { state: ClusterState::default(), machine };
+        let empty_replica = Replica { state: ClusterState::default(), machine };
         World {
-            keys: Keys::new(&mut rng),
+            store_checker: KeyValueChecker::new(&mut rng),
             index: LogIndex::new(*pick(&mut rng, &[1, RESTORED_LOG_START])),
             rng,
             narrates,
@@ -95,10 +95,10 @@ impl World {
             time: ClusterTime::default(),
             store_version_min,
             counter_version_min,
-            steady: empty.clone(),
-            restored: empty.clone(),
-            empty,
-            total: Total::default(),
+            reference_replica: empty_replica.clone(),
+            restored_replica: empty_replica.clone(),
+            empty_replica,
+            counter_model: CounterModel::default(),
             sessions: SortedMap::new(),
             enrollment: Enrollment::default(),
         }
@@ -108,13 +108,13 @@ impl World {
         let _knobs = self.random_knobs().enter();
         self.register_node();
         for _ in 0..self.rng.below(FEATURE_LEVEL.into()) {
-            self.raise_level();
+            self.raise_feature_level();
         }
         for _ in 0..STEPS {
             self.step();
         }
         if self.rng.chance(1, 32) {
-            for _ in 0..FLOOD {
+            for _ in 0..FLOOD_CHANGES {
                 let change = tokens::random_addition(&self.enrollment, &mut self.rng);
                 self.apply_enrollment(change);
             }
@@ -144,9 +144,9 @@ impl World {
     }
 
     fn step(&mut self) {
-        let level = self.steady.level();
+        let level = self.reference_replica.feature_level();
         match self.rng.below(100) {
-            0 => self.raise_level(),
+            0 => self.raise_feature_level(),
             1 | 2 => self.raise_version(),
             3 => self.time = self.time.after(DAY / 3),
             4..=8 => self.time = self.time.after(Duration::from_millis(500 * self.rng.below(4))),
@@ -154,18 +154,18 @@ impl World {
             10..=12 => self.restore(),
             13 | 14 => self.apply_control(entries::TIMER, &()),
             15 if level >= ACCESS_CHANGES => self.apply_control(entries::BEGIN_LINEAGE, &LINEAGE),
-            16 if level >= ACCESS_CHANGES => self.terminate(),
+            16 if level >= ACCESS_CHANGES => self.terminate_session(),
             17 | 18 => self.change_policy(),
             19..=33 => {
                 let change = tokens::random_change(&self.enrollment, &mut self.rng);
                 self.apply_enrollment(change);
             }
-            34..=40 => self.open(),
+            34..=40 => self.open_session(),
             41..=48 => {
                 let command = self.random_command();
                 self.apply(&Proposal::Command(command).seal(self.time));
             }
-            49..=64 => self.query(),
+            49..=64 => self.check_random_query(),
             _ => self.use_session(),
         }
     }
@@ -177,14 +177,18 @@ impl World {
 
     /// Puts the next version of the application in force.
     fn raise_version(&mut self) {
-        let version = typed::VERSION_MAX.min(self.steady.version() + 1);
-        self.apply_control(entries::IN_FORCE, &RulesInForce::new(typed::NAME, version));
+        let version = typed::VERSION_MAX.min(self.reference_replica.version() + 1);
+        self.apply_control(entries::RULES_IN_FORCE, &RulesInForce::new(typed::NAME, version));
     }
 
-    fn raise_level(&mut self) {
-        let from = self.steady.level();
+    fn raise_feature_level(&mut self) {
+        let from = self.reference_replica.feature_level();
         self.apply_metadata(Command::SetFeatureLevel { from, to: from + 1 });
-        assert_eq!(self.steady.level(), FEATURE_LEVEL.min(from + 1), "wrong feature level");
+        assert_eq!(
+            self.reference_replica.feature_level(),
+            FEATURE_LEVEL.min(from + 1),
+            "wrong feature level"
+        );
     }
 
     fn apply_metadata(&mut self, command: Command) {
@@ -192,18 +196,24 @@ impl World {
     }
 
     fn apply_control(&mut self, kind: u8, content: &impl Serialize) {
-        self.apply(&control(self.time, kind, content));
+        self.apply(&control_entry(self.time, kind, content));
     }
 
     /// Replaces the restored replica with one that is built from its snapshot, and compares the replicas.
     fn restore(&mut self) {
-        tokens::check(&self.enrollment, &self.steady.state);
-        let snapshot = self.restored.snapshot();
-        assert!(snapshot == self.steady.snapshot(), "the snapshots of the replicas differ");
-        self.restored = self.empty.clone();
-        self.restored.restore(&mut self.rng, &snapshot);
-        assert!(self.restored.state == self.steady.state, "a snapshot changed the cluster state");
-        assert!(self.restored.machine.map() == self.steady.machine.map(), "a snapshot changed the keys");
+        tokens::check(&self.enrollment, &self.reference_replica.state);
+        let snapshot = self.restored_replica.snapshot();
+        assert!(snapshot == self.reference_replica.snapshot(), "the snapshots of the replicas differ");
+        self.restored_replica = self.empty_replica.clone();
+        self.restored_replica.restore(&mut self.rng, &snapshot);
+        assert!(
+            self.restored_replica.state == self.reference_replica.state,
+            "a snapshot changed the cluster state"
+        );
+        assert!(
+            self.restored_replica.machine.map() == self.reference_replica.machine.map(),
+            "a snapshot changed the keys"
+        );
         self.marks.add(Mark::Restored, 1);
     }
 
@@ -215,9 +225,9 @@ impl World {
             1 => Change::Grant(caller, grants),
             _ => Change::Revoke(Revocation::Name(caller)),
         };
-        let was_restricted = self.steady.state.policy().grants_of(&caller).is_some();
+        let was_restricted = self.reference_replica.state.policy().grants_of(&caller).is_some();
         self.apply_control(entries::ACCESS, &change);
-        let is_restricted = self.steady.state.policy().grants_of(&caller).is_some();
+        let is_restricted = self.reference_replica.state.policy().grants_of(&caller).is_some();
         assert!(
             matches!(change, Change::Restrict(..)) || is_restricted == was_restricted,
             "`{change}` restricts"
@@ -233,12 +243,12 @@ impl World {
         self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > previous_admitted_id));
     }
 
-    fn open(&mut self) {
+    fn open_session(&mut self) {
         let owner = self.random_caller_info();
         let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
-        let is_full = self.steady.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
+        let is_full = self.reference_replica.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
         // At the earlier levels, a full table evicts a session. At the later ones, it refuses the new session.
-        let evicts_session = is_full && self.steady.level() < SESSIONS_END;
+        let evicts_session = is_full && self.reference_replica.feature_level() < SESSIONS_END;
         if evicts_session {
             for session in self.sessions.values_mut() {
                 session.may_be_evicted = true;
@@ -253,55 +263,59 @@ impl World {
         };
         self.sessions.insert(
             id,
-            Session { owner, lifetime, expires: self.time.after(lifetime), ..Session::default() },
+            Session { owner, lifetime, expires_at: self.time.after(lifetime), ..Session::default() },
         );
     }
 
     /// Ends a session as an operator does.
-    fn terminate(&mut self) {
+    fn terminate_session(&mut self) {
         let Some(id) = self.random_session() else { return };
         let release = *pick(&mut self.rng, &[Release::AtExpiry, Release::UnsafeImmediate]);
         self.session(id).is_ended = true;
         if release == Release::UnsafeImmediate {
-            self.session(id).expires = self.time;
+            self.session(id).expires_at = self.time;
         }
         self.apply_control(entries::END_SESSIONS, &(vec![id], release));
     }
 
     /// Applies a command, a retry, a renewal or the end of a session, sometimes from a caller that does not own it.
     fn use_session(&mut self) {
-        let Some(id) = self.random_session() else { return self.open() };
-        let Session { owner, next, .. } = self.sessions[&id];
+        let Some(id) = self.random_session() else { return self.open_session() };
+        let Session { owner, next_sequence, .. } = self.sessions[&id];
         let has_random_caller = if owner.is_none() { self.rng.chance(3, 4) } else { self.rng.chance(1, 4) };
         let caller_info = if has_random_caller { self.random_caller_info() } else { owner };
         // A request without a command renews or ends the session.
-        let has_command = self.steady.level() < LEASES || self.rng.chance(4, 5);
-        let number = match self.rng.below(4) {
+        let has_command = self.reference_replica.feature_level() < LEASES || self.rng.chance(4, 5);
+        let sequence = match self.rng.below(4) {
             0 if !has_command => Ticket::END,
             // The owner retries one of its last commands.
-            0 if caller_info == owner => next.saturating_sub(self.rng.below(5)),
-            _ => next,
+            0 if caller_info == owner => next_sequence.saturating_sub(self.rng.below(5)),
+            _ => next_sequence,
         };
         let releases_answers = self.rng.chance(1, 10);
-        let ticket = Ticket { session: id, number, oldest: if releases_answers { next } else { 0 } };
+        let ticket = Ticket {
+            session: id,
+            number: sequence,
+            oldest: if releases_answers { next_sequence } else { 0 },
+        };
         let command = if has_command { self.random_command() } else { Bytes::new() };
         let applied =
             self.apply(&with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.time)));
         let session = self.sessions.get_mut(&id).expect("the session was drawn");
         session.check(self.time, &SessionUse { ticket, caller_info, has_command }, &applied, &mut self.marks);
-        let is_end_accepted = number == Ticket::END && applied != Applied::Expired;
-        if is_end_accepted && self.steady.level() >= SESSIONS_END {
+        let is_end_accepted = sequence == Ticket::END && applied != Applied::Expired;
+        if is_end_accepted && self.reference_replica.feature_level() >= SESSIONS_END {
             session.is_ended = true;
         }
     }
 
-    fn query(&mut self) {
-        let replica = if self.rng.chance(1, 2) { &self.steady } else { &self.restored };
+    fn check_random_query(&mut self) {
+        let replica = if self.rng.chance(1, 2) { &self.reference_replica } else { &self.restored_replica };
         if replica.version() >= self.store_version_min {
-            self.keys.check_query(&mut self.rng, &replica.machine, &mut self.marks);
+            self.store_checker.check_query(&mut self.rng, &replica.machine, &mut self.marks);
         }
         if replica.version() >= self.counter_version_min {
-            self.total.check_query(&mut self.rng, &replica.machine);
+            self.counter_model.check_query(&mut self.rng, &replica.machine);
         }
     }
 
@@ -309,16 +323,21 @@ impl World {
     fn apply(&mut self, entry: &[u8]) -> Applied {
         let previous_index = self.index;
         let watch = self.random_watch();
-        let watched_prefix = self.restored.machine.waits_for(&watch);
+        let watched_prefix = self.restored_replica.machine.waits_for(&watch);
         self.index = previous_index.next();
         let at = Position { index: self.index, term: Term::new(1) };
         if self.narrates {
-            let head = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
-            println!("{} at {:?}, level {}: {head}", at.index, self.time.elapsed(), self.steady.level());
+            let entry_prefix = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
+            println!(
+                "{} at {:?}, level {}: {entry_prefix}",
+                at.index,
+                self.time.elapsed(),
+                self.reference_replica.feature_level()
+            );
         }
-        let result = self.steady.apply(at, entry);
+        let result = self.reference_replica.apply(at, entry);
         assert!(
-            result == self.restored.apply(at, entry),
+            result == self.restored_replica.apply(at, entry),
             "the replicas apply entry {} differently",
             at.index
         );
@@ -329,12 +348,16 @@ impl World {
             self.check_call(entry, call);
         }
         if has_several_calls {
-            self.keys.check_watches(previous_index, &self.steady.machine, &mut self.marks);
+            self.store_checker.check_watches(
+                previous_index,
+                &self.reference_replica.machine,
+                &mut self.marks,
+            );
         }
         // A node wakes a watch only if a changed key has its prefix, so a watch that no longer waits needs such a key.
         if let Some(prefix) = watched_prefix
-            && self.restored.machine.waits_for(&watch).is_none()
-            && let Some(changed_keys) = self.restored.machine.changed_keys(previous_index)
+            && self.restored_replica.machine.waits_for(&watch).is_none()
+            && let Some(changed_keys) = self.restored_replica.machine.changed_keys(previous_index)
         {
             assert!(
                 changed_keys.iter().any(|key| key.starts_with(&prefix)),
@@ -347,10 +370,10 @@ impl World {
 
     /// Draws a query that waits for a change after the last applied entry.
     fn random_watch(&mut self) -> Bytes {
-        if self.picks_key_value_store() {
+        if self.sample_targets_store() {
             Query::Watch { range: keys::random_range(&mut self.rng), after: self.index }.encode()
         } else {
-            self.total.watch()
+            self.counter_model.watch()
         }
     }
 
@@ -358,13 +381,13 @@ impl World {
         let counter_prefix = own_command(b"");
         match call {
             Call::Command { context, command, answer } if command.starts_with(&counter_prefix) => {
-                self.total.check_command(&context, &command, &answer);
+                self.counter_model.check_command(&context, &command, &answer);
             }
             Call::Command { context, command, answer } => {
-                keys::check_growth(&command, &self.steady.machine);
-                self.keys.check_command(&context, &command, &answer);
+                keys::check_growth(&command, &self.reference_replica.machine);
+                self.store_checker.check_command(&context, &command, &answer);
             }
-            Call::Ended(id) => {
+            Call::SessionEnded(id) => {
                 if self.narrates {
                     println!("  session {id} ends");
                 }
@@ -373,10 +396,10 @@ impl World {
                     ticket.is_some_and(|ticket| ticket.session == id && ticket.number == Ticket::END);
                 let session = &self.sessions[&id];
                 assert!(
-                    is_requested || session.may_be_evicted || session.expires <= self.time,
+                    is_requested || session.may_be_evicted || session.expires_at <= self.time,
                     "session {id} ends early"
                 );
-                self.keys.end_session(self.index, id);
+                self.store_checker.end_session(self.index, id);
             }
         }
     }
@@ -400,20 +423,24 @@ impl World {
             caller: name.parse().expect("a principal"),
             is_restricted: name.ends_with(".client"),
         };
-        if self.steady.level() >= ACCESS_CONTROL && self.rng.chance(2, 3) { Some(caller_info) } else { None }
+        if self.reference_replica.feature_level() >= ACCESS_CONTROL && self.rng.chance(2, 3) {
+            Some(caller_info)
+        } else {
+            None
+        }
     }
 
     fn random_command(&mut self) -> Bytes {
-        if self.picks_key_value_store() {
-            self.keys.random_command(&mut self.rng)
+        if self.sample_targets_store() {
+            self.store_checker.random_command(&mut self.rng)
         } else {
             typed::random_command(&mut self.rng)
         }
     }
 
     /// Draws whether a request is for the key-value store or for the typed state machine.
-    fn picks_key_value_store(&mut self) -> bool {
-        let version = self.steady.version();
+    fn sample_targets_store(&mut self) -> bool {
+        let version = self.reference_replica.version();
         if version < self.counter_version_min {
             return true;
         }

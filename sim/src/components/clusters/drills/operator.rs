@@ -8,7 +8,7 @@ use super::marks::Mark;
 use super::site::{HOSTS, Site};
 use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
-use crate::components::clusters::host::{Host, Succession, address};
+use crate::components::clusters::host::{Installation, Succession, address};
 
 const STEPS: usize = 12;
 /// Time within which the nodes that a recovery has left behind contact the recovered cluster.
@@ -50,7 +50,7 @@ const ACTIONS: [(Action, usize); 10] = [
 struct Operator<'a> {
     site: &'a mut Site,
     /// Copies of the members, from various times.
-    backups: Vec<Host>,
+    backups: Vec<Installation>,
     /// The highest node ID that production has used.
     last_id: u64,
 }
@@ -81,7 +81,7 @@ impl Operator<'_> {
             Action::BackUp => self.back_up(),
             Action::Replace => self.replace(member),
             Action::Move => {
-                let host = self.free_host();
+                let host = self.vacate_random_host();
                 self.site.stop_member(member);
                 self.start(member, host);
             }
@@ -89,8 +89,8 @@ impl Operator<'_> {
             Action::RestartAll => self.restart(&self.members()),
             Action::Isolate => self.isolate(member),
             Action::Drill => {
-                let host = self.free_host();
-                self.drill(host);
+                let host = self.vacate_random_host();
+                self.start_drill(host);
             }
             Action::JoinDrill => self.join_drill(),
             Action::BorrowHost => self.borrow_host(member),
@@ -108,33 +108,36 @@ impl Operator<'_> {
     }
 
     /// Returns a host without a member, and often a retired one. A test system on it is stopped.
-    fn free_host(&mut self) -> u64 {
+    fn vacate_random_host(&mut self) -> u64 {
         let site = &mut *self.site;
-        let mut hosts: Vec<u64> = (1..=HOSTS).filter(|host| !site.has_member_on(*host)).collect();
+        let mut candidates: Vec<u64> = (1..=HOSTS).filter(|host| !site.has_member_on(*host)).collect();
         let is_idle = |host: &u64| !site.fleet.is_running(*host);
-        let retired: Vec<u64> =
-            hosts.iter().copied().filter(|host| site.used.contains(host) && is_idle(host)).collect();
-        if !retired.is_empty() && site.fleet.rng.chance(2, 3) {
-            hosts = retired;
+        let retired_hosts: Vec<u64> = candidates
+            .iter()
+            .copied()
+            .filter(|host| site.used_hosts.contains(host) && is_idle(host))
+            .collect();
+        if !retired_hosts.is_empty() && site.fleet.rng.chance(2, 3) {
+            candidates = retired_hosts;
         }
-        let host = site.fleet.pick(&hosts);
+        let host = site.fleet.pick(&candidates);
         site.fleet.stop(host);
         host
     }
 
     /// Bootstraps production with all of its members, or with one that the others join.
     fn bootstrap(&mut self) {
-        let size = self.site.fleet.pick(&[3, 3, 3, 5]);
-        self.last_id = self.site.fleet.pick(&[1, size]);
+        let member_count = self.site.fleet.pick(&[3, 3, 3, 5]);
+        self.last_id = self.site.fleet.pick(&[1, member_count]);
         let initial_voters: Vec<u64> = (1..=self.last_id).collect();
         for host in initial_voters.iter().copied() {
             self.site.start_member(host, self.site.new_node(node_id(host), host, &initial_voters, None));
         }
         self.site.wait_for("it has a lineage", |site| {
-            site.production = site.fleet.node(1).lineage();
-            site.production.is_some()
+            site.production_lineage = site.fleet.node(1).lineage();
+            site.production_lineage.is_some()
         });
-        for host in self.last_id + 1..=size {
+        for host in self.last_id + 1..=member_count {
             self.join(host);
         }
         self.site.check_service();
@@ -150,62 +153,63 @@ impl Operator<'_> {
         self.last_id += 1;
         let site = &mut *self.site;
         let peers: Vec<u64> = site.members.values().copied().collect();
-        site.start_member(host, site.new_node(node_id(self.last_id), host, &peers, site.production));
+        site.start_member(host, site.new_node(node_id(self.last_id), host, &peers, site.production_lineage));
         site.check_service();
     }
 
     /// Starts a stopped member on a host.
     fn start(&mut self, member: NodeId, host: u64) {
-        let mut installed = self.site.installation_of(member);
-        installed.config.address = address(host);
-        self.site.start_member(host, installed);
+        let mut installation = self.site.installation_of(member);
+        installation.config.address = address(host);
+        self.site.start_member(host, installation);
     }
 
     fn restart(&mut self, members: &[NodeId]) {
         for member in members {
             self.site.stop_member(*member);
         }
-        let downtime = self.site.fleet.pick(&[0, 1000, 6000]);
-        self.site.run_for_millis(downtime);
+        let downtime_millis = self.site.fleet.pick(&[0, 1000, 6000]);
+        self.site.run_for_millis(downtime_millis);
         for member in members {
-            if downtime > LONG_DOWNTIME_MILLIS && self.site.takeover.has_known_copy(&self.site.fleet, *member)
+            if downtime_millis > LONG_DOWNTIME_MILLIS
+                && self.site.takeover.has_known_copy(&self.site.fleet, *member)
             {
                 self.site.marks.add(Mark::CopyOutlivedMember, 1);
             }
             self.start(*member, self.site.members[member]);
-            let delay = self.site.fleet.pick(&[0, 0, 1000, 5000]);
-            self.site.run_for_millis(delay);
+            let delay_millis = self.site.fleet.pick(&[0, 0, 1000, 5000]);
+            self.site.run_for_millis(delay_millis);
         }
     }
 
     fn isolate(&mut self, member: NodeId) {
         let site = &mut *self.site;
-        site.fleet.isolated =
+        site.fleet.isolated_hosts =
             site.members.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
-        let duration = site.fleet.pick(&[2000, 3600, 6000]);
-        site.run_for_millis(duration);
-        site.fleet.isolated.clear();
+        let duration_millis = site.fleet.pick(&[2000, 3600, 6000]);
+        site.run_for_millis(duration_millis);
+        site.fleet.isolated_hosts.clear();
     }
 
     /// Adds a member and removes one. A third member may miss the removal, and return when a test system has the retired host.
     fn replace(&mut self, member: NodeId) {
-        let host = self.free_host();
+        let host = self.vacate_random_host();
         self.join(host);
         if self.site.takeover.has_takeover {
             self.resume_production();
         }
-        let other = self.random_member();
-        let misses_removal = other != member
+        let other_member = self.random_member();
+        let misses_removal = other_member != member
             && self.site.fleet.rng.chance(1, 3)
-            && !self.site.takeover.has_copy_of(&self.site.fleet, other);
+            && !self.site.takeover.has_copy_of(&self.site.fleet, other_member);
         if misses_removal {
-            self.site.stop_member(other);
+            self.site.stop_member(other_member);
         }
-        let retired = self.site.members[&member];
+        let retired_host = self.site.members[&member];
         self.remove(member);
         if misses_removal {
-            self.drill(retired);
-            self.start(other, self.site.members[&other]);
+            self.start_drill(retired_host);
+            self.start(other_member, self.site.members[&other_member]);
         }
     }
 
@@ -213,13 +217,14 @@ impl Operator<'_> {
         let site = &mut *self.site;
         let host = site.members[&member];
         // The member halts when it learns of its removal, and may lead until then.
-        site.stopped.insert(member);
+        site.stopped_members.insert(member);
         let is_removed =
             |site: &Site, host: u64| site.fleet.node(host).cluster_state().directory().find(member).is_none();
         site.wait_for("it removes a member", |site| {
-            let hosts = site.serving_hosts();
+            let serving_hosts = site.serving_hosts();
             let leaders = site.fleet.processes.leaders();
-            if let Some(leader) = leaders.into_iter().find(|leader| *leader == host || hosts.contains(leader))
+            if let Some(leader) =
+                leaders.into_iter().find(|leader| *leader == host || serving_hosts.contains(leader))
             {
                 site.fleet.send_request(
                     leader,
@@ -227,35 +232,35 @@ impl Operator<'_> {
                     Request::ChangeMembers(vec![Step::Remove(member)]),
                 );
             }
-            hosts.into_iter().all(|host| is_removed(site, host))
+            serving_hosts.into_iter().all(|host| is_removed(site, host))
         });
         site.stop_member(member);
         site.members.remove(&member);
     }
 
     /// Starts a test system from a backup.
-    fn drill(&mut self, host: u64) {
+    fn start_drill(&mut self, host: u64) {
         let fleet = &mut self.site.fleet;
-        let mut installed = fleet.pick(&self.backups);
+        let mut installation = fleet.pick(&self.backups);
         let succession = fleet.pick(&[Succession::Recover, Succession::Restore]);
         let is_independent = fleet.rng.chance(1, 3);
-        installed.config.address = address(host);
-        fleet.begin_generation(&mut installed, succession, is_independent);
-        fleet.install(host, installed);
+        installation.config.address = address(host);
+        fleet.begin_generation(&mut installation, succession, is_independent);
+        fleet.install(host, installation);
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
         self.site.takeover.add_test_system(lineage, succession == Succession::Recover);
         self.site.marks.add(Mark::Independent, is_independent.into());
-        self.site.marks.add(Mark::RetiredHost, self.site.used.contains(&host).into());
+        self.site.marks.add(Mark::RetiredHost, self.site.used_hosts.contains(&host).into());
     }
 
     /// Adds a node to a test system. Its ID may be that of a member of production.
     fn join_drill(&mut self) {
-        let host = self.free_host();
+        let host = self.vacate_random_host();
         let site = &mut *self.site;
         let mut leaders = site.fleet.processes.leaders();
-        leaders.retain(|leader| site.fleet.node(*leader).lineage() != site.production);
+        leaders.retain(|leader| site.fleet.node(*leader).lineage() != site.production_lineage);
         if leaders.is_empty() {
-            return self.drill(host);
+            return self.start_drill(host);
         }
         let leader = site.fleet.pick(&leaders);
         let node = site.fleet.node(leader);
@@ -264,16 +269,16 @@ impl Operator<'_> {
         let joiner = site.new_node(id, host, &[leader], node.lineage());
         site.fleet.install(host, joiner);
         site.marks.add(Mark::DrillJoined, 1);
-        site.marks.add(Mark::RetiredHost, site.used.contains(&host).into());
+        site.marks.add(Mark::RetiredHost, site.used_hosts.contains(&host).into());
     }
 
     fn borrow_host(&mut self, member: NodeId) {
         let host = self.site.members[&member];
         self.site.stop_member(member);
-        let installed = self.site.fleet.hosts[&host].clone();
-        self.drill(host);
+        let installation = self.site.fleet.installations[&host].clone();
+        self.start_drill(host);
         self.site.run_for_millis(HALT_MILLIS);
-        self.site.start_member(host, installed);
+        self.site.start_member(host, installation);
     }
 
     /// Stops the test systems, and resumes the members that one of them has halted.
@@ -289,7 +294,8 @@ impl Operator<'_> {
         let mut has_resumed = false;
         for (member, host) in site.members.clone() {
             site.stop_member(member);
-            let was_superseded = resume(site.fleet.hosts.get_mut(&host).expect("a member has a host"));
+            let was_superseded =
+                resume(site.fleet.installations.get_mut(&host).expect("a member has a host"));
             has_resumed |= was_superseded;
         }
         for member in self.members() {
@@ -303,7 +309,7 @@ impl Operator<'_> {
 
     /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
     fn recover_from_disaster(&mut self, survivor: NodeId) {
-        let size = self.site.members.len();
+        let member_count = self.site.members.len();
         // Right after a move, the others do not know the member's new address, so they need not dial or trust it.
         let can_reconnect = self.site.are_addresses_listed();
         for member in self.members() {
@@ -311,22 +317,23 @@ impl Operator<'_> {
         }
         let succession =
             self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
-        let mut installed = self.site.installation_of(survivor);
+        let mut installation = self.site.installation_of(survivor);
         let has_moved = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
         // A backup can also be restored on the host of another member, and its own node can then return.
-        let displaced = if succession == Succession::Restore { self.random_member() } else { survivor };
-        let host = if has_moved { self.free_host() } else { self.site.members[&displaced] };
-        installed.config.address = address(host);
-        let mut lost = Vec::new();
-        for member in self.members().into_iter().filter(|member| *member != displaced) {
-            let mut node = self.site.installation_of(member);
+        let displaced_member =
+            if succession == Succession::Restore { self.random_member() } else { survivor };
+        let host = if has_moved { self.vacate_random_host() } else { self.site.members[&displaced_member] };
+        installation.config.address = address(host);
+        let mut lost_nodes = Vec::new();
+        for member in self.members().into_iter().filter(|member| *member != displaced_member) {
+            let mut lost_installation = self.site.installation_of(member);
             // Nodes that have all moved cannot find each other.
-            if !has_moved && displaced == survivor && self.site.fleet.rng.chance(1, 3) {
-                let elsewhere = self.free_host();
-                node.config.address = address(elsewhere);
-                self.site.members.insert(member, elsewhere);
+            if !has_moved && displaced_member == survivor && self.site.fleet.rng.chance(1, 3) {
+                let new_host = self.vacate_random_host();
+                lost_installation.config.address = address(new_host);
+                self.site.members.insert(member, new_host);
             }
-            lost.push((self.site.members[&member], node));
+            lost_nodes.push((self.site.members[&member], lost_installation));
         }
         let site = &mut *self.site;
         // The test systems descend from the lost cluster. The wait makes the new generation later than theirs.
@@ -335,17 +342,17 @@ impl Operator<'_> {
         }
         site.run_for_millis(1000);
         let is_independent = false;
-        site.fleet.begin_generation(&mut installed, succession, is_independent);
-        let earlier = site.production.take().expect("production has a lineage");
+        site.fleet.begin_generation(&mut installation, succession, is_independent);
+        let lost_lineage = site.production_lineage.take().expect("production has a lineage");
         site.members.clear();
         site.takeover = TakeoverModel::default();
-        site.start_member(host, installed);
-        site.production = site.fleet.node(host).lineage();
+        site.start_member(host, installation);
+        site.production_lineage = site.fleet.node(host).lineage();
         if can_reconnect {
-            self.restart_lost_nodes(earlier, lost);
+            self.restart_lost_nodes(lost_lineage, lost_nodes);
         }
-        while self.site.members.len() < size {
-            let host = self.free_host();
+        while self.site.members.len() < member_count {
+            let host = self.vacate_random_host();
             self.join(host);
         }
         self.backups.clear();
@@ -355,39 +362,45 @@ impl Operator<'_> {
     /// Starts the lost nodes, each on the host that it is paired with, and checks that they halt.
     ///
     /// They may be resumed, and must then halt again.
-    fn restart_lost_nodes(&mut self, earlier: Lineage, mut lost: Vec<(u64, Host)>) {
+    fn restart_lost_nodes(&mut self, lost_lineage: Lineage, mut lost_nodes: Vec<(u64, Installation)>) {
         let site = &mut *self.site;
-        let restarts = site.fleet.pick(&[1, 2]);
-        for restart in 0..restarts {
+        let restart_count = site.fleet.pick(&[1, 2]);
+        for restart in 0..restart_count {
             let is_resumed = restart > 0;
-            for (host, mut node) in lost.clone() {
-                let had_halted = resume(&mut node);
+            for (host, mut installation) in lost_nodes.clone() {
+                let had_halted = resume(&mut installation);
                 assert_eq!(had_halted, is_resumed, "the disk of host {host} records why it has halted");
-                site.fleet.install(host, node);
+                site.fleet.install(host, installation);
             }
             site.run_for_millis(CONTACT_MILLIS);
-            let mut requests = Vec::new();
+            let mut request_ids = Vec::new();
             for _ in 0..HALT_MILLIS / 1000 {
-                requests
-                    .extend(site.fleet.hosts_of(earlier).into_iter().map(|host| site.fleet.propose(host)));
+                request_ids.extend(
+                    site.fleet.hosts_of(lost_lineage).into_iter().map(|host| site.fleet.propose(host)),
+                );
                 site.run_for_millis(1000);
             }
             let is_done = |id| matches!(site.fleet.replies.get(id), Some(Reply::Done { .. }));
             assert!(
-                !requests.iter().any(is_done),
+                !request_ids.iter().any(is_done),
                 "lost nodes have acknowledged a command beside their successor"
             );
-            assert!(site.fleet.hosts_of(earlier).is_empty(), "lost nodes still run beside their successor");
+            assert!(
+                site.fleet.hosts_of(lost_lineage).is_empty(),
+                "lost nodes still run beside their successor"
+            );
             site.marks.add(if is_resumed { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted }, 1);
-            for (host, node) in &mut lost {
-                *node = site.fleet.hosts[host].clone();
+            for (host, installation) in &mut lost_nodes {
+                *installation = site.fleet.installations[host].clone();
             }
         }
     }
 }
 
 /// Undoes the halt of a superseded node. Returns whether the node was superseded.
-fn resume(host: &mut Host) -> bool {
-    let Some(batch) = host.disk.recover().expect("memory does not fail").resume() else { return false };
-    host.disk.write(&batch).is_ok()
+fn resume(installation: &mut Installation) -> bool {
+    let Some(batch) = installation.disk.recover().expect("memory does not fail").resume() else {
+        return false;
+    };
+    installation.disk.write(&batch).is_ok()
 }

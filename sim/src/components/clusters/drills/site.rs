@@ -13,7 +13,7 @@ use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
 use crate::components::clusters::fleet::Fleet;
-use crate::components::clusters::host::{Host, address};
+use crate::components::clusters::host::{Installation, address};
 use crate::components::clusters::journal::Journal;
 
 /// Hosts are numbered from 1 to this.
@@ -30,14 +30,14 @@ pub(super) struct Site {
     pub(super) marks: Counts,
     pub(super) takeover: TakeoverModel,
     /// The lineage of production, once it has one.
-    pub(super) production: Option<Lineage>,
+    pub(super) production_lineage: Option<Lineage>,
     /// The host of each member of production.
     pub(super) members: SortedMap<NodeId, u64>,
     /// Members that the operator has stopped, or is about to remove.
-    pub(super) stopped: BTreeSet<NodeId>,
+    pub(super) stopped_members: BTreeSet<NodeId>,
     /// Hosts that production has used.
-    pub(super) used: BTreeSet<u64>,
-    template: Host,
+    pub(super) used_hosts: BTreeSet<u64>,
+    template: Installation,
 }
 
 impl Site {
@@ -55,30 +55,36 @@ impl Site {
             fleet,
             marks: Counts::default(),
             takeover: TakeoverModel::default(),
-            production: None,
+            production_lineage: None,
             members: SortedMap::new(),
-            stopped: BTreeSet::new(),
-            used: BTreeSet::new(),
-            template: Host { config, binary, disk: MemoryStorage::default(), expected_lineage: None },
+            stopped_members: BTreeSet::new(),
+            used_hosts: BTreeSet::new(),
+            template: Installation { config, binary, disk: MemoryStorage::default(), expected_lineage: None },
         }
     }
 
     /// Returns a new node, as `join` sets it up: it has the addresses of the members, and their lineage.
-    pub(super) fn new_node(&self, id: NodeId, host: u64, peers: &[u64], lineage: Option<Lineage>) -> Host {
+    pub(super) fn new_node(
+        &self,
+        id: NodeId,
+        host: u64,
+        peers: &[u64],
+        lineage: Option<Lineage>,
+    ) -> Installation {
         let peers = peers.iter().copied().filter(|peer| *peer != host).map(address).collect();
         let config = Config { id, address: address(host), peers, ..self.template.config.clone() };
-        Host { config, expected_lineage: lineage, ..self.template.clone() }
+        Installation { config, expected_lineage: lineage, ..self.template.clone() }
     }
 
-    pub(super) fn start_member(&mut self, host: u64, installed: Host) {
-        self.members.insert(installed.config.id, host);
-        self.stopped.remove(&installed.config.id);
-        self.used.insert(host);
-        self.fleet.install(host, installed);
+    pub(super) fn start_member(&mut self, host: u64, installation: Installation) {
+        self.members.insert(installation.config.id, host);
+        self.stopped_members.remove(&installation.config.id);
+        self.used_hosts.insert(host);
+        self.fleet.install(host, installation);
     }
 
     pub(super) fn stop_member(&mut self, member: NodeId) {
-        self.stopped.insert(member);
+        self.stopped_members.insert(member);
         self.fleet.stop(self.members[&member]);
         if self.template.config.limits.feature_level_max < COPIES_RECORDED_LEVEL {
             self.takeover.forget_except(member);
@@ -90,13 +96,17 @@ impl Site {
     }
 
     /// Returns a copy of the configuration, the binary and the disk of a member.
-    pub(super) fn installation_of(&self, member: NodeId) -> Host {
-        self.fleet.hosts[&self.members[&member]].clone()
+    pub(super) fn installation_of(&self, member: NodeId) -> Installation {
+        self.fleet.installations[&self.members[&member]].clone()
     }
 
     /// Returns the hosts of the members that should run.
     pub(super) fn serving_hosts(&self) -> Vec<u64> {
-        self.members.iter().filter(|(node, _)| !self.stopped.contains(node)).map(|(_, host)| *host).collect()
+        self.members
+            .iter()
+            .filter(|(node, _)| !self.stopped_members.contains(node))
+            .map(|(_, host)| *host)
+            .collect()
     }
 
     /// Checks that the directory of each member has the present addresses of all.
@@ -104,9 +114,10 @@ impl Site {
         self.serving_hosts().into_iter().all(|host| {
             let directory = self.fleet.node(host).cluster_state().directory();
             // An initial member that is not listed yet began on the host with its number.
-            let known =
-                |node: NodeId| directory.find(node).map_or(address(node.value()), |it| it.address.clone());
-            self.members.iter().all(|(node, member_host)| known(*node) == address(*member_host))
+            let listed_address = |node: NodeId| {
+                directory.find(node).map_or(address(node.value()), |record| record.address.clone())
+            };
+            self.members.iter().all(|(node, member_host)| listed_address(*node) == address(*member_host))
         })
     }
 
@@ -119,7 +130,7 @@ impl Site {
     pub(super) fn run_for_millis(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(CHECK_INTERVAL_MILLIS) {
             self.fleet.run_for_millis(CHECK_INTERVAL_MILLIS);
-            if let Some(production) = self.production {
+            if let Some(production) = self.production_lineage {
                 self.takeover.observe(&self.fleet, production, &self.members);
             }
             if !self.takeover.has_takeover {
@@ -145,22 +156,24 @@ impl Site {
             let is_ready = |host: &u64| site.fleet.node(*host).health().ready.is_ok();
             site.leader().is_some() && site.serving_hosts().iter().all(is_ready)
         });
-        let mut request = None;
-        let mut index = None;
+        let mut request_id = None;
+        let mut commit_index = None;
         self.wait_for("it commits a command", |site| {
-            if let Some(id) = request {
+            if let Some(id) = request_id {
                 let Some(reply) = site.fleet.replies.get(&id) else { return false };
                 if let Reply::Done { at, .. } = reply {
-                    index = Some(at.index);
+                    commit_index = Some(at.index);
                     return true;
                 }
             }
             // The first attempt, or a retry after a rejection.
-            request = site.leader().map(|leader| site.fleet.propose(leader));
+            request_id = site.leader().map(|leader| site.fleet.propose(leader));
             false
         });
         self.wait_for("all of its nodes apply a command", |site| {
-            let has_applied = |host| index.is_none_or(|index| site.fleet.processes.applied(host) >= index);
+            let has_applied = |host| {
+                commit_index.is_none_or(|commit_index| site.fleet.processes.applied(host) >= commit_index)
+            };
             site.serving_hosts().into_iter().all(has_applied)
         });
     }
@@ -170,16 +183,16 @@ impl Site {
             assert!(self.fleet.is_running(host), "no member's place was taken, but host {host} has halted");
             let node = self.fleet.node(host);
             if let Some(lineage) = node.lineage()
-                && let Some(production) = self.production
+                && let Some(production) = self.production_lineage
             {
                 assert!(lineage == production, "the member on host {host} has entered another cluster");
             }
         }
         let Some(leader) = self.leader() else { return };
         for (node, record) in self.fleet.node(leader).cluster_state().directory().iter() {
-            let is_own = self.used.iter().any(|host| address(*host) == record.address);
+            let is_on_production_host = self.used_hosts.iter().any(|host| address(*host) == record.address);
             assert!(
-                self.members.contains_key(&node) && is_own,
+                self.members.contains_key(&node) && is_on_production_host,
                 "production has admitted node {node} of a test system"
             );
         }

@@ -63,25 +63,28 @@ impl TakeoverModel {
     pub(super) fn observe(&mut self, fleet: &Fleet, production: Lineage, members: &SortedMap<NodeId, u64>) {
         let elapsed = fleet.processes.now.saturating_since(self.observed_at);
         self.observed_at = fleet.processes.now;
-        let running = fleet.hosts_of(production);
-        let leader = fleet.processes.leaders().into_iter().find(|host| running.contains(host));
+        let production_hosts = fleet.hosts_of(production);
+        let leader = fleet.processes.leaders().into_iter().find(|host| production_hosts.contains(host));
         if let Some(leader) = leader {
             self.directory.clone_from(fleet.node(leader).cluster_state().directory());
         }
         for system in self.test_systems.iter_mut().filter(|system| system.lineage.continues(&production)) {
-            let hosts = fleet.hosts_of(system.lineage);
-            let is_seen = leader.is_some() && hosts.iter().any(|host| reaches_any(fleet, *host, &running));
+            let system_hosts = fleet.hosts_of(system.lineage);
+            let is_seen = leader.is_some()
+                && system_hosts.iter().any(|host| reaches_any(fleet, *host, &production_hosts));
             for (member, member_host) in members.iter() {
                 // Across a network partition, no node can tell a member that runs from a lost one.
-                let is_running = running.contains(member_host) && fleet.isolated.is_empty();
+                let is_running = production_hosts.contains(member_host) && fleet.isolated_hosts.is_empty();
                 if !system.is_known_copy_of(*member) {
                     let time = system.coexistence.entry(*member).or_default();
                     *time = if is_running && is_seen { *time + elapsed } else { Duration::ZERO };
                 }
-                let listed = self.directory.find(*member).map(|record| &record.address);
-                let is_at_address = |host: &u64| host == member_host || Some(&address(*host)) == listed;
-                let is_in_place = hosts.iter().any(is_at_address) || system.has_identity_of(fleet, *member);
-                if is_in_place && !is_running && !system.is_known_copy_of(*member) {
+                let listed_address = self.directory.find(*member).map(|record| &record.address);
+                let is_at_address =
+                    |host: &u64| host == member_host || Some(&address(*host)) == listed_address;
+                let occupies_member_place =
+                    system_hosts.iter().any(is_at_address) || system.has_identity_of(fleet, *member);
+                if occupies_member_place && !is_running && !system.is_known_copy_of(*member) {
                     self.has_takeover = true;
                 }
             }
@@ -101,7 +104,7 @@ impl TestSystem {
 }
 
 /// Checks whether a node is connected to one of these hosts. No node accepts a connection with its own ID.
-fn reaches_any(fleet: &Fleet, host: u64, others: &[u64]) -> bool {
-    let is_reached = |other: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*other));
-    others.iter().any(|other| fleet.node(*other).id() != fleet.node(host).id() && is_reached(other))
+fn reaches_any(fleet: &Fleet, host: u64, peer_hosts: &[u64]) -> bool {
+    let is_reached = |peer: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*peer));
+    peer_hosts.iter().any(|peer| fleet.node(*peer).id() != fleet.node(host).id() && is_reached(peer))
 }
