@@ -67,10 +67,10 @@ fn topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     let Some((topic, record)) = metadata.topics().nth(position) else {
         return Command::DeleteTopic { topic: TopicId::new(rng.below(3)) };
     };
-    let partitions = u32::try_from(record.partitions.len()).expect("a few");
+    let partition_count = u32::try_from(record.partitions.len()).expect("a few");
     match rng.below(16) {
         0 => Command::DeleteTopic { topic },
-        1 => Command::AddPartitions { topic, from: partitions, assignments: assignments(rng) },
+        1 => Command::AddPartitions { topic, from: partition_count, assignments: assignments(rng) },
         2 => Command::ConfigureTopic {
             topic,
             // One version in eight is too new.
@@ -80,7 +80,7 @@ fn topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
             retention: None,
         },
         _ => {
-            let number = small_number(rng, u64::from(partitions));
+            let number = small_number(rng, u64::from(partition_count));
             partition_command(rng, metadata, PartitionId { topic, number })
         }
     }
@@ -98,8 +98,9 @@ fn partition_command(rng: &mut Stream, metadata: &Metadata, partition: Partition
         3 => Command::StartReassignment { partition, epoch, target: random_nodes(rng) },
         4 => Command::CancelReassignment { partition, epoch },
         5 => {
-            let more = (0..rng.below(3)).map(|_| alteration(rng, metadata, partition, record)).collect();
-            Command::AlterPartitions(more)
+            let alterations =
+                (0..rng.below(3)).map(|_| alteration(rng, metadata, partition, record)).collect();
+            Command::AlterPartitions(alterations)
         }
         _ => Command::AlterPartition(alteration(rng, metadata, partition, record)),
     }
@@ -111,7 +112,7 @@ fn alteration(
     partition: PartitionId,
     record: &Partition,
 ) -> Alteration {
-    let session = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
+    let session_of = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
     let leader = match record.leader {
         Some(leader) if !rng.chance(1, 8) => leader,
         _ => random_node(rng),
@@ -131,19 +132,19 @@ fn alteration(
     Alteration {
         partition,
         leader,
-        node_epoch: session(leader),
+        node_epoch: session_of(leader),
         leader_epoch: record.leader_epoch,
         epoch: record.epoch,
-        in_sync: in_sync.into_iter().map(|node| (node, session(node))).collect(),
+        in_sync: in_sync.into_iter().map(|node| (node, session_of(node))).collect(),
         is_recovered: rng.chance(1, 4),
         voids_earlier: rng.chance(1, 8),
     }
 }
 
 fn plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
-    let last = metadata.last_plan();
+    let last_plan = metadata.last_plan();
     if metadata.plan().is_some()
-        && let Some(plan) = last
+        && let Some(plan) = last_plan
         && rng.chance(1, 2)
     {
         return match rng.below(3) {
@@ -152,17 +153,17 @@ fn plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
             _ => Command::SetFeatureLevel { from: metadata.feature_level(), to: small_number(rng, 3) },
         };
     }
-    let mut moved = Vec::new();
+    let mut moved_partitions = Vec::new();
     for (partition, record) in metadata.all_partitions() {
         if rng.chance(1, 2) {
-            moved.push((partition, record.replicas.clone()));
+            moved_partitions.push((partition, record.replicas.clone()));
         }
     }
-    let changes = moved
+    let changes = moved_partitions
         .into_iter()
         .map(|(partition, from)| Change { partition, from, to: random_nodes(rng) })
         .collect();
-    Command::SubmitPlan { part: PlanPart::First { last }, changes, is_last: rng.chance(3, 4) }
+    Command::SubmitPlan { part: PlanPart::First { last: last_plan }, changes, is_last: rng.chance(3, 4) }
 }
 
 fn spec(rng: &mut Stream) -> TopicSpec {
@@ -224,16 +225,16 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             2 => alteration.partition.number += 1,
             _ => {
                 let node = random_node(rng);
-                let session = metadata.node(node).map_or(0, |record| record.epoch.value());
-                alteration.in_sync.push((node, NodeEpoch::new(maybe_stale(rng, session))));
+                let session_epoch = metadata.node(node).map_or(0, |record| record.epoch.value());
+                alteration.in_sync.push((node, NodeEpoch::new(maybe_stale(rng, session_epoch))));
             }
         },
         Command::SubmitPlan { part, changes, is_last } => {
             changes.retain(|change| !change.to.is_empty());
             *is_last = rng.chance(1, 2);
             if let Some(plan) = metadata.plan() {
-                let submitted = u32::try_from(plan.changes.len()).expect("a few");
-                let from = if rng.chance(1, 8) { submitted + 1 } else { submitted };
+                let submitted_count = u32::try_from(plan.changes.len()).expect("a few");
+                let from = if rng.chance(1, 8) { submitted_count + 1 } else { submitted_count };
                 *part = PlanPart::Further { plan: plan.id, from };
                 changes.retain(|_| rng.chance(1, 4));
             }
@@ -257,11 +258,11 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
 }
 
 /// Returns the number, or sometimes one that is outdated or too new.
-fn maybe_stale(rng: &mut Stream, number: u64) -> u64 {
+fn maybe_stale(rng: &mut Stream, current: u64) -> u64 {
     match rng.below(16) {
-        0 => number.saturating_sub(1),
-        1 => number.saturating_add(1),
-        _ => number,
+        0 => current.saturating_sub(1),
+        1 => current.saturating_add(1),
+        _ => current,
     }
 }
 

@@ -34,26 +34,34 @@ fn random_duration(rng: &mut Stream, bound: u64) -> Duration {
 
 /// Requests a number of partitions at or just above a limit. The assignments are empty, so no request succeeds.
 pub(super) fn check_sizes(rng: &mut Stream, log: &Log) {
-    let Some((topic, record)) = log.metadata.topics().next() else { return };
+    let Some((topic, topic_record)) = log.metadata.topics().next() else { return };
     let mut metadata = log.metadata.clone();
     // A new command may reach the first limit. A command from the log is replayed up to the second.
     let limit = if rng.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
-    let total = limit + small_number::<usize>(rng, 2);
-    let added = total - metadata.partitions();
-    let from = u32::try_from(record.partitions.len()).expect("a few");
-    let command = Command::AddPartitions { topic, from, assignments: vec![Vec::new(); added] };
-    assert_eq!(metadata.judge(&command).is_err(), total > PARTITIONS_ACCEPTED);
-    let (result, _) = metadata.replay(log.index.next(), &command);
-    assert_eq!(matches!(result, Err(Refusal::TooManyPartitions(_))), total > PARTITIONS_MAX);
+    let total_partitions = limit + small_number::<usize>(rng, 2);
+    let added_partitions = total_partitions - metadata.partitions();
+    let existing_partitions = u32::try_from(topic_record.partitions.len()).expect("a few");
+    let command = Command::AddPartitions {
+        topic,
+        from: existing_partitions,
+        assignments: vec![Vec::new(); added_partitions],
+    };
+    assert_eq!(metadata.judge(&command).is_err(), total_partitions > PARTITIONS_ACCEPTED);
+    let (result, _) = metadata.replay(log.last_index.next(), &command);
+    assert_eq!(matches!(result, Err(Refusal::TooManyPartitions(_))), total_partitions > PARTITIONS_MAX);
 
-    let result =
-        planning::assign(&metadata, "large", (0, added.try_into().expect("near the limit")), u16::MAX);
-    assert_eq!(matches!(result, Err(AssignError::TooMany(_))), total > PARTITIONS_MAX);
+    let result = planning::assign(
+        &metadata,
+        "large",
+        (0, added_partitions.try_into().expect("near the limit")),
+        u16::MAX,
+    );
+    assert_eq!(matches!(result, Err(AssignError::TooMany(_))), total_partitions > PARTITIONS_MAX);
 
     let change = Change { partition: PartitionId { topic, number: 0 }, from: Vec::new(), to: Vec::new() };
     let part = PlanPart::First { last: metadata.last_plan() };
-    let command = Command::SubmitPlan { part, changes: vec![change; total], is_last: true };
-    let (result, _) = metadata.replay(log.index.next(), &command);
-    assert_eq!(result == Err(Refusal::PlanTooLarge), total > PARTITIONS_MAX);
+    let command = Command::SubmitPlan { part, changes: vec![change; total_partitions], is_last: true };
+    let (result, _) = metadata.replay(log.last_index.next(), &command);
+    assert_eq!(result == Err(Refusal::PlanTooLarge), total_partitions > PARTITIONS_MAX);
     assert_eq!(metadata, log.metadata, "a rejected command changed the metadata");
 }

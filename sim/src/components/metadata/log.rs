@@ -10,27 +10,30 @@ use super::validity::{complete_replicas, is_valid};
 pub(super) struct Log {
     pub(super) metadata: Metadata,
     /// Index of the last command.
-    pub(super) index: LogIndex,
+    pub(super) last_index: LogIndex,
 }
 
 impl Log {
     pub(super) fn apply(&mut self, command: &Command) -> (Result<Outcome, Refusal>, Vec<Delta>) {
-        let before = self.metadata.clone();
-        self.index = self.index.next();
-        let (result, deltas) = self.metadata.apply(self.index, command);
-        assert_eq!(result.is_ok(), is_valid(&before, command), "{command:?}: {result:?}");
-        assert!(!deltas.is_empty() || self.metadata == before, "{command:?} did not report its change");
+        let previous_metadata = self.metadata.clone();
+        self.last_index = self.last_index.next();
+        let (result, deltas) = self.metadata.apply(self.last_index, command);
+        assert_eq!(result.is_ok(), is_valid(&previous_metadata, command), "{command:?}: {result:?}");
+        assert!(
+            !deltas.is_empty() || self.metadata == previous_metadata,
+            "{command:?} did not report its change"
+        );
         if let Err(refusal) = &result {
             assert_eq!(deltas, [], "{command:?} was rejected: {refusal}");
             assert!(!refusal.to_string().contains("1 to 0"), "the advice cannot be followed: {refusal}");
         } else {
             assert_eq!(self.metadata.check(), Ok(()), "{command:?}");
-            self.check_partitions(&before, command, &deltas);
+            self.check_partitions(&previous_metadata, command, &deltas);
         }
-        if let Command::AlterPartitions(all) = command {
-            let mut unbatched_log = Log { metadata: before, index: self.index };
+        if let Command::AlterPartitions(alterations) = command {
+            let mut unbatched_log = Log { metadata: previous_metadata, last_index: self.last_index };
             let mut single_results = Vec::new();
-            for alteration in all {
+            for alteration in alterations {
                 let (single_result, _) = unbatched_log.apply(&Command::AlterPartition(alteration.clone()));
                 single_results.push(single_result);
             }
@@ -45,52 +48,68 @@ impl Log {
 
     /// Epochs grow with each change. A replica becomes complete only if its leader says so or a loss is reported, and the
     /// last complete replica is dropped only if it may have lost records (KIP-966).
-    fn check_partitions(&self, before: &Metadata, command: &Command, deltas: &[Delta]) {
-        let doubted = doubted_node(before, command);
+    fn check_partitions(&self, previous_metadata: &Metadata, command: &Command, deltas: &[Delta]) {
+        let suspect_node = doubted_node(previous_metadata, command);
         let is_from_leader = matches!(command, Command::AlterPartition(_) | Command::AlterPartitions(_));
-        for (id, new) in self.metadata.all_partitions() {
-            let Some(old) = before.partition(id) else { continue };
-            let require =
-                |holds: bool, rule: &str| assert!(holds, "{rule}: {command:?} turned {old:?} into {new:?}");
-            require(deltas.contains(&Delta::Partition(id)) == (new != old), "the deltas are wrong");
-            require(new == old || new.epoch > old.epoch, "the partition epoch did not grow");
+        for (id, new_record) in self.metadata.all_partitions() {
+            let Some(old_record) = previous_metadata.partition(id) else { continue };
+            let require = |condition: bool, rule: &str| {
+                assert!(condition, "{rule}: {command:?} turned {old_record:?} into {new_record:?}")
+            };
             require(
-                new.leader == old.leader || new.leader_epoch > old.leader_epoch,
+                deltas.contains(&Delta::Partition(id)) == (new_record != old_record),
+                "the deltas are wrong",
+            );
+            require(
+                new_record == old_record || new_record.epoch > old_record.epoch,
+                "the partition epoch did not grow",
+            );
+            require(
+                new_record.leader == old_record.leader || new_record.leader_epoch > old_record.leader_epoch,
                 "an epoch has two leaders",
             );
-            let mut trusted = complete_replicas(old);
-            trusted.retain(|node| Some(*node) != doubted);
-            let complete = complete_replicas(new);
-            require(trusted.is_empty() || !complete.is_empty(), "the last complete replica was dropped");
+            let mut previously_complete = complete_replicas(old_record);
+            previously_complete.retain(|node| Some(*node) != suspect_node);
+            let complete_nodes = complete_replicas(new_record);
+            require(
+                previously_complete.is_empty() || !complete_nodes.is_empty(),
+                "the last complete replica was dropped",
+            );
             if !is_from_leader && !deltas.contains(&Delta::MayHaveLost(id)) {
                 require(
-                    complete.iter().all(|node| trusted.contains(node)),
+                    complete_nodes.iter().all(|node| previously_complete.contains(node)),
                     "an incomplete replica is eligible",
                 );
             }
         }
     }
 
-    /// Checks which partitions are reported as lost if `node` is removed together with `others`.
-    pub(super) fn check_losses(&self, node: NodeId, others: &[NodeId]) {
-        let lost = self.metadata.all_partitions().filter(|(_, record)| {
-            let complete = complete_replicas(record);
-            complete.contains(&node)
-                && complete.iter().all(|replica| *replica == node || others.contains(replica))
+    /// Checks which partitions are reported as lost if `node` is removed together with `other_removed_nodes`.
+    pub(super) fn check_losses(&self, node: NodeId, other_removed_nodes: &[NodeId]) {
+        let lost_partitions = self.metadata.all_partitions().filter(|(_, record)| {
+            let complete_nodes = complete_replicas(record);
+            complete_nodes.contains(&node)
+                && complete_nodes
+                    .iter()
+                    .all(|replica| *replica == node || other_removed_nodes.contains(replica))
         });
-        let survives = |replica| !others.contains(&replica);
-        let reported = self.metadata.partitions_lost_with(node, survives);
-        assert_eq!(reported.count(), lost.count(), "partitions lost with {node} and {others:?}");
+        let survives = |replica| !other_removed_nodes.contains(&replica);
+        let reported_partitions = self.metadata.partitions_lost_with(node, survives);
+        assert_eq!(
+            reported_partitions.count(),
+            lost_partitions.count(),
+            "partitions lost with {node} and {other_removed_nodes:?}"
+        );
     }
 }
 
 /// Returns the node that may have lost records according to an accepted command.
-fn doubted_node(before: &Metadata, command: &Command) -> Option<NodeId> {
+fn doubted_node(previous_metadata: &Metadata, command: &Command) -> Option<NodeId> {
     if let Command::FenceNode { node, reason: FenceReason::Disk, .. } = command {
         return Some(*node);
     }
     let Command::RegisterNode(registration) = command else { return None };
-    let record = before.node(registration.node)?;
+    let record = previous_metadata.node(registration.node)?;
     let has_other_disk = registration.token != record.token;
     let has_restarted = registration.boot != record.boot;
     let has_crashed = has_restarted && registration.ended != Some(record.epoch);

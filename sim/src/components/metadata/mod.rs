@@ -44,16 +44,16 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 pub fn play_tape(tape: &[u8]) -> usize {
     let mut rng = Seed::new(0).stream("metadata", 0).behind(tape);
     let mut log = Log::default();
-    let mut accepted = 0;
+    let mut accepted_count = 0;
     for _ in 0..COMMANDS_MAX {
         if rng.tape_left() == 0 {
             break;
         }
-        let (result, _) = log.apply(&commands::command(&mut rng, &log.metadata, log.index));
+        let (result, _) = log.apply(&commands::command(&mut rng, &log.metadata, log.last_index));
         if result.is_ok() {
-            accepted += 1;
+            accepted_count += 1;
         }
     }
     snapshot::check_round_trip(&log.metadata);
-    accepted
+    accepted_count
 }

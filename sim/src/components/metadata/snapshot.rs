@@ -64,37 +64,39 @@ impl Snapshot {
     }
 
     fn is_consistent(&self) -> bool {
-        let names: SortedMap<_, _> =
+        let expected_names: SortedMap<_, _> =
             self.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect();
         let is_valid_topic = |topic: &Topic| {
-            is_valid_spec(&topic.spec) && topic.partitions.iter().all(|record| self.allows(topic, record))
+            is_valid_spec(&topic.spec)
+                && topic.partitions.iter().all(|record| self.is_valid_partition(topic, record))
         };
-        self.names == names && self.topics.values().all(is_valid_topic)
+        self.names == expected_names && self.topics.values().all(is_valid_topic)
     }
 
-    fn allows(&self, topic: &Topic, record: &Partition) -> bool {
+    fn is_valid_partition(&self, topic: &Topic, record: &Partition) -> bool {
         let Partition { replicas, in_sync, eligible, doubted, .. } = record;
         let is_active =
             |node| self.nodes.get(node).is_some_and(|node_record| node_record.state == NodeState::Active);
-        let lists = [&in_sync[..], eligible, doubted];
-        let listed = lists.concat();
+        let status_lists = [&in_sync[..], eligible, doubted];
+        let listed_nodes = status_lists.concat();
         let has_right_leader = match record.leader {
             Some(leader) => in_sync.contains(&leader),
             None => !in_sync.iter().chain(eligible).any(is_active),
         };
         let has_valid_replicas =
             is_replica_set(replicas) && replicas.iter().all(|node| self.nodes.contains_key(node));
-        let are_lists_sorted = lists.iter().all(|nodes| nodes.is_sorted());
+        let are_lists_sorted = status_lists.iter().all(|nodes| nodes.is_sorted());
         let are_lists_disjoint_replicas =
-            replicas.iter().filter(|node| listed.contains(node)).count() == listed.len();
+            replicas.iter().filter(|node| listed_nodes.contains(node)).count() == listed_nodes.len();
         let may_have_eligible = in_sync.len() < usize::from(topic.spec.min_in_sync);
         let has_valid_isr = in_sync.iter().all(is_active) && (eligible.is_empty() || may_have_eligible);
         let has_valid_epoch = i64::try_from(record.epoch.value()).is_ok();
-        let has_valid_reassignment = record.reassignment.as_ref().is_none_or(|moves| {
-            let both = BTreeSet::from_iter(moves.original.iter().chain(&moves.target));
-            is_replica_set(&moves.original)
-                && is_replica_set(&moves.target)
-                && both == replicas.iter().collect()
+        let has_valid_reassignment = record.reassignment.as_ref().is_none_or(|reassignment| {
+            let involved_nodes =
+                BTreeSet::from_iter(reassignment.original.iter().chain(&reassignment.target));
+            is_replica_set(&reassignment.original)
+                && is_replica_set(&reassignment.target)
+                && involved_nodes == replicas.iter().collect()
         });
         has_right_leader
             && has_valid_replicas

@@ -16,28 +16,28 @@ const DRAIN_AWARE_LEVEL: u16 = 7;
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
-    validity(metadata, command) == Some(true)
+    evaluate(metadata, command) == Some(true)
 }
 
 /// Returns `None` if the subject of the command does not exist in the expected epoch.
-fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
-    let session = |node, epoch| metadata.node(node).filter(|record| record.epoch == epoch);
-    let current = |id, epoch| metadata.partition(id).filter(|record| record.epoch == epoch);
+fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
+    let node_in_epoch = |node, epoch| metadata.node(node).filter(|record| record.epoch == epoch);
+    let partition_in_epoch = |id, epoch| metadata.partition(id).filter(|record| record.epoch == epoch);
     Some(match *command {
         Command::RegisterNode(ref registration) => can_register(metadata, registration),
         Command::FenceNode { node, epoch, seen, reason } => {
-            let record = session(node, epoch)?;
+            let record = node_in_epoch(node, epoch)?;
             let adds_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
             let changes_nothing = record.state == NodeState::Fenced && !adds_disk_failure;
             record.changed == seen || changes_nothing
         }
         Command::UnfenceNode { node, epoch, seen, applied } => {
-            let record = session(node, epoch)?;
+            let record = node_in_epoch(node, epoch)?;
             let is_current = record.changed == seen && applied.value() >= epoch.value();
             record.state == NodeState::Active || (record.state == NodeState::Fenced && is_current)
         }
         Command::BeginShutdown { node, epoch, seen } => {
-            let record = session(node, epoch)?;
+            let record = node_in_epoch(node, epoch)?;
             record.state == NodeState::ShuttingDown || (is_active(metadata, node) && record.changed == seen)
         }
         Command::SetDraining { node, seen, is_draining } => {
@@ -50,7 +50,8 @@ fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
             weight > 0 && (record.changed == seen || changes_nothing)
         }
         Command::DeregisterNode { node, epoch } => {
-            session(node, epoch)?.state == NodeState::Fenced && metadata.partitions_of(node).count() == 0
+            node_in_epoch(node, epoch)?.state == NodeState::Fenced
+                && metadata.partitions_of(node).count() == 0
         }
         Command::CreateTopic { ref spec, ref assignments } => match metadata.topic_named(&spec.name) {
             Some((_, topic)) => topic.spec == *spec && topic.partitions.len() == assignments.len(),
@@ -63,52 +64,53 @@ fn validity(metadata: &Metadata, command: &Command) -> Option<bool> {
         }
         Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
             let topic = metadata.topic(topic)?;
-            topic.version == version && min_in_sync.is_none_or(|min| (1..=topic.spec.replicas).contains(&min))
+            topic.version == version
+                && min_in_sync.is_none_or(|minimum| (1..=topic.spec.replicas).contains(&minimum))
         }
-        Command::AlterPartition(ref change) => {
-            can_alter(metadata, current(change.partition, change.epoch)?, change)
+        Command::AlterPartition(ref alteration) => {
+            can_alter(metadata, partition_in_epoch(alteration.partition, alteration.epoch)?, alteration)
         }
         Command::AlterPartitions(_) => true,
         Command::ElectLeader { partition, epoch, election } => {
-            can_elect(metadata, current(partition, epoch)?, election)
+            can_elect(metadata, partition_in_epoch(partition, epoch)?, election)
         }
         Command::StartReassignment { partition, epoch, ref target } => {
             target.len() >= usize::from(metadata.topic(partition.topic)?.spec.min_in_sync)
-                && can_move(metadata, partition, current(partition, epoch)?, target)
+                && can_move(metadata, partition, partition_in_epoch(partition, epoch)?, target)
         }
         Command::CancelReassignment { partition, epoch } => {
-            let record = current(partition, epoch)?;
+            let record = partition_in_epoch(partition, epoch)?;
             can_move(metadata, partition, record, &record.reassignment.as_ref()?.original)
         }
         Command::SubmitPlan { part, ref changes, .. } => can_submit(metadata, part, changes),
         Command::CancelPlan { plan } | Command::FinishPlan { plan } => metadata.plan()?.id == plan,
         Command::SetFeatureLevel { from, to } => {
-            let supported = metadata.nodes().map(|(_, record)| record.features).min();
-            let level = metadata.feature_level();
-            if to == level {
+            let supported_level = metadata.nodes().map(|(_, record)| record.features).min();
+            let current_level = metadata.feature_level();
+            if to == current_level {
                 return Some(true);
             }
-            from == level && (level..=supported?).contains(&to)
+            from == current_level && (current_level..=supported_level?).contains(&to)
         }
     })
 }
 
-fn can_register(metadata: &Metadata, new: &Registration) -> bool {
-    let is_free = match metadata.node(new.node) {
+fn can_register(metadata: &Metadata, registration: &Registration) -> bool {
+    let may_register = match metadata.node(registration.node) {
         // The same process repeats its registration.
-        Some(old) if old.token == new.token && old.boot == new.boot => true,
-        Some(old) => new.known == Some(old.epoch) && old.state == NodeState::Fenced,
-        None => new.known.is_none(),
+        Some(record) if record.token == registration.token && record.boot == registration.boot => true,
+        Some(record) => registration.known == Some(record.epoch) && record.state == NodeState::Fenced,
+        None => registration.known.is_none(),
     };
-    is_free && new.weight > 0 && new.features >= metadata.feature_level()
+    may_register && registration.weight > 0 && registration.features >= metadata.feature_level()
 }
 
 fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]) -> bool {
     let is_available = |nodes: &Vec<NodeId>| {
-        let active = nodes.iter().filter(|node| is_active(metadata, **node)).count();
-        let needed =
+        let active_count = nodes.iter().filter(|node| is_active(metadata, **node)).count();
+        let required_count =
             if metadata.feature_level() >= DRAIN_AWARE_LEVEL { nodes.len() / 2 + 1 } else { nodes.len() };
-        active >= needed && nodes.iter().all(|node| accepts_replicas(metadata, *node))
+        active_count >= required_count && nodes.iter().all(|node| accepts_replicas(metadata, *node))
     };
     !assignments.is_empty()
         && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))
@@ -121,15 +123,18 @@ fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
         .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_AWARE_LEVEL)
 }
 
-fn can_alter(metadata: &Metadata, record: &Partition, change: &Alteration) -> bool {
-    let is_from_leader = record.leader == Some(change.leader) && record.leader_epoch == change.leader_epoch;
-    let includes_leader = change.in_sync.contains(&(change.leader, change.node_epoch));
-    let may_have_followers = change.is_recovered || !record.is_recovering;
-    let are_all_admissible = change.in_sync.iter().all(|(node, epoch)| {
+fn can_alter(metadata: &Metadata, record: &Partition, alteration: &Alteration) -> bool {
+    let is_from_leader =
+        record.leader == Some(alteration.leader) && record.leader_epoch == alteration.leader_epoch;
+    let includes_leader = alteration.in_sync.contains(&(alteration.leader, alteration.node_epoch));
+    let may_have_followers = alteration.is_recovered || !record.is_recovering;
+    let are_all_admissible = alteration.in_sync.iter().all(|(node, epoch)| {
         let has_active_session = metadata
             .node(*node)
             .is_some_and(|node_record| node_record.epoch == *epoch && node_record.state == NodeState::Active);
-        record.replicas.contains(node) && has_active_session && (*node == change.leader || may_have_followers)
+        record.replicas.contains(node)
+            && has_active_session
+            && (*node == alteration.leader || may_have_followers)
     });
     is_from_leader && includes_leader && are_all_admissible
 }
@@ -146,19 +151,22 @@ fn can_elect(metadata: &Metadata, record: &Partition, election: Election) -> boo
 
 /// New replicas must be on active nodes, and the replicas that are dropped must leave enough complete copies.
 fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[NodeId]) -> bool {
-    let original = record.reassignment.as_ref().map_or(&record.replicas, |moves| &moves.original);
-    let staying = [target, original].concat();
-    let mut complete = complete_replicas(record);
-    complete.retain(|node| is_active(metadata, *node));
+    let original_replicas =
+        record.reassignment.as_ref().map_or(&record.replicas, |reassignment| &reassignment.original);
+    let remaining_replicas = [target, original_replicas].concat();
+    let mut active_complete_replicas = complete_replicas(record);
+    active_complete_replicas.retain(|node| is_active(metadata, *node));
     let min_in_sync = metadata.topic(id.topic).expect("the partition exists").spec.min_in_sync;
     let are_new_nodes_active =
-        target.iter().all(|node| original.contains(node) || is_active(metadata, *node));
+        target.iter().all(|node| original_replicas.contains(node) || is_active(metadata, *node));
     let avoids_draining_nodes =
         target.iter().all(|node| record.replicas.contains(node) || accepts_replicas(metadata, *node));
     let is_valid_target = is_replica_set(target) && are_new_nodes_active && avoids_draining_nodes;
-    let complete_staying = complete.iter().filter(|node| staying.contains(node)).count();
-    let keeps_enough_copies = complete_staying >= complete.len().min(min_in_sync.into());
-    is_valid_target && record.keeps_everything(&staying) && keeps_enough_copies
+    let remaining_complete_count =
+        active_complete_replicas.iter().filter(|node| remaining_replicas.contains(node)).count();
+    let keeps_enough_copies =
+        remaining_complete_count >= active_complete_replicas.len().min(min_in_sync.into());
+    is_valid_target && record.keeps_everything(&remaining_replicas) && keeps_enough_copies
 }
 
 fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {

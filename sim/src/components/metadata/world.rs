@@ -42,7 +42,7 @@ pub(super) struct World {
     /// Time of the last heartbeat that the controller received in each session.
     last_heartbeats: SortedMap<NodeEpoch, Instant>,
     /// Commands that were proposed, and may still be applied.
-    in_flight: Vec<Command>,
+    commands_in_flight: Vec<Command>,
 }
 
 impl World {
@@ -66,7 +66,7 @@ impl World {
             controller: Controller::start(settings, now),
             processes: SortedMap::new(),
             last_heartbeats: SortedMap::new(),
-            in_flight: Vec::new(),
+            commands_in_flight: Vec::new(),
         }
     }
 
@@ -87,10 +87,10 @@ impl World {
             }
             self.deliver_unreliably();
         }
-        let retired = random_node(&mut self.rng);
-        let has_replicas = self.log.metadata.partitions_of(retired).next().is_some();
+        let retired_node = random_node(&mut self.rng);
+        let has_replicas = self.log.metadata.partitions_of(retired_node).next().is_some();
         self.marks.add(Mark::Evacuated, has_replicas.into());
-        self.heal(Some(retired));
+        self.heal(Some(retired_node));
         snapshot::check_round_trip(&self.log.metadata);
         if self.rng.chance(1, 32) {
             limits::check_sizes(&mut self.rng, &self.log);
@@ -101,21 +101,23 @@ impl World {
 
     /// Drains some nodes, and makes one unfit. It must stop leading each partition that has another in-sync replica.
     fn make_leader_unfit(&mut self) {
-        let unfit = random_node(&mut self.rng);
+        let unfit_node = random_node(&mut self.rng);
         for node in random_nodes(&mut self.rng) {
             let seen = self.log.metadata.node(node).map(|record| record.changed).unwrap_or_default();
             self.apply(&Command::SetDraining { node, seen, is_draining: true });
         }
         for _ in 0..HEALING_TICKS {
-            self.controller.set_unfit(self.now, unfit);
+            self.controller.set_unfit(self.now, unfit_node);
             self.tick();
-            self.deliver();
+            self.deliver_all();
             let mut partitions = self.log.metadata.all_partitions();
-            if partitions.all(|(_, record)| record.leader != Some(unfit) || record.in_sync == [unfit]) {
+            if partitions
+                .all(|(_, record)| record.leader != Some(unfit_node) || record.in_sync == [unfit_node])
+            {
                 return;
             }
         }
-        panic!("node {unfit} is unfit, and still leads a partition with another in-sync replica");
+        panic!("node {unfit_node} is unfit, and still leads a partition with another in-sync replica");
     }
 
     fn inject_fault(&mut self) {
@@ -158,45 +160,56 @@ impl World {
         let record = self.log.metadata.node(node);
         let token = record.map_or(Token::new(1), |record| record.token);
         let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.rng.between(1, 3));
-        let process = Registration {
+        let registration = Registration {
             is_durable: self.rng.chance(3, 4),
             features: FEATURE_LEVEL,
             rack: record.and_then(|record| record.rack.clone()),
             ..Registration::new(node, token, boot, "node:1".parse().expect("a valid name"))
         };
-        self.processes.insert(node, process);
+        self.processes.insert(node, registration);
     }
 
     fn create_topic(&mut self) {
         let rng = &mut self.rng;
         let name = format!("topic{}", rng.below(3));
-        let replicas = 1 + small_number::<u16>(rng, 4);
-        let min_in_sync = 1 + small_number::<u16>(rng, replicas.into());
+        let replication_factor = 1 + small_number::<u16>(rng, 4);
+        let min_in_sync = 1 + small_number::<u16>(rng, replication_factor.into());
         let partition_count = small_number(rng, 6);
-        let Ok(assignments) = planning::assign(&self.log.metadata, &name, (0, partition_count), replicas)
+        let Ok(assignments) =
+            planning::assign(&self.log.metadata, &name, (0, partition_count), replication_factor)
         else {
             return;
         };
         let recovery = commands::recovery(rng);
-        let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention: Retention::default() };
-        self.in_flight.push(Command::CreateTopic { spec, assignments });
+        let spec = TopicSpec {
+            name,
+            replicas: replication_factor,
+            min_in_sync,
+            recovery,
+            retention: Retention::default(),
+        };
+        self.commands_in_flight.push(Command::CreateTopic { spec, assignments });
     }
 
     /// Removes the followers of all partitions whose topics allow it, so that the controller must add replicas.
     fn shrink_partitions(&mut self) {
         for (partition, record) in self.log.metadata.all_partitions() {
             let target = Vec::from_iter(record.leader);
-            self.in_flight.push(Command::StartReassignment { partition, epoch: record.epoch, target });
+            self.commands_in_flight.push(Command::StartReassignment {
+                partition,
+                epoch: record.epoch,
+                target,
+            });
         }
     }
 
     fn send_operator_command(&mut self) {
-        let mut command = commands::command(&mut self.rng, &self.log.metadata, self.log.index);
+        let mut command = commands::command(&mut self.rng, &self.log.metadata, self.log.last_index);
         if self.rng.chance(1, 3) {
             commands::distort(&mut self.rng, &self.log.metadata, &mut command);
         }
         if self.rng.chance(1, 4) {
-            self.in_flight.push(command);
+            self.commands_in_flight.push(command);
         } else {
             self.apply(&command);
         }
@@ -205,14 +218,14 @@ impl World {
     /// Advances the time by one heartbeat interval, in which the controller and the partition leaders propose commands.
     fn tick(&mut self) {
         self.now = self.now + self.settings.beat_interval;
-        for process in self.processes.clone().into_values() {
-            self.send_heartbeat(process);
+        for registration in self.processes.clone().into_values() {
+            self.send_heartbeat(registration);
         }
         let metadata = &self.log.metadata;
         let observation = |_| NodeObservation { is_member: true, token: None, hint: None };
         for command in self.controller.review(self.now, metadata, &observation).commands {
             assert!(self.is_justified(&command), "the controller proposed {command:?}");
-            self.in_flight.push(command);
+            self.commands_in_flight.push(command);
         }
         if let Some(plan) = metadata.plan() {
             let schedule = controller::schedule(plan, metadata, self.settings.limits, |_| false);
@@ -220,7 +233,7 @@ impl World {
         }
         for (id, record) in metadata.all_partitions() {
             if self.rng.chance(1, 3) {
-                self.in_flight.extend(self.repair(id, record));
+                self.commands_in_flight.extend(self.repair_command(id, record));
             }
         }
     }
@@ -232,25 +245,25 @@ impl World {
         {
             self.last_heartbeats.insert(record.epoch, self.now);
         }
-        let heartbeat = Heartbeat { registration, applied: self.log.index, is_leaving: false };
+        let heartbeat = Heartbeat { registration, applied: self.log.last_index, is_leaving: false };
         self.controller.hear(self.now, heartbeat, &self.log.metadata);
     }
 
     /// The controller proposes valid commands. It ends a session that sends heartbeats only for a later process.
     fn is_justified(&self, command: &Command) -> bool {
         let is_silent = |epoch, timeout: Duration| {
-            self.last_heartbeats.get(epoch).is_none_or(|at| *at + timeout <= self.now)
+            self.last_heartbeats.get(epoch).is_none_or(|received_at| *received_at + timeout <= self.now)
         };
         if let Command::FenceNode { epoch, reason: FenceReason::Silent, .. } = command {
             return is_silent(epoch, self.settings.silence_max);
         }
-        if let Command::RegisterNode(new) = command
-            && let Some(old) = self.log.metadata.node(new.node)
+        if let Command::RegisterNode(registration) = command
+            && let Some(record) = self.log.metadata.node(registration.node)
         {
-            let may_replace = if new.token == old.token {
-                new.boot > old.boot
+            let may_replace = if registration.token == record.token {
+                registration.boot > record.boot
             } else {
-                is_silent(&old.epoch, self.settings.fence_delay)
+                is_silent(&record.epoch, self.settings.fence_delay)
             };
             return may_replace && is_valid(&self.log.metadata, command);
         }
@@ -261,21 +274,21 @@ impl World {
     }
 
     /// Returns the leader's proposal to add all active replicas to the ISR, or an unclean election if there is no leader.
-    fn repair(&self, partition: PartitionId, record: &Partition) -> Option<Command> {
+    fn repair_command(&self, partition: PartitionId, record: &Partition) -> Option<Command> {
         let metadata = &self.log.metadata;
-        let session = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
-        let mut active = record.replicas.iter().copied().filter(|node| is_active(metadata, *node));
+        let session_of = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
+        let mut active_replicas = record.replicas.iter().copied().filter(|node| is_active(metadata, *node));
         let Partition { leader_epoch, epoch, .. } = *record;
         let Some(leader) = record.leader else {
-            let candidate = active.next()?;
+            let candidate = active_replicas.next()?;
             return Some(Command::ElectLeader { partition, epoch, election: Election::Unclean(candidate) });
         };
-        let in_sync: Vec<_> = active.map(|node| (node, session(node))).collect();
+        let in_sync: Vec<_> = active_replicas.map(|node| (node, session_of(node))).collect();
         let is_change = in_sync.len() > record.in_sync.len() || record.is_recovering;
         is_change.then_some(Command::AlterPartition(Alteration {
             partition,
             leader,
-            node_epoch: session(leader),
+            node_epoch: session_of(leader),
             leader_epoch,
             epoch,
             in_sync,
@@ -286,18 +299,18 @@ impl World {
 
     /// Applies, delays, duplicates or loses each command in flight.
     fn deliver_unreliably(&mut self) {
-        for command in core::mem::take(&mut self.in_flight) {
+        for command in core::mem::take(&mut self.commands_in_flight) {
             if self.rng.chance(2, 3) {
                 self.apply(&command);
             }
             if self.rng.chance(1, 3) {
-                self.in_flight.push(command);
+                self.commands_in_flight.push(command);
             }
         }
     }
 
-    fn deliver(&mut self) {
-        for command in core::mem::take(&mut self.in_flight) {
+    fn deliver_all(&mut self) {
+        for command in core::mem::take(&mut self.commands_in_flight) {
             self.apply(&command);
         }
     }
@@ -313,14 +326,14 @@ impl World {
         self.marks.add(Mark::Unclean, may_have_lost_records.into());
     }
 
-    /// Restarts all nodes, and drains or stops the `retired` one. The cluster must converge.
-    fn heal(&mut self, retired: Option<NodeId>) {
-        self.deliver();
+    /// Restarts all nodes, and drains or stops the `retired_node` one. The cluster must converge.
+    fn heal(&mut self, retired_node: Option<NodeId>) {
+        self.deliver_all();
         for node in (1..=NODE_COUNT).filter_map(NodeId::new) {
             self.restart(node);
             let version = self.log.metadata.node(node).map(|record| record.changed);
             let is_registered = version.is_some();
-            let is_retired = Some(node) == retired;
+            let is_retired = Some(node) == retired_node;
             let is_draining = is_retired && is_registered && self.rng.chance(1, 2);
             self.apply(&Command::SetDraining { node, seen: version.unwrap_or_default(), is_draining });
             if is_retired && !is_draining {
@@ -329,20 +342,24 @@ impl World {
         }
         for _ in 0..HEALING_TICKS {
             self.tick();
-            self.deliver();
-            if self.unfinished_work(retired).is_none() {
+            self.deliver_all();
+            if self.unfinished_work(retired_node).is_none() {
                 break;
             }
         }
-        assert_eq!(self.unfinished_work(retired), None, "the cluster did not converge without {retired:?}");
+        assert_eq!(
+            self.unfinished_work(retired_node),
+            None,
+            "the cluster did not converge without {retired_node:?}"
+        );
     }
 
     /// Describes a node, partition or plan that has not converged.
-    fn unfinished_work(&self, retired: Option<NodeId>) -> Option<String> {
+    fn unfinished_work(&self, retired_node: Option<NodeId>) -> Option<String> {
         let metadata = &self.log.metadata;
-        for (node, process) in &self.processes {
+        for (node, registration) in &self.processes {
             let is_other_process_registered =
-                metadata.node(*node).is_some_and(|record| record.boot != process.boot);
+                metadata.node(*node).is_some_and(|record| record.boot != registration.boot);
             if !is_active(metadata, *node) || is_other_process_registered {
                 return Some(format!("node {node}: {:?}", metadata.node(*node)));
             }
@@ -351,7 +368,7 @@ impl World {
             let spec = &metadata.topic(id.topic).expect("the partition exists").spec;
             let is_fully_replicated =
                 record.reassignment.is_none() && record.in_sync.len() >= usize::from(spec.replicas);
-            let is_evacuated = retired.is_none_or(|node| !record.replicas.contains(&node));
+            let is_evacuated = retired_node.is_none_or(|node| !record.replicas.contains(&node));
             let has_preferred_leader = record.leader == Some(record.replicas[0]);
             let is_restored = is_fully_replicated && has_preferred_leader && is_evacuated;
             let has_running_replica = record.replicas.iter().any(|node| self.processes.contains_key(node));

@@ -12,10 +12,10 @@ use rivven_cluster::{KeyValue, StateMachine};
 /// A query on which the state machine panics.
 pub(super) const PANICKING_QUERY: &[u8] = b"panic";
 /// A command whose answer has a mebibyte.
-pub(super) const VERBOSE_COMMAND: &[u8] = b"verbose";
+pub(super) const LARGE_ANSWER_COMMAND: &[u8] = b"verbose";
 
 /// The indexes at which any node has applied each command.
-pub(super) type Applied = Arc<Mutex<SortedMap<Bytes, BTreeSet<LogIndex>>>>;
+pub(super) type AppliedCommands = Arc<Mutex<SortedMap<Bytes, BTreeSet<LogIndex>>>>;
 
 /// The differences from a plain [`KeyValue`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,20 +29,20 @@ pub(super) struct Behavior {
 }
 
 pub(super) struct Application {
-    map: KeyValue,
+    store: KeyValue,
     behavior: Behavior,
-    applied: Applied,
+    applied_commands: AppliedCommands,
 }
 
 impl Application {
-    pub(super) fn new(behavior: Behavior, applied: Applied) -> Application {
-        Application { map: KeyValue::default(), behavior, applied }
+    pub(super) fn new(behavior: Behavior, applied_commands: AppliedCommands) -> Application {
+        Application { store: KeyValue::default(), behavior, applied_commands }
     }
 }
 
 impl StateMachine for Application {
     fn rules(&self) -> Rules {
-        self.map.rules()
+        self.store.rules()
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -50,31 +50,31 @@ impl StateMachine for Application {
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        if command == VERBOSE_COMMAND {
+        if command == LARGE_ANSWER_COMMAND {
             return vec![0; 1 << 20].into();
         }
-        let mut applied = self.applied.lock().expect("no command panics");
-        applied.entry(Bytes::copy_from_slice(command)).or_default().insert(context.index);
-        self.map.apply_in(context, command)
+        let mut applied_commands = self.applied_commands.lock().expect("no command panics");
+        applied_commands.entry(Bytes::copy_from_slice(command)).or_default().insert(context.index);
+        self.store.apply_in(context, command)
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.map.session_ended(context, session);
+        self.store.session_ended(context, session);
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        self.map.grows(command)
+        self.store.grows(command)
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
         if query == PANICKING_QUERY {
             std::panic::resume_unwind(Box::new("the query asks for a panic"));
         }
-        self.map.query(query)
+        self.store.query(query)
     }
 
     fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
-        self.map.query_again(query, seen)
+        self.store.query_again(query, seen)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
@@ -86,11 +86,11 @@ impl StateMachine for Application {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        self.map.waits_for(query)
+        self.store.waits_for(query)
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        self.map.changed_keys(after)
+        self.store.changed_keys(after)
     }
 
     fn runs_inline(&self) -> bool {
@@ -98,22 +98,22 @@ impl StateMachine for Application {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.map.snapshot()
+        self.store.snapshot()
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.map.is_larger_than(bytes)
+        self.store.is_larger_than(bytes)
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        self.map.decoder()
+        self.store.decoder()
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        !self.behavior.declines_exchange && self.map.exchange(decoded)
+        !self.behavior.declines_exchange && self.store.exchange(decoded)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.map.restore(snapshot)
+        self.store.restore(snapshot)
     }
 }

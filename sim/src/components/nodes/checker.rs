@@ -9,7 +9,7 @@ use rivven_cluster::node::{CallId, Event, Message, OpaqueReply, Rejection, Reply
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::application::Applied;
+use super::application::AppliedCommands;
 use super::marks::Mark;
 use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
@@ -36,21 +36,21 @@ pub(super) enum Expected {
 pub(super) struct Checker {
     pub(super) narrates: bool,
     pub(super) marks: Counts,
-    pub(super) applied: Applied,
+    pub(super) applied_commands: AppliedCommands,
     /// The client sessions that were opened, oldest first.
     pub(super) sessions: Vec<LogIndex>,
     /// Number of requests that have succeeded.
-    pub(super) successes: usize,
+    pub(super) success_count: usize,
     /// The requests without a reply, by node.
     pub(super) pending: SortedMap<(u64, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
     /// The unique commands with their replies, which are checked at the end of a run.
-    outcomes: Vec<(Bytes, Reply)>,
+    command_replies: Vec<(Bytes, Reply)>,
     /// The start times of the exports that are certainly open, by node and by the key of the export.
     exports: SortedMap<u64, SortedMap<u64, Instant>>,
     /// The forwarded proposals that a leader has accepted or rejected.
-    decided: BTreeSet<CallId>,
+    decided_calls: BTreeSet<CallId>,
     /// The greatest length that a sender has announced for the snapshot at each index.
     snapshot_lengths: SortedMap<LogIndex, u64>,
 }
@@ -61,30 +61,30 @@ impl Checker {
     }
 
     /// Forgets what has ended with the process of a node.
-    pub(super) fn forget(&mut self, node: u64) {
+    pub(super) fn forget_process(&mut self, node: u64) {
         self.pending.retain(|(target, _), _| *target != node);
         self.exports.remove(&node);
     }
 
-    pub(super) fn check_reply(&mut self, now: Instant, node: u64, request: RequestId, reply: OpaqueReply) {
-        let decoded = OpaqueReply::decode(&reply.encode()).expect("a client can decode each reply");
+    pub(super) fn check_reply(&mut self, now: Instant, node: u64, request_id: RequestId, reply: OpaqueReply) {
+        let round_tripped = OpaqueReply::decode(&reply.encode()).expect("a client can decode each reply");
         let reply = Reply::from(reply);
         // A status omits the counters that earlier releases do not know.
         assert!(
-            matches!(reply, Reply::Status(_)) || reply == decoded.into(),
+            matches!(reply, Reply::Status(_)) || reply == round_tripped.into(),
             "{reply:?} changes on the wire"
         );
         if self.narrates {
-            println!("{now} node {node} replies to {request}: {:.200}", format!("{reply:?}"));
+            println!("{now} node {node} replies to {request_id}: {:.200}", format!("{reply:?}"));
         }
         self.record_reply(&reply);
-        let expected = self.pending.remove(&(node, request)).expect("a request has only one reply");
+        let expected = self.pending.remove(&(node, request_id)).expect("a request has only one reply");
         match (expected, reply) {
-            (Expected::Outcome(command), reply) => self.outcomes.push((command, reply)),
+            (Expected::Outcome(command), reply) => self.command_replies.push((command, reply)),
             (Expected::Export(key), reply) => self.check_export(now, node, key, &reply),
             (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
             (Expected::Answer(expected), Reply::Answer { answer, .. }) if answer == expected => {}
-            (expected, reply) => panic!("the reply to request {request} is {reply:?}, not {expected:?}"),
+            (expected, reply) => panic!("the reply to request {request_id} is {reply:?}, not {expected:?}"),
         }
     }
 
@@ -97,7 +97,7 @@ impl Checker {
             Reply::Done { .. } | Reply::Answer { .. } | Reply::Opened { .. } | Reply::Told { .. }
         );
         if has_succeeded {
-            self.successes += 1;
+            self.success_count += 1;
         }
         self.marks.add(Mark::Busy, matches!(reply, Reply::Rejected(Rejection::Busy)).into());
         self.marks.add(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))).into());
@@ -105,7 +105,7 @@ impl Checker {
 
     fn check_export(&mut self, now: Instant, node: u64, key: u64, reply: &Reply) {
         let exports = self.exports.entry(node).or_default();
-        exports.retain(|other, began| *other != key && now < *began + EXPORT_IDLE_MIN);
+        exports.retain(|other_key, opened_at| *other_key != key && now < *opened_at + EXPORT_IDLE_MIN);
         let Reply::Answer { answer, .. } = reply else { return };
         let result = ExportResult::decode(answer);
         if result == ExportResult::Opened {
@@ -123,19 +123,19 @@ impl Checker {
         match message {
             // A leader has accepted or rejected the proposal of another node.
             Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
-                let is_first = self.decided.insert(*call);
+                let is_first = self.decided_calls.insert(*call);
                 assert!(is_first, "node {node} handles {call:?} twice");
             }
             Message::Transfer(SnapshotMessage::Part { parcel, .. }) => {
-                let length = self.snapshot_lengths.entry(parcel.at.index).or_default();
-                *length = parcel.length.max(*length);
+                let known_length = self.snapshot_lengths.entry(parcel.at.index).or_default();
+                *known_length = parcel.length.max(*known_length);
             }
-            Message::Transfer(SnapshotMessage::Received { at, until, is_done, .. }) => {
+            Message::Transfer(SnapshotMessage::Received { at, until: received_bytes, is_done, .. }) => {
                 assert!(
-                    *until <= self.snapshot_lengths[&at.index],
+                    *received_bytes <= self.snapshot_lengths[&at.index],
                     "node {node} accepts bytes beyond a snapshot"
                 );
-                self.marks.add(Mark::Transferred, (*is_done && *until > 0).into());
+                self.marks.add(Mark::Transferred, (*is_done && *received_bytes > 0).into());
             }
             _ => {}
         }
@@ -152,17 +152,17 @@ impl Checker {
 
     /// Checks that each command was applied at most once, and as its reply says.
     pub(super) fn check_outcomes(&mut self) {
-        let mut applied = self.applied.lock().expect("no command panics");
-        for (command, reply) in &self.outcomes {
-            let indexes = applied.remove(command).unwrap_or_default();
+        let mut applied_commands = self.applied_commands.lock().expect("no command panics");
+        for (command, reply) in &self.command_replies {
+            let applied_indexes = applied_commands.remove(command).unwrap_or_default();
             let applications_max = if matches!(reply, Reply::Rejected(_)) { 0 } else { 1 };
             assert!(
-                indexes.len() <= applications_max,
-                "{command:?} is applied at {indexes:?} despite {reply:?}"
+                applied_indexes.len() <= applications_max,
+                "{command:?} is applied at {applied_indexes:?} despite {reply:?}"
             );
             if let Reply::Done { at, .. } = reply {
                 assert!(
-                    indexes.contains(&at.index),
+                    applied_indexes.contains(&at.index),
                     "{command:?} is acknowledged at {at:?}, but not applied there"
                 );
                 self.marks.add(Mark::Acknowledged, 1);

@@ -21,7 +21,7 @@ pub(super) struct Disk {
     /// Partitions that are unreadable until their next repair.
     pub(super) unreadable: Vec<PartitionId>,
     /// Result of the next step of the scrub.
-    pub(super) findings: Scrubbed,
+    pub(super) scrub_findings: Scrubbed,
 }
 
 impl Disk {
@@ -81,8 +81,8 @@ impl Storage for Disk {
             return self.repair(*partition, batches);
         }
         // Any other task is a step of the scrub, which covers the whole store.
-        self.findings.ends_pass = true;
-        Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.findings)))
+        self.scrub_findings.ends_pass = true;
+        Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.scrub_findings)))
     }
 }
 

@@ -8,12 +8,12 @@ use rivven_cluster::partition::replicas::io::Message as Records;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 
-use super::settings::STRANGER;
+use super::settings::NON_MEMBER;
 use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::choice::pick;
 
 /// Leader epoch that marks the messages of a repair.
-const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
+const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch::new(u64::MAX);
 /// Number of forwarded commands that exceeds what a leader remembers.
 const FLOOD_FORWARDS: u64 = 16_400;
 /// Maximum length of the name of a rack.
@@ -55,12 +55,14 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
                 .map(|_| Message::Transfer(mutate_transfer(rng, mutation, transfer.clone())))
                 .collect();
         }
-        Message::Beat(beat) if rng.chance(1, 2) => beat.registration.node = node_id(STRANGER),
-        Message::Beat(beat) => beat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
-        Message::Alterations(all) if rng.chance(1, 2) => *all = vec![all[0].clone(); 50],
-        Message::Alterations(all) => all[0].leader = node_id(STRANGER),
-        Message::Forwards { wanted, .. } => {
-            let (call, proposal) = &mut wanted[0];
+        Message::Beat(heartbeat) if rng.chance(1, 2) => heartbeat.registration.node = node_id(NON_MEMBER),
+        Message::Beat(heartbeat) => heartbeat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
+        Message::Alterations(alterations) if rng.chance(1, 2) => {
+            *alterations = vec![alterations[0].clone(); 50]
+        }
+        Message::Alterations(alterations) => alterations[0].leader = node_id(NON_MEMBER),
+        Message::Forwards { wanted: proposals, .. } => {
+            let (call, proposal) = &mut proposals[0];
             // An item with the call number 0 only names a sender. This variant names none.
             if call.number == 0 {
                 *proposal = Proposal::Command("no sender".into());
@@ -79,11 +81,11 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
         Message::Records(Records::Fetched(deliveries)) => {
             for delivery in deliveries {
                 let fetch = &mut delivery.fetched.fetch;
-                if fetch.leader_epoch != REPAIR {
+                if fetch.leader_epoch != REPAIR_EPOCH {
                     continue;
                 }
                 fetch.at = fetch.at.plus(rng.below(2));
-                mutate_copy(rng, &mut delivery.records);
+                mutate_repair_copy(rng, &mut delivery.records);
             }
         }
         Message::ReadIndex(_) => return vec![message; 4],
@@ -111,7 +113,7 @@ fn mutate_transfer(
     message
 }
 
-fn mutate_copy(rng: &mut Stream, batches: &mut Vec<Batch>) {
+fn mutate_repair_copy(rng: &mut Stream, batches: &mut Vec<Batch>) {
     let Some(batch) = batches.first_mut() else { return };
     match rng.below(6) {
         0 => batch.records = flip_bit(rng, &batch.records),
@@ -125,8 +127,8 @@ fn mutate_copy(rng: &mut Stream, batches: &mut Vec<Batch>) {
 
 fn flip_bit(rng: &mut Stream, bytes: &[u8]) -> Bytes {
     let mut bytes = bytes.to_vec();
-    if let Some(last) = bytes.last_mut() {
-        *last ^= 1 << rng.below(8);
+    if let Some(last_byte) = bytes.last_mut() {
+        *last_byte ^= 1 << rng.below(8);
     }
     bytes.into()
 }
@@ -135,7 +137,7 @@ fn flip_bit(rng: &mut Stream, bytes: &[u8]) -> Bytes {
 pub(super) fn stray_fetch(rng: &mut Stream) -> Message {
     let fetch = Fetch {
         session: NodeEpoch::default(),
-        leader_epoch: *pick(rng, &[LeaderEpoch::default(), REPAIR]),
+        leader_epoch: *pick(rng, &[LeaderEpoch::default(), REPAIR_EPOCH]),
         at: Offset::new(rng.draw()),
         last_epoch: None,
         knows: Default::default(),

@@ -60,5 +60,5 @@ pub fn play_tape(tape: &[u8]) -> usize {
     for _ in 0..(tape.len() / 2).min(STEPS_MAX) {
         world.step();
     }
-    world.checker.successes
+    world.checker.success_count
 }

@@ -13,9 +13,9 @@ use rivven_cluster::partition::replicas::io::PartitionRequest;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::session::{Proposal, Ticket};
 
-use super::application::{PANICKING_QUERY, VERBOSE_COMMAND};
+use super::application::{LARGE_ANSWER_COMMAND, PANICKING_QUERY};
 use super::checker::Expected;
-use super::settings::{NODES, STRANGER};
+use super::settings::{NODE_COUNT, NON_MEMBER};
 use super::world::World;
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
@@ -68,17 +68,17 @@ pub(super) fn send(world: &mut World, node: u64) {
     // Large floods are slow, so they are rare.
     let is_flood = world.rng.chance(10, 25 + kind.flood_size / 2);
     let count = if is_flood { kind.flood_size } else { 1 };
-    let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
+    let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { random_principal(world) };
     for _ in 0..count {
         let (request, mut expected) = (kind.generate)(world, node);
         let may_export = request.is_export() && caller.role() == Caller::Node(node_id(1));
         if needs_operator && caller.role() != Caller::Operator && !may_export {
             expected = Expected::Rejection;
         }
-        let has_output = request.is_export();
+        let produces_output_at_once = request.is_export();
         world.submit(node, Sender::new(caller, None), request, expected);
         assert!(
-            !has_output || world.processes.node(node).image().is_none(),
+            !produces_output_at_once || world.processes.node(node).image().is_none(),
             "an image would lose a reply or a job"
         );
     }
@@ -86,9 +86,9 @@ pub(super) fn send(world: &mut World, node: u64) {
 
 /// Creates what most requests need: a topic with records, and the history for watches, which a transaction begins.
 pub(super) fn populate(world: &mut World, node: u64) {
-    let (creation, _) = create_topic(world, node);
+    let (topic_creation, _) = create_topic(world, node);
     let requests = [
-        creation,
+        topic_creation,
         world.random_partition_request(node),
         world.random_partition_request(node),
         Request::Propose(Proposal::Command(kv::Transaction::new().encode())),
@@ -101,26 +101,27 @@ pub(super) fn populate(world: &mut World, node: u64) {
 /// Sends a forbidden request under an ID that is reserved for the inputs of the driver.
 pub(super) fn impersonate_driver(world: &mut World, node: u64) {
     // The lowest ID of the reserved range, and a high one.
-    let reserved = RequestId::new(*pick(&mut world.rng, &[1 << 63, (3 << 62) - 2]));
-    let forbidden = [envelope::request(envelope::SPACE_IS_AVAILABLE, &()), Request::HandOver { to: None }];
-    let request = pick(&mut world.rng, &forbidden).clone();
+    let reserved_id = RequestId::new(*pick(&mut world.rng, &[1 << 63, (3 << 62) - 2]));
+    let forbidden_requests =
+        [envelope::request(envelope::SPACE_IS_AVAILABLE, &()), Request::HandOver { to: None }];
+    let request = pick(&mut world.rng, &forbidden_requests).clone();
     let input = if world.rng.chance(1, 2) {
-        NodeInput::request(reserved, Caller::Operator, Request::Status.into())
+        NodeInput::request(reserved_id, Caller::Operator, Request::Status.into())
     } else {
-        Input::Request { id: reserved, from: Caller::Client, request }.into()
+        Input::Request { id: reserved_id, from: Caller::Client, request }.into()
     };
-    world.processes.process_mut(node).pending.insert(reserved);
-    world.checker.pending.insert((node, reserved), Expected::Rejection);
+    world.processes.process_mut(node).pending.insert(reserved_id);
+    world.checker.pending.insert((node, reserved_id), Expected::Rejection);
     world.handle_and_drain(node, input);
 }
 
 /// Lets more clients call than a node must remember. It must still know the last 4096 clients.
 pub(super) fn flood_with_names(world: &mut World, node: u64) {
-    let client = |number| named(&format!("c{number}.client"));
+    let client_named = |number| principal_named(&format!("c{number}.client"));
     for number in 0..4200 {
-        world.submit(node, Sender::new(client(number), None), Request::Record, Expected::Rejection);
+        world.submit(node, Sender::new(client_named(number), None), Request::Record, Expected::Rejection);
     }
-    let request = envelope::has_seen(&Revocation::Name(client(world.rng.between(200, 4199))));
+    let request = envelope::has_seen(&Revocation::Name(client_named(world.rng.between(200, 4199))));
     world.submit(
         node,
         Caller::Operator.into(),
@@ -132,7 +133,7 @@ pub(super) fn flood_with_names(world: &mut World, node: u64) {
 /// Sends commands whose answers are too large for one step of the node.
 pub(super) fn flood_with_answers(world: &mut World, node: u64) {
     for _ in 0..18 {
-        let request = Request::Propose(Proposal::Command(VERBOSE_COMMAND.into()));
+        let request = Request::Propose(Proposal::Command(LARGE_ANSWER_COMMAND.into()));
         world.submit(node, Caller::Operator.into(), request, Expected::Anything);
     }
 }
@@ -159,15 +160,16 @@ fn stale_query(_: &mut World, _: u64) -> (Request, Expected) {
 
 /// Draws a command that no other request has.
 fn put(world: &mut World, _: u64) -> (Request, Expected) {
-    let number = world.processes.last_request.value();
+    let request_number = world.processes.last_request.value();
     let key = Bytes::from(*pick(&mut world.rng, &["a", "b", "c"]));
-    let command = kv::Command::Put { key, value: number.to_string().into() }.encode();
+    let command = kv::Command::Put { key, value: request_number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
     let proposal = match world.checker.sessions.last() {
         // `World::random_request` uses the ticket numbers below 4.
-        Some(&session) => {
-            Proposal::Once { ticket: Ticket { session, number: number + 4, oldest: number }, command }
-        }
+        Some(&session) => Proposal::Once {
+            ticket: Ticket { session, number: request_number + 4, oldest: request_number },
+            command,
+        },
         None => Proposal::Command(command),
     };
     (Request::Propose(proposal), expected)
@@ -194,7 +196,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
         };
     let tag = *pick(&mut world.rng, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
     let is_produce = matches!(partition_request, PartitionRequest::Produce(_));
-    let fits = is_produce == (tag == envelope::WRITE_EXCHANGE);
+    let is_direction_right = is_produce == (tag == envelope::WRITE_EXCHANGE);
     let requests = vec![(
         world.processes.last_request,
         partition,
@@ -202,19 +204,19 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
         Question::Plain(partition_request),
     )];
     let request = envelope::request(tag, &(world.rng.below(3), 1000_u32, Duration::from_secs(1), requests));
-    (request, if fits { Expected::Anything } else { Expected::Rejection })
+    (request, if is_direction_right { Expected::Anything } else { Expected::Rejection })
 }
 
 fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
-    let replicas = *pick(&mut world.rng, &[2, 3]);
+    let replication_factor = *pick(&mut world.rng, &[2, 3]);
     let spec = TopicSpec {
         name: format!("topic-{}", world.rng.below(2)),
-        replicas,
+        replicas: replication_factor,
         min_in_sync: 1,
         recovery: Recovery::Manual,
         retention: Retention::default(),
     };
-    let assignments = vec![(1..=u64::from(replicas)).map(node_id).collect()];
+    let assignments = vec![(1..=u64::from(replication_factor)).map(node_id).collect()];
     (
         Request::Propose(Proposal::Metadata(Box::new(Command::CreateTopic { spec, assignments }))),
         Expected::Anything,
@@ -225,7 +227,7 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
     let request = match world.rng.below(10) {
         0 => return (Request::Record, Expected::Rejection),
         1 => return (Request::Query { query: PANICKING_QUERY.into() }, Expected::Rejection),
-        2 => Request::Explain { node: node_id(world.rng.between(1, STRANGER)) },
+        2 => Request::Explain { node: node_id(world.rng.between(1, NON_MEMBER)) },
         3 => Request::Metadata,
         4 => Request::snapshot(),
         5 => Request::scrub_rate(world.rng.below(2) << 28),
@@ -245,7 +247,7 @@ fn export(world: &mut World, _: u64) -> (Request, Expected) {
 }
 
 fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
-    let subject = principal(world);
+    let subject = random_principal(world);
     // This read is admitted before the change, and answered after it.
     let own_grants = envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS);
     world.submit(node, Sender::new(subject, None), own_grants, Expected::Anything);
@@ -260,7 +262,7 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 
 /// Fences or deregisters a node, which may be running.
 fn evict(world: &mut World, target: u64) -> (Request, Expected) {
-    let node = node_id(world.rng.between(1, NODES + 1));
+    let node = node_id(world.rng.between(1, NODE_COUNT + 1));
     let record = world.processes.node(target).metadata().node(node);
     let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
     let commands = [
@@ -272,31 +274,31 @@ fn evict(world: &mut World, target: u64) -> (Request, Expected) {
 }
 
 fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
-    let count = *pick(&mut world.rng, &[0, 1, ENDED_SESSIONS_MAX + 1]);
-    let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); count];
+    let session_count = *pick(&mut world.rng, &[0, 1, ENDED_SESSIONS_MAX + 1]);
+    let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); session_count];
     let release = world.rng.below(2);
-    let expected = if count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
+    let expected = if session_count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
     (envelope::request(envelope::END_SESSIONS, &(sessions, release)), expected)
 }
 
 /// Asks whether a node has seen the operator who asks, or a client that never calls.
 fn has_seen(world: &mut World, _: u64) -> (Request, Expected) {
     let is_seen = world.rng.chance(1, 2);
-    let subject = Revocation::Name(named(if is_seen { "operator" } else { "absent.client" }));
+    let subject = Revocation::Name(principal_named(if is_seen { "operator" } else { "absent.client" }));
     (envelope::has_seen(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))
 }
 
-fn principal(world: &mut World) -> Principal {
-    let all = [
-        named("client"),
-        named("shop.client"),
-        named("shop.client"),
+fn random_principal(world: &mut World) -> Principal {
+    let principals = [
+        principal_named("client"),
+        principal_named("shop.client"),
+        principal_named("shop.client"),
         Caller::Node(node_id(1)).into(),
-        Caller::Node(node_id(STRANGER)).into(),
+        Caller::Node(node_id(NON_MEMBER)).into(),
     ];
-    *pick(&mut world.rng, &all)
+    *pick(&mut world.rng, &principals)
 }
 
-fn named(name: &str) -> Principal {
+fn principal_named(name: &str) -> Principal {
     name.parse().expect("a valid name")
 }

@@ -12,24 +12,24 @@ use super::checker::Expected;
 use super::forgery::{self, RACK_BYTES_MAX};
 use super::marks::Mark;
 use super::requests;
-use super::settings::{NODES, STRANGER};
+use super::settings::{NODE_COUNT, NON_MEMBER};
 use super::world::{Packet, World};
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 use crate::kit::runtime::choice::pick;
 
 /// Number of actions in a run.
-const ACTIONS: usize = 200;
+const ACTION_COUNT: usize = 200;
 /// Time between two timeouts of the nodes.
 const TICK: Duration = Duration::from_millis(50);
 /// Number of message delays in one tick.
 const HOPS_PER_TICK: usize = 6;
 /// Time without faults in which each request has its reply, or the nodes converge. It exceeds their longest backoff.
-const HEALING_MAX: Duration = Duration::from_secs(90);
+const HEALING_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum number of messages that are kept for replays. A further message replaces a random one.
-const KEPT_MAX: usize = 200;
+const REPLAYABLE_MAX: usize = 200;
 /// Maximum number of damaged ranges that a node remembers.
-const DAMAGED_MAX: u64 = 16_384;
+const DAMAGED_RANGES_MAX: u64 = 16_384;
 
 /// Limit on the size of the state that every state of a run stays below.
 const SUFFICIENT_STATE_BYTES: u64 = 1 << 20;
@@ -40,11 +40,11 @@ pub(super) struct Run<'a> {
     /// The node that has an outage, and the kind of that outage.
     outage: Option<(u64, Outage)>,
     /// Earlier messages, for replays.
-    kept: Vec<KeptMessage>,
+    replayable_messages: Vec<ReplayableMessage>,
 }
 
 #[derive(Clone)]
-struct KeptMessage {
+struct ReplayableMessage {
     from: u64,
     to: u64,
     message: Message,
@@ -66,7 +66,7 @@ enum Action {
     Outage,
     Replay,
     Damage,
-    Stray,
+    StrayInput,
     Restart,
     Leave,
     Pause,
@@ -75,17 +75,17 @@ enum Action {
 
 impl Run<'_> {
     pub(super) fn new(world: &mut World) -> Run<'_> {
-        Run { world, has_faults: true, outage: None, kept: Vec::new() }
+        Run { world, has_faults: true, outage: None, replayable_messages: Vec::new() }
     }
 
     pub(super) fn play(&mut self) {
         if self.world.rng.chance(3, 4) {
-            for node in (1..=NODES).cycle().take(30) {
+            for node in (1..=NODE_COUNT).cycle().take(30) {
                 requests::populate(self.world, node);
                 self.tick();
             }
         }
-        for _ in 0..ACTIONS {
+        for _ in 0..ACTION_COUNT {
             let action = match self.world.rng.below(200) {
                 0..100 => Action::Requests,
                 100..110 => Action::Steps,
@@ -93,21 +93,21 @@ impl Run<'_> {
                 150..160 => Action::Outage,
                 160..175 => Action::Replay,
                 175..188 => Action::Damage,
-                188..192 => Action::Stray,
+                188..192 => Action::StrayInput,
                 192..195 => Action::Restart,
                 195 => Action::Leave,
                 196..199 => Action::Pause,
                 _ => Action::Flood,
             };
-            let any = self.world.rng.between(1, NODES + 1);
+            let random_node = self.world.rng.between(1, NODE_COUNT + 1);
             let node = match self.leader() {
                 Some(leader) if self.world.rng.chance(1, 3) => leader,
-                _ => any,
+                _ => random_node,
             };
             if self.world.checker.narrates {
                 println!("{} {action:?} at node {node}, outage {:?}", self.world.processes.now, self.outage);
             }
-            self.act(action, node);
+            self.perform(action, node);
             self.world.drain(node);
             self.deliver_round();
             self.check_limits(node);
@@ -117,7 +117,7 @@ impl Run<'_> {
         }
     }
 
-    fn act(&mut self, action: Action, node: u64) {
+    fn perform(&mut self, action: Action, node: u64) {
         let world = &mut *self.world;
         match action {
             Action::Requests => requests::send(world, node),
@@ -138,7 +138,7 @@ impl Run<'_> {
             }
             Action::Replay => self.replay(node),
             Action::Damage => self.damage(node),
-            Action::Stray => self.send_stray_input(node),
+            Action::StrayInput => self.send_stray_input(node),
             Action::Restart => {
                 world.disk(node).is_full = world.rng.chance(1, 4);
                 world.restart(node);
@@ -170,11 +170,11 @@ impl Run<'_> {
                 self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
             }
         }
-        for node in 1..=NODES {
+        for node in 1..=NODE_COUNT {
             self.world.drain(node);
             if !self.has_outage(node, Outage::Store) {
                 for _ in 0..self.world.backlog(node).tasks.len() {
-                    let fails = self.is_faulty(500);
+                    let fails = self.sample_fault(500);
                     self.world.complete_next(node, fails);
                 }
             }
@@ -191,49 +191,50 @@ impl Run<'_> {
     }
 
     /// Decides at random whether a fault happens now.
-    fn is_faulty(&mut self, one_in: u64) -> bool {
+    fn sample_fault(&mut self, one_in: u64) -> bool {
         self.has_faults && self.world.rng.chance(1, one_in)
     }
 
     fn deliver(&mut self, from: u64, to: u64, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
-        if self.is_faulty(if is_frequent { 20 } else { 3 }) {
+        if self.sample_fault(if is_frequent { 20 } else { 3 }) {
             for variant in forgery::variants(&mut self.world.rng, from, message.clone()) {
                 self.world.processes.handle(to, NodeInput::message(node_id(from), variant.into()));
             }
-            if self.kept.len() == KEPT_MAX {
-                self.kept.swap_remove(self.world.below(KEPT_MAX));
+            if self.replayable_messages.len() == REPLAYABLE_MAX {
+                self.replayable_messages.swap_remove(self.world.below(REPLAYABLE_MAX));
             }
-            self.kept.push(KeptMessage { from, to, message: message.clone() });
+            self.replayable_messages.push(ReplayableMessage { from, to, message: message.clone() });
         }
         self.world.processes.handle(to, NodeInput::message(node_id(from), message.into()));
     }
 
     /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
     fn run_job(&mut self, node: u64, job: NodeJob) {
-        if job.uses_state_machine() || !self.is_faulty(5) {
+        if job.uses_state_machine() || !self.sample_fault(5) {
             return self.world.handle_and_drain(node, job.run());
         }
-        let Some(failed) = job.observe().map(BackgroundJob::failed) else {
+        let Some(failure_report) = job.observe().map(BackgroundJob::failed) else {
             return self.world.handle_and_drain(node, job.run());
         };
         drop(job);
         for _ in 0..=self.world.below(2) {
-            self.world.processes.handle(node, failed.clone().into());
+            self.world.processes.handle(node, failure_report.clone().into());
         }
         self.world.drain(node);
     }
 
     /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
     fn replay(&mut self, wrong_node: u64) {
-        for _ in 0..self.kept.len().min(20) {
-            let KeptMessage { mut from, mut to, message } = pick(&mut self.world.rng, &self.kept).clone();
+        for _ in 0..self.replayable_messages.len().min(20) {
+            let ReplayableMessage { mut from, mut to, message } =
+                pick(&mut self.world.rng, &self.replayable_messages).clone();
             let misdirection = self.world.below(4);
             let keeps_route =
                 matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
             if !keeps_route {
                 match misdirection {
-                    0 => from = STRANGER,
+                    0 => from = NON_MEMBER,
                     1 if from != wrong_node => to = wrong_node,
                     _ => {}
                 }
@@ -252,22 +253,22 @@ impl Run<'_> {
         if let Some(partition) = partition {
             let start = Offset::new(world.rng.below(3));
             let end = start.plus(world.rng.between(1, 9));
-            world.disk(node).findings.damaged.push((partition, start..end));
+            world.disk(node).scrub_findings.damaged.push((partition, start..end));
             if world.rng.chance(1, 4) {
                 world.disk(node).unreadable.push(partition);
             }
         }
-        world.disk(node).findings.wants_snapshot = world.rng.chance(1, 4);
-        world.disk(node).findings.is_snapshot_damaged = world.rng.chance(1, 4);
+        world.disk(node).scrub_findings.wants_snapshot = world.rng.chance(1, 4);
+        world.disk(node).scrub_findings.is_snapshot_damaged = world.rng.chance(1, 4);
         world.submit(node, Caller::Operator.into(), Request::scrub_rate(1 << 28), Expected::Anything);
     }
 
     /// Passes an input about a read or a partition that the node does not know.
     fn send_stray_input(&mut self, node: u64) {
-        let read = ReadId::new(self.world.rng.draw());
+        let read_id = ReadId::new(self.world.rng.draw());
         let input = match self.world.below(4) {
-            0 => Input::Read { id: read, batches: Vec::new() },
-            1 => Input::ReadFailed { id: read, reason: "a simulated fault".to_owned() },
+            0 => Input::Read { id: read_id, batches: Vec::new() },
+            1 => Input::ReadFailed { id: read_id, reason: "a simulated fault".to_owned() },
             2 => Input::Message {
                 from: node_id(next_node(node)),
                 message: forgery::stray_fetch(&mut self.world.rng),
@@ -294,9 +295,9 @@ impl Run<'_> {
             3 => {
                 let partition = PartitionId { topic: TopicId::new(1), number: 0 };
                 // The ranges have gaps between them, so that the node cannot merge them.
-                let starts = (0..=DAMAGED_MAX).map(|number| Offset::new(2 * number));
+                let starts = (0..=DAMAGED_RANGES_MAX).map(|number| Offset::new(2 * number));
                 let damaged_ranges = starts.map(|start| (partition, start..start.next()));
-                world.disk(leader).findings.damaged.extend(damaged_ranges);
+                world.disk(leader).scrub_findings.damaged.extend(damaged_ranges);
                 self.damage(leader);
             }
             _ => {}
@@ -307,15 +308,15 @@ impl Run<'_> {
     fn check_limits(&self, node: u64) {
         let machine = self.world.processes.node(node);
         assert!(
-            machine.health().integrity.damaged_batches <= DAMAGED_MAX,
+            machine.health().integrity.damaged_batches <= DAMAGED_RANGES_MAX,
             "node {node} remembers too much damage"
         );
-        for (registered, record) in machine.metadata().nodes() {
-            let is_valid = registered != node_id(STRANGER)
+        for (registered_node, record) in machine.metadata().nodes() {
+            let is_valid = registered_node != node_id(NON_MEMBER)
                 && record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
             assert!(
                 is_valid || self.world.checker.corrupts_messages,
-                "an invalid heartbeat has registered node {registered}"
+                "an invalid heartbeat has registered node {registered_node}"
             );
         }
     }
@@ -323,52 +324,54 @@ impl Run<'_> {
     fn heal(&mut self) {
         self.has_faults = false;
         self.outage = None;
-        for node in 1..=NODES {
+        for node in 1..=NODE_COUNT {
             self.world.disk(node).is_full = false;
         }
-        let is_answered = self.run_until(|run| run.world.checker.pending.is_empty());
-        assert!(is_answered, "requests have no reply: {:?}", self.world.checker.pending);
+        let are_all_answered = self.run_until(|run| run.world.checker.pending.is_empty());
+        assert!(are_all_answered, "requests have no reply: {:?}", self.world.checker.pending);
         // A node cannot catch up with a state above its limit, so the operator raises a small one.
         if self.world.settings.limits.snapshot_state_bytes_max < SUFFICIENT_STATE_BYTES {
             self.world.settings.limits.snapshot_state_bytes_max = SUFFICIENT_STATE_BYTES;
-            for node in 1..=NODES {
+            for node in 1..=NODE_COUNT {
                 self.world.restart(node);
             }
         }
         assert!(self.run_until(Run::has_caught_up), "the nodes do not catch up with a leader");
-        let first = self.world.processes.node(1);
+        let first_machine = self.world.processes.node(1);
         for (node, process) in &self.world.processes.running {
             let (_, policy) = process.machine.policy();
-            let (_, first_policy) = first.policy();
-            let is_same = process.machine.state_machine().snapshot() == first.state_machine().snapshot()
-                && process.machine.metadata() == first.metadata()
+            let (_, first_policy) = first_machine.policy();
+            let has_same_state = process.machine.state_machine().snapshot()
+                == first_machine.state_machine().snapshot()
+                && process.machine.metadata() == first_machine.metadata()
                 && policy == first_policy;
-            assert!(is_same, "the states of the nodes 1 and {node} differ");
+            assert!(has_same_state, "the states of the nodes 1 and {node} differ");
         }
         self.world.checker.check_outcomes();
         self.world.checker.marks.add(Mark::Converged, 1);
     }
 
     /// Lets time pass, and returns whether the goal is reached in time.
-    fn run_until(&mut self, goal: fn(&Self) -> bool) -> bool {
-        let deadline = self.world.processes.now + HEALING_MAX;
-        while !goal(self) && self.world.processes.now < deadline {
+    fn run_until(&mut self, is_reached: fn(&Self) -> bool) -> bool {
+        let deadline = self.world.processes.now + HEALING_TIMEOUT;
+        while !is_reached(self) && self.world.processes.now < deadline {
             self.tick();
         }
-        goal(self)
+        is_reached(self)
     }
 
     fn has_caught_up(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let last = self.world.processes.node(leader).indexes().map(|indexes| indexes.last);
-        (1..=NODES).all(|node| {
+        let leader_last_index = self.world.processes.node(leader).indexes().map(|indexes| indexes.last);
+        (1..=NODE_COUNT).all(|node| {
             self.world.backlogs[&node].jobs.is_empty()
-                && self.world.processes.node(node).indexes().map(|indexes| indexes.applied) == last
+                && self.world.processes.node(node).indexes().map(|indexes| indexes.applied)
+                    == leader_last_index
         })
     }
 }
 
 /// Returns the node with the next number. The first node follows the last.
 fn next_node(node: u64) -> u64 {
-    node % NODES + 1
+    node % NODE_COUNT + 1
 }

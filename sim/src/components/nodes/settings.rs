@@ -14,9 +14,9 @@ use crate::components::driver;
 use crate::kit::runtime::choice::pick;
 
 /// Number of nodes.
-pub(super) const NODES: u64 = 3;
+pub(super) const NODE_COUNT: u64 = 3;
 /// A node that is never a member.
-pub(super) const STRANGER: u64 = 9;
+pub(super) const NON_MEMBER: u64 = 9;
 
 /// The configuration of all nodes. Tapes use the default.
 #[derive(Debug)]
@@ -41,13 +41,13 @@ impl Default for Settings {
 
 impl Settings {
     pub(super) fn random(rng: &mut Stream) -> Settings {
-        let usual = Settings::default().limits;
+        let defaults = Settings::default().limits;
         let limits = Limits {
-            command_bytes_max: *pick(rng, &[500, usual.command_bytes_max]),
+            command_bytes_max: *pick(rng, &[500, defaults.command_bytes_max]),
             proposals_max: *pick(rng, &[2, 30, 200]),
             reads_max: *pick(rng, &[2, 10, 200]),
-            reads_bytes_max: *pick(rng, &[100, usual.reads_bytes_max]),
-            answer_bytes_per_turn: *pick(rng, &[50, usual.answer_bytes_per_turn]),
+            reads_bytes_max: *pick(rng, &[100, defaults.reads_bytes_max]),
+            answer_bytes_per_turn: *pick(rng, &[50, defaults.answer_bytes_per_turn]),
             snapshot_entries: *pick(rng, &[5, 5, 20, 200]),
             snapshot_part_bytes: *pick(rng, &[8, 30, 2000]),
             snapshot_state_bytes_max: *pick(rng, &[300, 1000, 1 << 30, 1 << 30]),
@@ -55,10 +55,10 @@ impl Settings {
             feature_level_max: if rng.chance(1, 4) {
                 *pick(rng, &[1, 3, 5])
             } else {
-                usual.feature_level_max
+                defaults.feature_level_max
             },
             retained_entries: rng.below(5),
-            ..usual
+            ..defaults
         };
         let behavior = Behavior {
             is_offloaded: rng.chance(1, 2),

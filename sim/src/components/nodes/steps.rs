@@ -12,7 +12,7 @@ use rivven_cluster::partition::replicas::io::{Consume, PartitionRequest, Produce
 use rivven_cluster::session::{Proposal, Ticket};
 
 use super::checker::Expected;
-use super::settings::NODES;
+use super::settings::NODE_COUNT;
 use super::world::{Packet, World};
 use crate::cluster::workload::admin;
 use crate::cluster::world::identities::node_id;
@@ -23,13 +23,13 @@ const WIRE_MAX: usize = 96;
 
 impl World {
     pub(super) fn step(&mut self) {
-        let node = self.rng.below(NODES) + 1;
+        let node = self.rng.below(NODE_COUNT) + 1;
         match self.below(64) {
             0..=3 => {
                 let millis = self.rng.between(1, 60);
                 self.advance_clock(Duration::from_millis(millis));
             }
-            4..=37 => self.deliver(),
+            4..=37 => self.deliver_with_faults(),
             38..=55 => {
                 let fails = self.below(200) == 0;
                 self.complete_next(node, fails);
@@ -42,12 +42,12 @@ impl World {
                 }
             }
         }
-        let excess = self.wire.len().saturating_sub(WIRE_MAX);
-        self.wire.drain(..excess);
+        let excess_count = self.wire.len().saturating_sub(WIRE_MAX);
+        self.wire.drain(..excess_count);
     }
 
     /// Delivers a message once, repeatedly, corrupted or not at all.
-    fn deliver(&mut self) {
+    fn deliver_with_faults(&mut self) {
         if self.wire.is_empty() {
             return;
         }
@@ -80,21 +80,21 @@ impl World {
 
     /// Takes the link from a node to a random peer down, and brings it up again.
     fn flap_link(&mut self, node: u64) {
-        let skipped_nodes = self.rng.below(NODES - 1);
-        let other = node_id((node + skipped_nodes) % NODES + 1);
+        let skipped_nodes = self.rng.below(NODE_COUNT - 1);
+        let peer = node_id((node + skipped_nodes) % NODE_COUNT + 1);
         self.handle_and_drain(
             node,
-            NodeInput::link(address(other), LinkState::Down { reason: "a cable".to_owned() }),
+            NodeInput::link(address(peer), LinkState::Down { reason: "a cable".to_owned() }),
         );
-        self.handle_and_drain(node, NodeInput::unreachable(other));
-        self.handle_and_drain(node, link_to(other));
+        self.handle_and_drain(node, NodeInput::unreachable(peer));
+        self.handle_and_drain(node, link_to(peer));
     }
 
     /// Sends a request of a client or an operator to a node.
     fn send_request(&mut self, node: u64) {
         let request = self.random_request(node);
-        let from = if self.below(2) == 0 { Caller::Client } else { Caller::Operator };
-        self.submit(node, from.into(), request, Expected::Anything);
+        let caller = if self.below(2) == 0 { Caller::Client } else { Caller::Operator };
+        self.submit(node, caller.into(), request, Expected::Anything);
         self.drain(node);
     }
 
@@ -114,7 +114,7 @@ impl World {
             },
             5 => Request::Query { query: key },
             6 => Request::Entries { from: LogIndex::new(self.rng.below(40)), limit: 10 },
-            7 => Request::HandOver { to: Some(node_id(self.rng.below(NODES) + 1)) },
+            7 => Request::HandOver { to: Some(node_id(self.rng.below(NODE_COUNT) + 1)) },
             8 => Request::FollowMetadata { after: LogIndex::new(self.rng.below(60)) },
             9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.rng) {
                 Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
@@ -134,7 +134,7 @@ impl World {
         let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
         let partition = PartitionId { topic, number: 0 };
         let record = Record { key: None, value: Bytes::from_static(b"a record") };
-        let ask = if self.below(2) == 0 {
+        let partition_request = if self.below(2) == 0 {
             let acks = [Acks::None, Acks::Leader, Acks::All][self.below(3)];
             let timeout = Duration::from_secs(1);
             PartitionRequest::Produce(Produce {
@@ -152,6 +152,6 @@ impl World {
                 from_anybody: false,
             })
         };
-        Request::Ask { partition, epoch: None, ask }
+        Request::Ask { partition, epoch: None, ask: partition_request }
     }
 }

@@ -17,7 +17,7 @@ use rivven_cluster::time::Instant;
 use super::application::Application;
 use super::checker::{Checker, Expected};
 use super::disk::Disk;
-use super::settings::{NODES, Settings};
+use super::settings::{NODE_COUNT, Settings};
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver, Processes, link_to, recipient};
 use crate::kit::runtime::choice::below;
@@ -33,7 +33,7 @@ pub(super) struct World {
     /// Messages in flight.
     pub(super) wire: VecDeque<Packet>,
     /// Number of processes that were started. It seeds the next process.
-    starts: u64,
+    start_count: u64,
     /// Whether the current input may have the wrong sender or recipient.
     pub(super) expects_alarms: bool,
     pub(super) settings: Settings,
@@ -63,12 +63,12 @@ impl World {
             backlogs: SortedMap::new(),
             disks: SortedMap::new(),
             wire: VecDeque::new(),
-            starts: 0,
+            start_count: 0,
             expects_alarms: false,
             settings,
             checker: Checker::new(corrupts_messages),
         };
-        for node in 1..=NODES {
+        for node in 1..=NODE_COUNT {
             world.boot(node).expect("an empty disk is sound");
         }
         // Random steps would need most of a tape to elect a leader.
@@ -81,12 +81,17 @@ impl World {
     /// Starts a process on the disk of a node, and carries out its first outputs.
     fn boot(&mut self, node: u64) -> Result<(), StartError> {
         let config = self.settings.config(node);
-        let application = Application::new(self.settings.behavior, self.checker.applied.clone());
-        self.checker.forget(node);
-        self.starts += 1;
+        let application = Application::new(self.settings.behavior, self.checker.applied_commands.clone());
+        self.checker.forget_process(node);
+        self.start_count += 1;
         let durable = self.disk(node).recover().expect("memory does not fail");
-        let machine =
-            NodeMachine::start(config, Seed::new(self.starts), durable, application, self.processes.now)?;
+        let machine = NodeMachine::start(
+            config,
+            Seed::new(self.start_count),
+            durable,
+            application,
+            self.processes.now,
+        )?;
         self.processes.start(node, machine);
         self.backlogs.insert(node, Backlog::default());
         self.drain(node);
@@ -99,7 +104,7 @@ impl World {
             let is_busy = |backlog: &Backlog| !backlog.tasks.is_empty() || !backlog.jobs.is_empty();
             if let Some(Packet { from, to, bytes }) = self.wire.pop_front() {
                 self.receive(from, to, &bytes);
-            } else if let Some(node) = (1..=NODES).find(|node| is_busy(&self.backlogs[node])) {
+            } else if let Some(node) = (1..=NODE_COUNT).find(|node| is_busy(&self.backlogs[node])) {
                 let fails = false;
                 self.complete_next(node, fails);
             } else {
@@ -128,9 +133,9 @@ impl World {
     }
 
     /// Moves the clock in one jump, and then gives each node a turn.
-    pub(super) fn advance_clock(&mut self, time: Duration) {
-        self.processes.now = self.processes.now + time;
-        for node in 1..=NODES {
+    pub(super) fn advance_clock(&mut self, duration: Duration) {
+        self.processes.now = self.processes.now + duration;
+        for node in 1..=NODE_COUNT {
             self.run_turn(node);
         }
     }
@@ -162,16 +167,17 @@ impl World {
     /// Ends the process, and starts another one on its disk. The write in progress may reach the disk or not.
     pub(super) fn restart(&mut self, node: u64) {
         let completes_write = self.below(2) == 0;
-        let in_progress = self.backlog(node).tasks.pop_front();
-        if completes_write && let Some(task) = in_progress {
+        let task_in_progress = self.backlog(node).tasks.pop_front();
+        if completes_write && let Some(task) = task_in_progress {
             drop(task.run(self.disk(node)));
         }
         if let Err(error) = self.boot(node) {
             assert!(self.checker.corrupts_messages, "what an honest node wrote makes no sense: {error}");
             // The driver of a node quarantines the files.
             let mut disk = Disk::default();
-            let damaged = WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
-            disk.write(&damaged).expect("memory does not fail");
+            let damage_marker =
+                WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
+            disk.write(&damage_marker).expect("memory does not fail");
             self.disks.insert(node, disk);
             self.boot(node).expect("an empty disk is sound");
         }

@@ -15,7 +15,7 @@ const POINTS_MAX: u32 = 1 << 20;
 #[derive(Clone)]
 struct Members {
     /// Number of points on the ring for each unit of a node's weight.
-    points: u32,
+    points_per_weight: u32,
     nodes: SortedMap<String, RingNode>,
     ring: HashRing,
     rendezvous: Rendezvous,
@@ -23,50 +23,50 @@ struct Members {
 
 /// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
 pub(super) fn run(rng: &mut Stream, narrates: bool) -> u64 {
-    let points = 1 << rng.below(4);
+    let points_per_weight = 1 << rng.below(4);
     let mut members = Members {
-        points,
+        points_per_weight,
         nodes: SortedMap::new(),
-        ring: HashRing::new(points),
+        ring: HashRing::new(points_per_weight),
         rendezvous: Rendezvous::new(),
     };
-    let mut moves = 0;
+    let mut moved_key_count = 0;
     for _ in 0..CHANGES {
-        let before = members.clone();
-        members.change(rng);
+        let previous = members.clone();
+        members.change_membership(rng);
         if narrates {
             println!("look up keys on {:?}", Vec::from_iter(members.nodes.values()));
         }
-        members.check_equality(rng, &before);
+        members.check_equality(rng, &previous);
         let keys: Vec<u64> = (0..rng.below(12)).map(|_| random_key(rng)).collect();
-        let ranges = members.ring.diff(&before.ring);
+        let moved_ranges = members.ring.diff(&previous.ring);
         for &key in &keys {
-            let count = usize::try_from(rng.below(8)).expect("small");
-            members.check_ring(key, count);
-            members.check_rendezvous(key, count, &before);
-            let from = before.ring.owner(key);
-            let to = members.ring.owner(key);
-            let covering = ranges.iter().filter(|range| covers(range, hash::place(key)));
-            let reported = covering.map(|range| (range.from.as_deref(), range.to.as_deref()));
-            let expected = if from == to { None } else { Some((from, to)) };
-            assert!(reported.eq(expected), "{ranges:?} is wrong for key {key}");
-            if from != to {
-                moves += 1;
+            let replica_count = usize::try_from(rng.below(8)).expect("small");
+            members.check_ring(key, replica_count);
+            members.check_rendezvous(key, replica_count, &previous);
+            let old_owner = previous.ring.owner(key);
+            let new_owner = members.ring.owner(key);
+            let covering_ranges = moved_ranges.iter().filter(|range| covers(range, hash::place(key)));
+            let reported_moves = covering_ranges.map(|range| (range.from.as_deref(), range.to.as_deref()));
+            let expected_move = if old_owner == new_owner { None } else { Some((old_owner, new_owner)) };
+            assert!(reported_moves.eq(expected_move), "{moved_ranges:?} is wrong for key {key}");
+            if old_owner != new_owner {
+                moved_key_count += 1;
             }
         }
-        members.check_bounded(&keys, rng.below(500));
+        members.check_bounded_loads(&keys, rng.below(500));
     }
-    moves
+    moved_key_count
 }
 
 impl Members {
-    fn change(&mut self, rng: &mut Stream) {
+    fn change_membership(&mut self, rng: &mut Stream) {
         if rng.chance(1, 500) {
             // Together, these nodes have more points than a ring can hold.
-            let weight = POINTS_MAX / self.points;
-            let flood =
+            let weight = POINTS_MAX / self.points_per_weight;
+            let heavy_nodes =
                 (0..=u32::MAX / POINTS_MAX).map(|id| RingNode { id: id.to_string(), weight, rack: None });
-            assert_eq!(self.ring.add_nodes(flood), Err(RingError::Full));
+            assert_eq!(self.ring.add_nodes(heavy_nodes), Err(RingError::Full));
         }
         if rng.chance(1, 3) {
             let id = random_id(rng);
@@ -76,10 +76,10 @@ impl Members {
             assert_eq!(self.rendezvous.remove_node(&id), expected);
             return;
         }
-        let batch: Vec<RingNode> = (0..rng.between(1, 3)).map(|_| random_node(rng)).collect();
+        let new_nodes: Vec<RingNode> = (0..rng.between(1, 3)).map(|_| random_node(rng)).collect();
         let mut nodes = self.nodes.clone();
         let mut rendezvous = self.rendezvous.clone();
-        let expected = batch.iter().try_for_each(|node| {
+        let expected = new_nodes.iter().try_for_each(|node| {
             let is_valid = node.weight > 0 && !nodes.contains_key(&node.id);
             if is_valid {
                 nodes.insert(node.id.clone(), node.clone());
@@ -88,7 +88,7 @@ impl Members {
             assert_eq!(result.is_ok(), is_valid, "adding {node:?}: {result:?}");
             result
         });
-        assert_eq!(self.ring.add_nodes(batch), expected);
+        assert_eq!(self.ring.add_nodes(new_nodes), expected);
         if expected.is_ok() {
             self.nodes = nodes;
             self.rendezvous = rendezvous;
@@ -96,51 +96,65 @@ impl Members {
     }
 
     /// Rings are equal if they have the same nodes and number of points, regardless of their histories.
-    fn check_equality(&self, rng: &mut Stream, before: &Members) {
-        let points = self.points << rng.below(2);
-        let mut rebuilt = HashRing::new(points);
-        assert_eq!(rebuilt.add_nodes(before.nodes.values().cloned()), Ok(()));
-        assert_eq!(self.ring == rebuilt, points == self.points && self.nodes == before.nodes);
+    fn check_equality(&self, rng: &mut Stream, previous: &Members) {
+        let points_per_weight = self.points_per_weight << rng.below(2);
+        let mut rebuilt_ring = HashRing::new(points_per_weight);
+        assert_eq!(rebuilt_ring.add_nodes(previous.nodes.values().cloned()), Ok(()));
+        assert_eq!(
+            self.ring == rebuilt_ring,
+            points_per_weight == self.points_per_weight && self.nodes == previous.nodes
+        );
     }
 
-    fn check_ring(&self, key: u64, count: usize) {
-        let mut order: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
+    fn check_ring(&self, key: u64, replica_count: usize) {
+        let mut ranking: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
         // The nodes are ordered by the clockwise distance from the key to their nearest point.
-        order.sort_by_cached_key(|id| {
+        ranking.sort_by_cached_key(|id| {
             let node_hash = hash::node(id);
-            let point_numbers = 0..self.points * self.nodes[*id].weight;
+            let point_numbers = 0..self.points_per_weight * self.nodes[*id].weight;
             point_numbers.map(|number| hash::point(node_hash, number).wrapping_sub(hash::place(key))).min()
         });
-        assert_eq!(self.ring.owner(key), order.first().copied(), "owner of key {key}");
+        assert_eq!(self.ring.owner(key), ranking.first().copied(), "owner of key {key}");
         for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
-            assert_eq!(self.ring.replicas(key, count, policy), self.choose(&order, count, policy));
+            assert_eq!(
+                self.ring.replicas(key, replica_count, policy),
+                self.expected_replicas(&ranking, replica_count, policy)
+            );
         }
     }
 
     /// A node never ranks behind one with a lower score and no more weight, and other nodes do not affect their order.
-    fn check_rendezvous(&self, key: u64, count: usize, before: &Members) {
-        let mut order = self.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
-        assert_eq!(order.len(), self.nodes.len());
-        assert_eq!(self.rendezvous.owner(key), order.first().copied(), "owner of key {key}");
+    fn check_rendezvous(&self, key: u64, replica_count: usize, previous: &Members) {
+        let mut ranking = self.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
+        assert_eq!(ranking.len(), self.nodes.len());
+        assert_eq!(self.rendezvous.owner(key), ranking.first().copied(), "owner of key {key}");
         let score = |id: &str| hash::score(key, hash::node(id));
-        let is_ranked =
-            order.is_sorted_by(|a, b| score(a) >= score(b) || self.nodes[*a].weight > self.nodes[*b].weight);
-        assert!(is_ranked, "{order:?} is not ranked by the scores for key {key}");
+        let is_ranked = ranking
+            .is_sorted_by(|a, b| score(a) >= score(b) || self.nodes[*a].weight > self.nodes[*b].weight);
+        assert!(is_ranked, "{ranking:?} is not ranked by the scores for key {key}");
         for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
-            assert_eq!(self.rendezvous.replicas(key, count, policy), self.choose(&order, count, policy));
+            assert_eq!(
+                self.rendezvous.replicas(key, replica_count, policy),
+                self.expected_replicas(&ranking, replica_count, policy)
+            );
         }
-        let mut earlier = before.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
-        earlier.retain(|id| self.nodes.contains_key(*id));
-        order.retain(|id| before.nodes.contains_key(*id));
-        assert_eq!(order, earlier, "a membership change reordered other nodes");
+        let mut previous_ranking = previous.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
+        previous_ranking.retain(|id| self.nodes.contains_key(*id));
+        ranking.retain(|id| previous.nodes.contains_key(*id));
+        assert_eq!(ranking, previous_ranking, "a membership change reordered other nodes");
     }
 
     /// Returns the replicas of a key that prefers the nodes in this order.
-    fn choose<'a>(&self, order: &[&'a str], count: usize, policy: RackPolicy) -> Vec<&'a str> {
+    fn expected_replicas<'a>(
+        &self,
+        ranking: &[&'a str],
+        replica_count: usize,
+        policy: RackPolicy,
+    ) -> Vec<&'a str> {
         let mut used_racks = BTreeSet::new();
         let mut preferred = Vec::new();
         let mut fallbacks = Vec::new();
-        for &id in order {
+        for &id in ranking {
             let repeats_rack = match &self.nodes[id].rack {
                 Some(rack) => !used_racks.insert(rack),
                 None => false,
@@ -151,33 +165,38 @@ impl Members {
                 preferred.push(id);
             }
         }
-        preferred.into_iter().chain(fallbacks).take(count).collect()
+        preferred.into_iter().chain(fallbacks).take(replica_count).collect()
     }
 
     /// No node exceeds its bound, and a key passes only nodes that have reached theirs.
-    fn check_bounded(&self, keys: &[u64], permille: u64) {
-        let result = self.ring.assign_bounded(keys, permille);
+    fn check_bounded_loads(&self, keys: &[u64], slack_permille: u64) {
+        let result = self.ring.assign_bounded(keys, slack_permille);
         assert_eq!(result.is_err(), self.nodes.is_empty() && !keys.is_empty(), "{result:?}");
         let Ok(owners) = result else { return };
         assert_eq!(owners.len(), keys.len());
-        let weights: u64 = self.nodes.values().map(|node| u64::from(node.weight)).sum();
-        let allowed = u64::try_from(keys.len()).expect("few") * (1000 + permille);
-        let bound = |id: &str| (allowed * u64::from(self.nodes[id].weight)).div_ceil(weights * 1000);
-        let load =
+        let total_weight: u64 = self.nodes.values().map(|node| u64::from(node.weight)).sum();
+        let capacity_permille = u64::try_from(keys.len()).expect("few") * (1000 + slack_permille);
+        let load_bound_of =
+            |id: &str| (capacity_permille * u64::from(self.nodes[id].weight)).div_ceil(total_weight * 1000);
+        let load_of =
             |id: &str| u64::try_from(owners.iter().filter(|owner| **owner == id).count()).expect("few");
         for (key, owner) in keys.iter().zip(&owners) {
-            assert!(load(owner) <= bound(owner), "{owner} exceeds its bound");
-            let order = self.ring.replicas(*key, usize::MAX, RackPolicy::Ignore);
-            for passed in order.iter().take_while(|id| *id != owner) {
-                assert_eq!(load(passed), bound(passed), "key {key} passed {passed}");
+            assert!(load_of(owner) <= load_bound_of(owner), "{owner} exceeds its bound");
+            let ranking = self.ring.replicas(*key, usize::MAX, RackPolicy::Ignore);
+            for skipped_node in ranking.iter().take_while(|id| *id != owner) {
+                assert_eq!(
+                    load_of(skipped_node),
+                    load_bound_of(skipped_node),
+                    "key {key} passed {skipped_node}"
+                );
             }
         }
     }
 }
 
 /// Returns whether a range of the ring, which may wrap around, contains a position.
-fn covers(range: &Moved, place: u64) -> bool {
-    place.wrapping_sub(range.first) <= range.last.wrapping_sub(range.first)
+fn covers(range: &Moved, position: u64) -> bool {
+    position.wrapping_sub(range.first) <= range.last.wrapping_sub(range.first)
 }
 
 fn random_node(rng: &mut Stream) -> RingNode {
@@ -195,13 +214,13 @@ fn random_key(rng: &mut Stream) -> u64 {
     if rng.chance(1, 2) {
         return rng.draw();
     }
-    let place = hash::point(hash::node(&random_id(rng)), 0).wrapping_add(rng.below(3)).wrapping_sub(1);
+    let position = hash::point(hash::node(&random_id(rng)), 0).wrapping_add(rng.below(3)).wrapping_sub(1);
     // This inverts the finalizer of MurmurHash3.
-    let mut key = place ^ (place >> 33);
+    let mut key = position ^ (position >> 33);
     for inverse in [0x9CB4_B2F8_1293_37DB, 0x4F74_430C_22A5_4005] {
         key = key.wrapping_mul(inverse);
         key ^= key >> 33;
     }
-    assert_eq!(hash::place(key), place, "the hash has changed");
+    assert_eq!(hash::place(key), position, "the hash has changed");
     key
 }

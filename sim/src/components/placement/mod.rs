@@ -22,8 +22,8 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     }
     let mut marks = Counts::default();
     let result = caught(|| {
-        let changes = planner::check(&nodes, placements.clone());
-        marks.add("a plan changed a partition", u64::from(changes > 0));
+        let changed_partitions = planner::check(&nodes, placements.clone());
+        marks.add("a plan changed a partition", u64::from(changed_partitions > 0));
         planner::check_rejection(&mut rng, nodes, placements);
         marks.add("a key changed its owner", hashing::run(&mut rng, narrates));
     });

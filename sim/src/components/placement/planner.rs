@@ -31,7 +31,7 @@ pub(super) fn vary(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements: &mut
 
 /// Adds one defect to valid input. The planner must name it.
 pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut placements: Vec<Placement>) {
-    let expected = match rng.below(4) {
+    let expected_error = match rng.below(4) {
         0 => {
             nodes.push(PlanNode::new(nodes[0].id));
             PlanError::NodeTwice(nodes[0].id)
@@ -49,7 +49,7 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
             PlanError::Factorless(placements[0].partition)
         }
     };
-    assert_eq!(plan(&nodes, &placements), Err(expected));
+    assert_eq!(plan(&nodes, &placements), Err(expected_error));
 }
 
 /// Plans the placement of partitions on nodes.
@@ -58,17 +58,17 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
 /// the order of the arguments. If it satisfies all constraints, planning again after executing it must change nothing.
 /// Returns the number of partitions that change.
 pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize {
-    let planned = plan(nodes, &placements).expect("the arguments do not contradict themselves");
-    check_feasible(&planned, nodes);
+    let first_plan = plan(nodes, &placements).expect("the arguments do not contradict themselves");
+    check_feasible(&first_plan, nodes);
     let counts_before: Vec<u32> = nodes.iter().map(|node| replica_count(node.id, &placements)).collect();
     let reversed_nodes: Vec<PlanNode> = nodes.iter().rev().cloned().collect();
     let reversed_placements: Vec<Placement> = placements.iter().rev().cloned().collect();
     assert_eq!(
         plan(&reversed_nodes, &reversed_placements),
-        Ok(planned.clone()),
+        Ok(first_plan.clone()),
         "the order of the arguments matters"
     );
-    for change in &planned.changes {
+    for change in &first_plan.changes {
         let placement = placements
             .iter_mut()
             .find(|placement| placement.partition == change.partition)
@@ -83,18 +83,19 @@ pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize
             "{node:?} was given more than it takes"
         );
     }
-    let again = plan(nodes, &placements).expect("it was possible before");
+    let second_plan = plan(nodes, &placements).expect("it was possible before");
     // If some constraints are unsatisfied, a second plan can in rare cases place one more replica.
-    if planned.certificate.unsatisfied.is_empty() {
-        assert_eq!(again.changes, [], "a plan for what is planned changes something");
-        let stays = |id: &NodeId| nodes.iter().any(|it| it.id == *id && it.standing != PlanNodeState::Leaves);
+    if first_plan.certificate.unsatisfied.is_empty() {
+        assert_eq!(second_plan.changes, [], "a plan for what is planned changes something");
+        let may_keep_replicas =
+            |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.standing != PlanNodeState::Leaves);
         for placement in &placements {
             let is_placed = placement.replicas.len() == usize::from(placement.factor)
-                && placement.replicas.iter().all(stays);
+                && placement.replicas.iter().all(may_keep_replicas);
             assert!(is_placed, "a plan that satisfies all constraints leaves {placement:?}");
         }
     }
-    planned.changes.len()
+    first_plan.changes.len()
 }
 
 /// Returns the number of replicas on a node.
@@ -104,13 +105,13 @@ fn replica_count(node: NodeId, placements: &[Placement]) -> u32 {
 }
 
 fn check_feasible(planned: &Plan, nodes: &[PlanNode]) {
-    let mut moves = 0;
+    let mut move_count = 0;
     for change in &planned.changes {
-        let unique: BTreeSet<NodeId> = change.to.iter().copied().collect();
-        assert_eq!(unique.len(), change.to.len(), "two replicas on one node: {change:?}");
-        for to in &change.to {
-            let node = nodes.iter().find(|node| node.id == *to).expect("a node that is there");
-            let is_new = !change.from.contains(to);
+        let distinct_nodes: BTreeSet<NodeId> = change.to.iter().copied().collect();
+        assert_eq!(distinct_nodes.len(), change.to.len(), "two replicas on one node: {change:?}");
+        for target in &change.to {
+            let node = nodes.iter().find(|node| node.id == *target).expect("a node that is there");
+            let is_new = !change.from.contains(target);
             let may_host = if is_new {
                 node.standing == PlanNodeState::Takes
             } else {
@@ -118,22 +119,22 @@ fn check_feasible(planned: &Plan, nodes: &[PlanNode]) {
             };
             assert!(may_host, "{node:?} in {change:?}");
             if is_new {
-                moves += 1;
+                move_count += 1;
             }
         }
     }
     let certificate = &planned.certificate;
-    assert_eq!(certificate.moves, moves, "{planned:?}");
+    assert_eq!(certificate.moves, move_count, "{planned:?}");
     assert!(certificate.moves >= certificate.moves_bound, "{certificate:?}");
 }
 
 pub(super) fn nodes(rng: &mut Stream) -> Vec<PlanNode> {
-    let count = rng.between(1, 10);
-    let racks = rng.between(1, 5);
-    (1..=count).filter_map(NodeId::new).map(|id| node(rng, id, racks)).collect()
+    let node_count = rng.between(1, 10);
+    let rack_count = rng.between(1, 5);
+    (1..=node_count).filter_map(NodeId::new).map(|id| node(rng, id, rack_count)).collect()
 }
 
-fn node(rng: &mut Stream, id: NodeId, racks: u64) -> PlanNode {
+fn node(rng: &mut Stream, id: NodeId, rack_count: u64) -> PlanNode {
     let weight = if rng.chance(1, 4) { u32::try_from(rng.between(2, 100)).expect("small") } else { 1 };
     let state = match rng.below(8) {
         0 => PlanNodeState::Leaves,
@@ -142,23 +143,24 @@ fn node(rng: &mut Stream, id: NodeId, racks: u64) -> PlanNode {
     };
     let capacity = rng.chance(1, 8).then(|| u32::try_from(rng.below(10)).expect("small"));
     let burden = if rng.chance(1, 8) { rng.below(100) } else { 0 };
-    let has_rack = racks > 1 && !rng.chance(1, 8);
-    let rack = has_rack.then(|| format!("rack{}", rng.below(racks)));
+    let has_rack = rack_count > 1 && !rng.chance(1, 8);
+    let rack = has_rack.then(|| format!("rack{}", rng.below(rack_count)));
     PlanNode { id, weight, rack, standing: state, capacity, burden }
 }
 
 /// Returns partitions whose replicas are anywhere: on removed nodes, twice on one node, or more than there should be.
 pub(super) fn placements(rng: &mut Stream) -> Vec<Placement> {
-    let mut all = Vec::new();
+    let mut placements = Vec::new();
     for topic in 0..rng.between(1, 4) {
-        let factor = u16::try_from(rng.between(1, 6)).expect("small");
+        let replication_factor = u16::try_from(rng.between(1, 6)).expect("small");
         for number in 0..u32::try_from(rng.between(1, 20)).expect("small") {
-            let count = if rng.chance(1, 3) { 0 } else { rng.below(6) };
-            let replicas = (0..count).map(|_| NodeId::new(rng.between(1, 12)).expect("not zero")).collect();
+            let replica_count = if rng.chance(1, 3) { 0 } else { rng.below(6) };
+            let replicas =
+                (0..replica_count).map(|_| NodeId::new(rng.between(1, 12)).expect("not zero")).collect();
             let partition = PartitionId { topic: TopicId::new(topic), number };
             let key = hash::key(&format!("topic{topic}"), number);
-            all.push(Placement { partition, key, factor, replicas });
+            placements.push(Placement { partition, key, factor: replication_factor, replicas });
         }
     }
-    all
+    placements
 }

@@ -31,13 +31,13 @@ pub(super) struct Group {
     /// Messages in flight, each with its sender.
     pub(super) wire: Vec<(NodeId, Message)>,
     /// Slot of the member whose incoming messages are lost.
-    pub(super) isolated: Option<usize>,
+    pub(super) isolated_slot: Option<usize>,
     /// Leader of each term (Raft §5.2).
     leaders: SortedMap<Term, NodeId>,
     /// Entry that was applied at each index (Raft §5.4.3).
     pub(super) committed: SortedMap<LogIndex, Entry>,
     /// The committed memberships, oldest first.
-    pub(super) memberships: Vec<Membership>,
+    pub(super) committed_memberships: Vec<Membership>,
     /// ID of the latest proposal or read round.
     pub(super) requests: u64,
     /// How often timers fire and processes end, from 0 to [`FAULT_LEVEL_MAX`].
@@ -55,18 +55,18 @@ impl Group {
         let snapshot = Snapshot { at: BIRTH, membership: membership.clone(), state: Bytes::new() };
         let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
         let disk = Recovered { snapshot, hard_state, entries: Vec::new() };
-        let start = |id| Member::start(id, 1, disk.clone(), Instant::ORIGIN, settings);
+        let start_member = |id| Member::start(id, 1, disk.clone(), Instant::ORIGIN, settings);
         Group {
             forges_messages: rng.chance(1, 4),
             fault_level: below(&mut rng, FAULT_LEVEL_MAX + 1),
             rng,
             settings: settings.clone(),
-            members: membership.members().map(start).collect(),
+            members: membership.members().map(start_member).collect(),
             wire: Vec::new(),
-            isolated: None,
+            isolated_slot: None,
             leaders: SortedMap::new(),
             committed: SortedMap::new(),
-            memberships: vec![membership.clone()],
+            committed_memberships: vec![membership.clone()],
             requests: 0,
             has_forged: false,
             narrates: false,
@@ -84,12 +84,12 @@ impl Group {
     }
 
     /// Takes one step. The order and the bounds of its draws define the meaning of the fuzzer's tapes.
-    pub(super) fn fault_or_progress(&mut self) {
+    pub(super) fn step_with_faults(&mut self) {
         let slot = self.below(self.members.len());
         match self.below(61 + 6 * self.fault_level) {
             0..=2 => self.fire_timer(slot),
             3..=34 => self.deliver_with_faults(),
-            35..=55 => self.write(slot),
+            35..=55 => self.complete_write(slot),
             56..=59 => self.propose(slot),
             60 => self.restart(slot),
             // Each fault level adds three chances of a timeout, and three of a restart.
@@ -97,21 +97,21 @@ impl Group {
             _ => self.restart(slot),
         }
         self.drain(slot);
-        let excess = self.wire.len().saturating_sub(WIRE_MAX);
-        self.wire.drain(..excess);
+        let excess_count = self.wire.len().saturating_sub(WIRE_MAX);
+        self.wire.drain(..excess_count);
     }
 
     /// Takes one step without a fault. The earliest timer fires only if the disks and the network are idle.
-    pub(super) fn progress(&mut self) {
+    pub(super) fn step_without_faults(&mut self) {
         let slot = self.below(self.members.len());
-        while !self.members[slot].writes.is_empty() {
-            self.write(slot);
+        while !self.members[slot].pending_writes.is_empty() {
+            self.complete_write(slot);
         }
         self.drain(slot);
         if !self.wire.is_empty() {
             let (from, message) = self.wire.remove(0);
             self.deliver(from, message);
-        } else if self.members.iter().all(|member| member.writes.is_empty()) {
+        } else if self.members.iter().all(|member| member.pending_writes.is_empty()) {
             let Some((due, slot)) = self.earliest_timer() else { return };
             for member in &mut self.members {
                 member.now = member.now.max(due);
@@ -173,20 +173,22 @@ impl Group {
 
     fn deliver(&mut self, from: NodeId, message: Message) {
         let to = slot_of(message.to);
-        if self.isolated != Some(to) {
+        if self.isolated_slot != Some(to) {
             self.handle(to, Input::Message { from, message });
             self.drain(to);
         }
     }
 
     /// Completes the oldest write of a disk, and sends the messages that waited for it.
-    fn write(&mut self, slot: usize) {
+    fn complete_write(&mut self, slot: usize) {
         let member = &mut self.members[slot];
-        let Some(number) = member.write() else { return };
-        while let Some((_, message)) = member.held.pop_front_if(|(until, _)| *until <= number) {
+        let Some(write_number) = member.complete_write() else { return };
+        while let Some((_, message)) =
+            member.held_messages.pop_front_if(|(required_write, _)| *required_write <= write_number)
+        {
             self.wire.push((member.id, message));
         }
-        self.handle(slot, Input::Persisted(number));
+        self.handle(slot, Input::Persisted(write_number));
     }
 
     /// Sends a proposal of a client, mostly to a leader.
@@ -196,13 +198,13 @@ impl Group {
             Some(leader) if prefers_leader => leader,
             _ => slot,
         };
-        let proposal = self.proposal(slot);
+        let proposal = self.new_proposal(slot);
         self.handle(slot, Input::Propose(vec![proposal]));
         self.drain(slot);
     }
 
     /// Makes a unique proposal, to which the member then owes a reply.
-    pub(super) fn proposal(&mut self, slot: usize) -> Proposal {
+    pub(super) fn new_proposal(&mut self, slot: usize) -> Proposal {
         self.requests += 1;
         let id = RequestId::new(self.requests);
         self.members[slot].requests.insert(id);
@@ -220,16 +222,16 @@ impl Group {
 
     /// Carries out the outputs of a member.
     pub(super) fn drain(&mut self, slot: usize) {
-        self.apply(slot);
+        self.apply_committed(slot);
         while let Some(output) = self.members[slot].raft.poll() {
             self.handle_output(slot, output);
-            self.apply(slot);
+            self.apply_committed(slot);
             self.members[slot].raft.assert_invariants();
         }
         let member = &self.members[slot];
         assert!(member.requests.is_empty(), "{:?} have no reply", member.requests);
         let open_reads_max = if member.is_leader() { 1 } else { 0 };
-        assert!(member.reads.len() <= open_reads_max, "a read round has no reply");
+        assert!(member.pending_reads.len() <= open_reads_max, "a read round has no reply");
     }
 
     fn handle_output(&mut self, slot: usize, output: Output) {
@@ -238,11 +240,13 @@ impl Group {
             println!("{} node {} -> {output:?}", member.now, member.id);
         }
         match output {
-            Output::Persist(persist) => member.writes.push_back(persist),
-            Output::Send { message, after: Some(number) } => member.held.push_back((number, message)),
+            Output::Persist(persist) => member.pending_writes.push_back(persist),
+            Output::Send { message, after: Some(write_number) } => {
+                member.held_messages.push_back((write_number, message))
+            }
             Output::Send { message, after: None } => self.wire.push((member.id, message)),
-            Output::SendSnapshot { to } => _ = member.transfers.insert(to),
-            Output::Commit(entries) => member.unapplied.extend(entries),
+            Output::SendSnapshot { to } => _ = member.snapshot_recipients.insert(to),
+            Output::Commit(entries) => member.unapplied_entries.extend(entries),
             Output::Appended { ids, .. } | Output::Declined { ids, .. } => {
                 for id in ids {
                     let was_pending = member.requests.remove(&id);
@@ -250,12 +254,16 @@ impl Group {
                 }
             }
             Output::ReadAt { round, index } => {
-                let applied = member.reads.remove(&round).expect("a read round has one reply");
-                assert!(applied <= index || self.has_forged, "a read at {index} misses entry {applied}");
+                let applied_at_start =
+                    member.pending_reads.remove(&round).expect("a read round has one reply");
+                assert!(
+                    applied_at_start <= index || self.has_forged,
+                    "a read at {index} misses entry {applied_at_start}"
+                );
                 self.marks.add(Mark::Read, 1);
             }
             Output::ReadLost { round } => {
-                _ = member.reads.remove(&round).expect("a read round has one reply")
+                _ = member.pending_reads.remove(&round).expect("a read round has one reply")
             }
             Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_forged => {}
             Output::Standing(soft_state) => {
@@ -265,7 +273,10 @@ impl Group {
                 }
             }
             Output::Membership(membership) => {
-                assert!(self.memberships.contains(&membership), "{membership:?} was never committed");
+                assert!(
+                    self.committed_memberships.contains(&membership),
+                    "{membership:?} was never committed"
+                );
             }
             Output::Refused { refusal, .. } => {
                 let is_malformed = matches!(
@@ -278,10 +289,10 @@ impl Group {
     }
 
     /// Applies the committed entries of a member, unless its state machine is stalled.
-    fn apply(&mut self, slot: usize) {
+    fn apply_committed(&mut self, slot: usize) {
         while !self.members[slot].is_stalled {
             let member = &mut self.members[slot];
-            let Some(entry) = member.unapplied.pop_front() else { return };
+            let Some(entry) = member.unapplied_entries.pop_front() else { return };
             assert_eq!(entry.at.index, member.applied.next(), "entries are applied in order");
             member.applied = entry.at.index;
             self.handle(slot, Input::Applied(entry.at.index));
@@ -292,17 +303,18 @@ impl Group {
     }
 
     fn check_applied(&mut self, entry: Entry) {
-        let holders =
+        let storing_members =
             self.members.iter().filter(|member| member.has_stored(&entry)).map(|member| member.id).collect();
-        let is_durable = self.memberships.iter().any(|membership| membership.is_quorum(&holders));
-        assert!(is_durable, "{:?} is committed, and only on the disks of {holders:?}", entry.at);
-        if let Some(known) = self.committed.get(&entry.at.index) {
-            assert_eq!(*known, entry, "two members apply different entries");
+        let is_durable =
+            self.committed_memberships.iter().any(|membership| membership.is_quorum(&storing_members));
+        assert!(is_durable, "{:?} is committed, and only on the disks of {storing_members:?}", entry.at);
+        if let Some(committed_entry) = self.committed.get(&entry.at.index) {
+            assert_eq!(*committed_entry, entry, "two members apply different entries");
             return;
         }
         if let Content::Change(change) = &entry.content {
-            let next = self.membership().after(change, entry.at.term);
-            self.memberships.push(next.expect("a leader appends only valid changes"));
+            let next_membership = self.membership().after(change, entry.at.term);
+            self.committed_memberships.push(next_membership.expect("a leader appends only valid changes"));
             self.marks.add(Mark::Changed, 1);
         }
         self.committed.insert(entry.at.index, entry);
@@ -310,7 +322,7 @@ impl Group {
 
     /// Returns the latest committed membership.
     pub(super) fn membership(&self) -> &Membership {
-        self.memberships.last().expect("a group has founders")
+        self.committed_memberships.last().expect("a group has founders")
     }
 }
 

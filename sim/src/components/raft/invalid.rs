@@ -15,7 +15,7 @@ use super::memberships::{random_change, random_decoded_membership};
 use crate::kit::runtime::choice::pick;
 
 /// Highest index and term that a peer may send.
-const NUMBER_MAX: u64 = 1 << 60;
+const INDEX_AND_TERM_MAX: u64 = 1 << 60;
 /// An increase of the term that a member does not accept at once.
 const EXCESSIVE_TERM_JUMP: u64 = 1 << 21;
 /// Length of the context of a heartbeat that cannot be decoded.
@@ -27,24 +27,24 @@ impl Group {
         self.drain(slot);
         match self.below(8) {
             0 => self.offer_snapshot(slot),
-            1 => self.damage_state(slot),
+            1 => self.check_damaged_state(slot),
             _ => self.offer_message(slot),
         }
     }
 
     /// Draws a number that is mostly close to `value`.
-    fn near(&mut self, value: u64) -> u64 {
-        let above = value.saturating_add(1);
+    fn number_near(&mut self, value: u64) -> u64 {
+        let successor = value.saturating_add(1);
         *pick(
             &mut self.rng,
-            &[0, 1, value.saturating_sub(1), value, value, value, value, above, above, u64::MAX],
+            &[0, 1, value.saturating_sub(1), value, value, value, value, successor, successor, u64::MAX],
         )
     }
 
     fn position_near(&mut self, at: Position) -> Position {
         Position {
-            index: LogIndex::new(self.near(at.index.value())),
-            term: Term::new(self.near(at.term.value())),
+            index: LogIndex::new(self.number_near(at.index.value())),
+            term: Term::new(self.number_near(at.term.value())),
         }
     }
 
@@ -59,14 +59,14 @@ impl Group {
         let body = self.random_body(slot);
         let member = &self.members[slot];
         let soft_state = member.raft.standing();
-        let before = (soft_state, member.raft.indexes());
+        let state_before = (soft_state, member.raft.indexes());
         let term_jump = *pick(&mut self.rng, &[0, 0, 0, 1, EXCESSIVE_TERM_JUMP]);
         let is_far_ahead = term_jump == EXCESSIVE_TERM_JUMP;
         let message = Message { to: member.id, term: Term::new(soft_state.term.value() + term_jump), body };
-        let is_stranger = !member.raft.membership().contains(from);
+        let is_non_member = !member.raft.membership().contains(from);
         let is_invalid = if is_far_ahead {
             // The receiver moves toward such a term only if the sender is a member, or may be the leader.
-            is_stranger && !matches!(message.body, Body::Heartbeat { .. })
+            is_non_member && !matches!(message.body, Body::Heartbeat { .. })
         } else {
             from == member.id || is_impossible(&message, member)
         };
@@ -74,7 +74,7 @@ impl Group {
             self.handle(slot, Input::Message { from, message: message.clone() });
             let raft = &mut self.members[slot].raft;
             assert!(matches!(raft.poll(), Some(Output::Refused { .. })), "{message:?} is accepted");
-            assert_eq!((raft.standing(), raft.indexes()), before, "a rejected message has an effect");
+            assert_eq!((raft.standing(), raft.indexes()), state_before, "a rejected message has an effect");
             self.marks.add(Mark::RejectedMessage, 1);
         } else if self.forges_messages && !is_far_ahead {
             self.has_forged = true;
@@ -115,12 +115,12 @@ impl Group {
     fn offer_snapshot(&mut self, slot: usize) {
         let at = self.position(slot);
         let term = self.position(slot).term;
-        let (membership, is_sound) = random_decoded_membership(&mut self.rng);
+        let (membership, is_membership_consistent) = random_decoded_membership(&mut self.rng);
         let Member { id, raft, .. } = &self.members[slot];
-        let has_position =
-            (2..=NUMBER_MAX).contains(&at.index.value()) && (Term::new(1)..=term).contains(&at.term);
-        let has_valid_membership = is_sound && membership.contains(*id);
-        let is_valid = has_valid_membership && has_position && term.value() <= NUMBER_MAX;
+        let has_valid_position =
+            (2..=INDEX_AND_TERM_MAX).contains(&at.index.value()) && (Term::new(1)..=term).contains(&at.term);
+        let has_valid_membership = is_membership_consistent && membership.contains(*id);
+        let is_valid = has_valid_membership && has_valid_position && term.value() <= INDEX_AND_TERM_MAX;
         let can_join = is_valid && !membership.is_voter(*id);
         let verdict = admit_first_snapshot(*id, term, at, &membership);
         assert_eq!(verdict.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
@@ -141,12 +141,15 @@ impl Group {
     }
 
     /// Changes one value in a copy of a disk. A member must start from the copy exactly if it is still consistent.
-    fn damage_state(&mut self, slot: usize) {
+    fn check_damaged_state(&mut self, slot: usize) {
         let Member { id, now, .. } = self.members[slot];
         let mut disk = self.members[slot].disk.clone();
-        let mut is_sound = true;
+        let mut is_membership_consistent = true;
         match self.below(5) {
-            0 => (disk.snapshot.membership, is_sound) = random_decoded_membership(&mut self.rng),
+            0 => {
+                (disk.snapshot.membership, is_membership_consistent) =
+                    random_decoded_membership(&mut self.rng)
+            }
             1 => disk.hard_state.commit = self.position(slot).index,
             2 => disk.hard_state.term = self.position(slot).term,
             _ => {
@@ -158,10 +161,11 @@ impl Group {
                 *at = self.position_near(*at);
             }
         }
-        let fits = |end: Position| disk.hard_state.commit <= end.index && end.term <= disk.hard_state.term;
-        let has_log = disk.snapshot.at.index.value() <= NUMBER_MAX
-            && end_of(disk.snapshot.at, &disk.entries).is_some_and(fits);
-        let is_valid = is_sound && has_log && disk.snapshot.membership.has_known(id);
+        let fits_hard_state =
+            |end: Position| disk.hard_state.commit <= end.index && end.term <= disk.hard_state.term;
+        let has_valid_log = disk.snapshot.at.index.value() <= INDEX_AND_TERM_MAX
+            && last_position(disk.snapshot.at, &disk.entries).is_some_and(fits_hard_state);
+        let is_valid = is_membership_consistent && has_valid_log && disk.snapshot.membership.has_known(id);
         assert_eq!(disk.clone().check(id).is_ok(), is_valid, "recovery from {disk:?}");
         if is_valid {
             Member::start(id, 1, disk, now, &self.settings).raft.assert_invariants();
@@ -174,30 +178,34 @@ impl Group {
 /// Returns whether a message, whose term is not outdated, contradicts itself or the state of its receiver.
 fn is_impossible(message: &Message, receiver: &Member) -> bool {
     // Only the start of the log has the index 0 and the term 0.
-    let is_partial = |at: &Position| (at.index.value() == 0) != (at.term.value() == 0);
-    let last = receiver.raft.indexes().last;
-    let was_never_sent = |index: &LogIndex| receiver.is_leader() && *index > last;
+    let is_half_zero = |at: &Position| (at.index.value() == 0) != (at.term.value() == 0);
+    let last_index = receiver.raft.indexes().last;
+    let was_never_sent = |index: &LogIndex| receiver.is_leader() && *index > last_index;
     match &message.body {
         Body::Append { previous, entries, .. } => {
-            let end = end_of(*previous, entries);
-            is_partial(previous)
-                || entries.iter().any(|entry| is_partial(&entry.at))
-                || end.is_none_or(|end| end.term > message.term || end.index.value() > NUMBER_MAX)
+            let end = last_position(*previous, entries);
+            is_half_zero(previous)
+                || entries.iter().any(|entry| is_half_zero(&entry.at))
+                || end.is_none_or(|end| end.term > message.term || end.index.value() > INDEX_AND_TERM_MAX)
         }
         Body::AppendAccepted { index, commit } => was_never_sent(index.max(commit)),
         Body::AppendRejected { index, hint, .. } => {
             !(LogIndex::new(1)..=*index).contains(&hint.index) || hint.term > message.term
         }
-        Body::Vote(ballot) | Body::PreVote(ballot) => is_partial(&ballot.last) || is_partial(&ballot.commit),
-        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => is_partial(&verdict.commit),
-        Body::Heartbeat { commit, context } => *commit > last || context.len() == MALFORMED_CONTEXT_BYTES,
+        Body::Vote(ballot) | Body::PreVote(ballot) => {
+            is_half_zero(&ballot.last) || is_half_zero(&ballot.commit)
+        }
+        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => is_half_zero(&verdict.commit),
+        Body::Heartbeat { commit, context } => {
+            *commit > last_index || context.len() == MALFORMED_CONTEXT_BYTES
+        }
         Body::HeartbeatResponse { commit, .. } => was_never_sent(commit),
         Body::TimeoutNow => message.term != receiver.raft.standing().term,
     }
 }
 
 /// Returns the last position of a log, unless it has a gap or a decreasing term.
-fn end_of(start: Position, entries: &[Entry]) -> Option<Position> {
+fn last_position(start: Position, entries: &[Entry]) -> Option<Position> {
     let mut last = start;
     for entry in entries {
         let has_next_index = last.index.value().checked_add(1) == Some(entry.at.index.value());

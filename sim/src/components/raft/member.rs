@@ -17,21 +17,21 @@ pub(super) struct Member {
     pub(super) raft: Raft,
     pub(super) now: Instant,
     pub(super) disk: Recovered,
-    pub(super) writes: VecDeque<Persist>,
+    pub(super) pending_writes: VecDeque<Persist>,
     /// Messages that wait for a write, each with the number of that write.
-    pub(super) held: VecDeque<(ReadyNumber, Message)>,
+    pub(super) held_messages: VecDeque<(ReadyNumber, Message)>,
     /// Last entry that the state machine of this process has applied.
     pub(super) applied: LogIndex,
     /// Committed entries that wait for the state machine.
-    pub(super) unapplied: VecDeque<Entry>,
+    pub(super) unapplied_entries: VecDeque<Entry>,
     /// Whether the state machine is stalled.
     pub(super) is_stalled: bool,
     /// Requests without a reply.
     pub(super) requests: BTreeSet<RequestId>,
     /// Read rounds without a reply, each with the last entry that any member had applied at its start.
-    pub(super) reads: SortedMap<u64, LogIndex>,
+    pub(super) pending_reads: SortedMap<u64, LogIndex>,
     /// Followers that wait for a snapshot.
-    pub(super) transfers: BTreeSet<NodeId>,
+    pub(super) snapshot_recipients: BTreeSet<NodeId>,
 }
 
 impl Member {
@@ -46,13 +46,13 @@ impl Member {
             now,
             applied: disk.snapshot.at.index,
             disk,
-            writes: VecDeque::new(),
-            held: VecDeque::new(),
-            unapplied: VecDeque::new(),
+            pending_writes: VecDeque::new(),
+            held_messages: VecDeque::new(),
+            unapplied_entries: VecDeque::new(),
             is_stalled: false,
             requests: BTreeSet::new(),
-            reads: SortedMap::new(),
-            transfers: BTreeSet::new(),
+            pending_reads: SortedMap::new(),
+            snapshot_recipients: BTreeSet::new(),
         }
     }
 
@@ -65,14 +65,14 @@ impl Member {
     }
 
     /// Completes the oldest write, and returns its number.
-    pub(super) fn write(&mut self) -> Option<ReadyNumber> {
-        let persist = self.writes.pop_front()?;
+    pub(super) fn complete_write(&mut self) -> Option<ReadyNumber> {
+        let persist = self.pending_writes.pop_front()?;
         if let Some(snapshot) = persist.snapshot {
             self.disk.snapshot = snapshot;
             self.disk.entries = Vec::new();
         }
-        if let Some(first) = persist.entries.first() {
-            self.disk.entries.retain(|entry| entry.at.index < first.at.index);
+        if let Some(first_new_entry) = persist.entries.first() {
+            self.disk.entries.retain(|entry| entry.at.index < first_new_entry.at.index);
         }
         self.disk.entries.extend(persist.entries);
         self.disk.hard_state = persist.hard_state.unwrap_or(self.disk.hard_state);

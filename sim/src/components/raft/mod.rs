@@ -45,11 +45,11 @@ fn run(seed: u64, narrates: bool) -> Outcome {
     group.narrates = narrates;
     for _ in 0..STEPS {
         match group.below(16) {
-            0 | 1 => group.request(),
+            0 | 1 => group.send_random_input(),
             2 => group.offer_invalid_input(),
-            3 => group.fault_or_progress(),
-            _ if group.fault_level == FAULT_LEVEL_MAX => group.fault_or_progress(),
-            _ => group.progress(),
+            3 => group.step_with_faults(),
+            _ if group.fault_level == FAULT_LEVEL_MAX => group.step_with_faults(),
+            _ => group.step_without_faults(),
         }
     }
     if !group.has_forged {
@@ -70,7 +70,7 @@ pub fn play_tape(tape: &[u8]) -> usize {
     let rng = Seed::new(0).stream("raft", 0).behind(tape);
     let mut group = Group::new(rng, &Membership::of_voters((1..=3).map(node_id)), &Settings::default());
     for _ in 0..(tape.len() / 2).min(STEPS) {
-        group.fault_or_progress();
+        group.step_with_faults();
     }
     group.committed.len()
 }

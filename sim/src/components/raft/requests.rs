@@ -16,32 +16,32 @@ const HEALING_ROUNDS_MAX: usize = 300;
 
 impl Group {
     /// Passes a drawn input to a member. Its outputs may wait until it has received further inputs.
-    pub(super) fn request(&mut self) {
-        let size = self.members.len();
-        let any = self.below(size);
+    pub(super) fn send_random_input(&mut self) {
+        let member_count = self.members.len();
+        let random_slot = self.below(member_count);
         let slot = match self.members.iter().position(Member::is_leader) {
             Some(leader) if self.rng.chance(1, 2) => leader,
-            _ => any,
+            _ => random_slot,
         };
         // The highest of these IDs belongs to no member.
-        let peer = node_id(self.rng.between(1, to_u64(size) + 2));
+        let peer = node_id(self.rng.between(1, to_u64(member_count) + 2));
         match self.below(40) {
             // A joint membership is brief, so its leader would otherwise hardly ever change.
             0..=19 if self.members[slot].raft.membership().is_joint() && self.rng.chance(1, 2) => {
                 self.step_down(slot)
             }
             0..=7 => {
-                let proposals = (0..self.below(4)).map(|_| self.proposal(slot)).collect();
+                let proposals = (0..self.below(4)).map(|_| self.new_proposal(slot)).collect();
                 self.handle(slot, Input::Propose(proposals));
             }
             8..=12 => {
                 self.requests += 1;
                 let applied = self.last_applied();
-                self.members[slot].reads.insert(self.requests, applied);
+                self.members[slot].pending_reads.insert(self.requests, applied);
                 self.handle(slot, Input::ReadIndex(self.requests));
             }
             13..=20 => {
-                let id = Some(self.proposal(slot).id);
+                let id = Some(self.new_proposal(slot).id);
                 let change = self.random_likely_change(slot);
                 self.handle(slot, Input::Change { id, change });
             }
@@ -50,7 +50,7 @@ impl Group {
             23 => self.step_down(slot),
             24 => self.handle(slot, Input::Unreachable(peer)),
             25..=27 => self.members[slot].is_stalled = self.rng.chance(1, 4),
-            28..=30 => self.isolated = self.rng.chance(1, 3).then_some(any),
+            28..=30 => self.isolated_slot = self.rng.chance(1, 3).then_some(random_slot),
             31..=34 => self.compact(slot),
             _ => self.transfer_snapshot(slot),
         }
@@ -86,21 +86,21 @@ impl Group {
     fn compact(&mut self, slot: usize) {
         self.drain(slot);
         let member = &mut self.members[slot];
-        if member.writes.iter().any(|write| write.snapshot.is_some()) {
+        if member.pending_writes.iter().any(|write| write.snapshot.is_some()) {
             return;
         }
         let at = member.raft.applied_position();
         let membership = member.raft.membership().clone();
         member.disk.snapshot = Snapshot { at, membership: membership.clone(), state: Bytes::new() };
         member.disk.entries.retain(|entry| entry.at.index > at.index);
-        let retained = self.rng.below(3);
-        self.handle(slot, Input::Compact { at, membership, retained });
+        let retained_entries = self.rng.below(3);
+        self.handle(slot, Input::Compact { at, membership, retained: retained_entries });
     }
 
     /// Ends the transfer of a snapshot that a member has requested.
     fn transfer_snapshot(&mut self, slot: usize) {
         let sender = &mut self.members[slot];
-        let Some(to) = sender.transfers.pop_first() else { return };
+        let Some(to) = sender.snapshot_recipients.pop_first() else { return };
         let from = sender.id;
         let term = sender.raft.standing().term;
         let snapshot = sender.disk.snapshot.clone();
@@ -109,21 +109,21 @@ impl Group {
         let verdict = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
         if verdict.is_ok() {
             receiver.applied = snapshot.at.index;
-            receiver.unapplied.clear();
+            receiver.unapplied_entries.clear();
             self.handle(slot_of(to), Input::Install { from, term, snapshot });
             self.restore_image(slot_of(to));
             self.drain(slot_of(to));
             self.marks.add(Mark::Installed, 1);
         }
-        let arrived = matches!(verdict, Ok(()) | Err(Refusal::SnapshotBehind));
-        self.handle(slot, Input::SnapshotSent { to, arrived });
+        let has_arrived = matches!(verdict, Ok(()) | Err(Refusal::SnapshotBehind));
+        self.handle(slot, Input::SnapshotSent { to, arrived: has_arrived });
     }
 
     /// Replaces a machine by a copy that is restored from its image, the state that a flight recording begins with.
     fn restore_image(&mut self, slot: usize) {
         let member = &mut self.members[slot];
         let Some(image) = member.raft.image() else { return };
-        if self.has_forged || !member.unapplied.is_empty() {
+        if self.has_forged || !member.unapplied_entries.is_empty() {
             return;
         }
         if self.narrates {
@@ -136,32 +136,36 @@ impl Group {
 
     /// Ends the faults, and waits until every member has applied a new entry.
     pub(super) fn heal(&mut self) {
-        self.isolated = None;
+        self.isolated_slot = None;
         let now = self.members.iter().map(|member| member.now).max().expect("a group has members");
         for member in &mut self.members {
             member.is_stalled = false;
             member.now = now;
             member.raft.handle_timeout(now);
         }
-        let before = self.last_applied();
+        let applied_before_healing = self.last_applied();
         for round in 0..HEALING_ROUNDS_MAX {
             let slot = round % self.members.len();
             self.propose(slot);
-            if !self.members[slot].transfers.is_empty() {
+            if !self.members[slot].snapshot_recipients.is_empty() {
                 self.compact(slot);
             }
-            while !self.members[slot].transfers.is_empty() {
+            while !self.members[slot].snapshot_recipients.is_empty() {
                 self.transfer_snapshot(slot);
             }
             for _ in 0..50 {
-                self.progress();
+                self.step_without_faults();
             }
-            if self.membership().members().all(|id| self.members[slot_of(id)].applied > before) {
+            if self
+                .membership()
+                .members()
+                .all(|id| self.members[slot_of(id)].applied > applied_before_healing)
+            {
                 self.marks.add(Mark::Healed, 1);
                 return;
             }
         }
         let machines: Vec<_> = self.members.iter().map(|member| &member.raft).collect();
-        panic!("no progress after entry {before} in {:?}: {machines:?}", self.membership());
+        panic!("no progress after entry {applied_before_healing} in {:?}: {machines:?}", self.membership());
     }
 }

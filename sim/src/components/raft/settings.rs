@@ -26,15 +26,15 @@ impl Settings {
 
 fn random_timing(rng: &mut Stream) -> Timing {
     loop {
-        let heartbeat = *pick(rng, &[0, 9, 10, 11, 50]);
-        let shortest: u64 = *pick(rng, &[20, 22, 100, 500]);
-        let longest = shortest + *pick(rng, &[0, 100, 500, HOUR_MS]);
+        let heartbeat_ms = *pick(rng, &[0, 9, 10, 11, 50]);
+        let timeout_min_ms: u64 = *pick(rng, &[20, 22, 100, 500]);
+        let timeout_max_ms = timeout_min_ms + *pick(rng, &[0, 100, 500, HOUR_MS]);
         let timing = Timing {
-            heartbeat_interval: Duration::from_millis(heartbeat),
-            election_timeout: Duration::from_millis(shortest)..Duration::from_millis(longest),
+            heartbeat_interval: Duration::from_millis(heartbeat_ms),
+            election_timeout: Duration::from_millis(timeout_min_ms)..Duration::from_millis(timeout_max_ms),
         };
-        let has_valid_heartbeat = (10..=shortest / 2).contains(&heartbeat);
-        let has_valid_timeouts = (shortest + 10..=HOUR_MS).contains(&longest);
+        let has_valid_heartbeat = (10..=timeout_min_ms / 2).contains(&heartbeat_ms);
+        let has_valid_timeouts = (timeout_min_ms + 10..=HOUR_MS).contains(&timeout_max_ms);
         let is_valid = has_valid_heartbeat && has_valid_timeouts;
         assert_eq!(timing.validate().is_ok(), is_valid, "validation of {timing:?}");
         if is_valid {

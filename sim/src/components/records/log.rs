@@ -13,7 +13,7 @@ use rivven_cluster::time::{Instant, WallSeconds};
 
 pub(super) const RETENTION_SECONDS: u32 = 100;
 /// Time in which a producer may retry. A batch is kept for that long, whatever its timestamp.
-pub(super) const RETRIES_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const RETRY_WINDOW: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
 pub(super) struct Log {
@@ -22,7 +22,7 @@ pub(super) struct Log {
     /// The batches, each with the time of its append.
     batches: VecDeque<(Batch, Instant)>,
     /// Next sequence number of each producer that has written since the log last lost records.
-    pub(super) sequences: SortedMap<ProducerId, u64>,
+    pub(super) next_sequences: SortedMap<ProducerId, u64>,
     /// The lowest timestamp that was ever appended at each offset. A batch may inherit the timestamp of a later batch.
     timestamps: SortedMap<Offset, WallSeconds>,
 }
@@ -36,8 +36,8 @@ impl Log {
                 assert!((self.start..self.end).contains(end), "a truncation at {end} is outside the log");
                 self.end = *end;
                 self.batches.retain(|(batch, _)| batch.first.max(self.start) < *end);
-                if let Some((last, _)) = self.batches.back_mut() {
-                    last.count = saturating_u32(end.value() - last.first.value());
+                if let Some((last_batch, _)) = self.batches.back_mut() {
+                    last_batch.count = saturating_u32(end.value() - last_batch.first.value());
                 }
             }
             What::Trim(start) => {
@@ -48,7 +48,7 @@ impl Log {
             What::Restart(start) => *self = Log { start: *start, end: *start, ..Log::default() },
             What::Remove => *self = Log::default(),
         }
-        self.sequences.clear();
+        self.next_sequences.clear();
     }
 
     fn append(&mut self, now: Instant, batch: &Batch) {
@@ -56,16 +56,18 @@ impl Log {
         assert!(records::is_sound(&batch.records), "{batch:?} is damaged");
         self.end = batch.end();
         self.batches.push_back((batch.clone(), now));
-        let lowest = self.timestamps.entry(batch.first).or_insert(batch.time);
-        *lowest = batch.time.min(*lowest);
-        if let Some(stamp) = batch.stamp {
-            self.sequences.insert(stamp.producer, stamp.sequence + u64::from(batch.count));
+        let lowest_timestamp = self.timestamps.entry(batch.first).or_insert(batch.time);
+        *lowest_timestamp = batch.time.min(*lowest_timestamp);
+        if let Some(producer_sequence) = batch.stamp {
+            self.next_sequences
+                .insert(producer_sequence.producer, producer_sequence.sequence + u64::from(batch.count));
         }
     }
 
     pub(super) fn is_continued_by(&self, batch: &Batch) -> bool {
         let has_valid_count = batch.count > 0 && u64::from(batch.count) <= u64::MAX - self.end.value();
-        let has_valid_epoch = self.batches.back().is_none_or(|(last, _)| last.epoch <= batch.epoch);
+        let has_valid_epoch =
+            self.batches.back().is_none_or(|(last_batch, _)| last_batch.epoch <= batch.epoch);
         batch.first == self.end && has_valid_count && has_valid_epoch
     }
 
@@ -76,14 +78,14 @@ impl Log {
         (batch.first <= offset).then_some(batch)
     }
 
-    /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_max`.
-    pub(super) fn assert_expired(&self, start: Offset, now: Instant, wall_max: WallSeconds) {
+    /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_clock_max`.
+    pub(super) fn assert_expired(&self, start: Offset, now: Instant, wall_clock_max: WallSeconds) {
         let retention = Duration::from_secs(RETENTION_SECONDS.into());
-        for (batch, appended) in self.batches.iter().take_while(|(batch, _)| batch.first < start) {
+        for (batch, appended_at) in self.batches.iter().take_while(|(batch, _)| batch.first < start) {
             let looks_old =
-                self.timestamps.range(batch.first..).any(|(_, time)| time.plus(retention) < wall_max);
-            let kept = if looks_old { RETRIES_WITHIN } else { retention };
-            assert!(*appended + kept <= now, "{batch:?} has expired early");
+                self.timestamps.range(batch.first..).any(|(_, time)| time.plus(retention) < wall_clock_max);
+            let minimum_age = if looks_old { RETRY_WINDOW } else { retention };
+            assert!(*appended_at + minimum_age <= now, "{batch:?} has expired early");
         }
     }
 }

@@ -32,13 +32,13 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
-use self::log::{Log, RETENTION_SECONDS, RETRIES_WITHIN};
+use self::log::{Log, RETENTION_SECONDS, RETRY_WINDOW};
 use super::{Counts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
-const OWN: NodeId = NodeId::new(1).expect("it is not zero");
+const NODE_UNDER_TEST: NodeId = NodeId::new(1).expect("it is not zero");
 const PEER: NodeId = NodeId::new(2).expect("it is not zero");
 const STEPS: usize = 600;
 /// The correct wall-clock time at the start of a run.
@@ -68,15 +68,15 @@ struct World {
     marks: Counts,
     now: Instant,
     /// The system clock.
-    wall: WallSeconds,
+    wall_clock: WallSeconds,
     /// The highest time that the system clock has shown, plus the time that has passed since then.
-    wall_max: WallSeconds,
+    wall_clock_max: WallSeconds,
     metadata: Metadata,
     /// Index of the last metadata command.
-    index: LogIndex,
+    metadata_index: LogIndex,
     partition: PartitionId,
     /// Changes of the ISR that the node has proposed, and that are not applied yet.
-    proposals: Vec<Alteration>,
+    isr_proposals: Vec<Alteration>,
     settings: Settings,
     /// Whether the cluster has an ID, so that it accepts opaque batches.
     has_cluster_id: bool,
@@ -84,15 +84,15 @@ struct World {
     /// The log with all changes that the node has requested.
     log: Log,
     /// The log with only the changes that are durable.
-    durable: Log,
+    durable_log: Log,
     disk: Logs<Bytes>,
     /// Changes that wait for the next write.
-    unwritten: Vec<Change>,
-    writing: Option<PendingWrite>,
-    reads: Vec<PendingRead>,
+    unwritten_changes: Vec<Change>,
+    pending_write: Option<PendingWrite>,
+    pending_reads: Vec<PendingRead>,
     last_request: RequestId,
     /// The requests without a reply.
-    pending: SortedMap<RequestId, PartitionRequest>,
+    pending_requests: SortedMap<RequestId, PartitionRequest>,
 }
 
 /// A write in progress.
@@ -119,7 +119,7 @@ impl World {
             answer_bytes: to_usize(rng.between(1, 400)),
             batch_bytes_max: to_usize(rng.between(50, 100)),
             waiting_max: to_usize(rng.between(2, 12)),
-            retries_within: RETRIES_WITHIN,
+            retries_within: RETRY_WINDOW,
             ..Settings::default()
         };
         World {
@@ -128,22 +128,22 @@ impl World {
             narrates,
             marks: Counts::default(),
             now: Instant::ORIGIN,
-            wall: WallSeconds(WALL_START),
-            wall_max: WallSeconds(WALL_START),
+            wall_clock: WallSeconds(WALL_START),
+            wall_clock_max: WallSeconds(WALL_START),
             metadata: Metadata::default(),
-            index: LogIndex::new(1),
+            metadata_index: LogIndex::new(1),
             partition: PartitionId { topic: TopicId::new(0), number: 0 },
-            proposals: Vec::new(),
+            isr_proposals: Vec::new(),
             settings,
-            replicas: Replicas::start(OWN, settings, Vec::new()),
+            replicas: Replicas::start(NODE_UNDER_TEST, settings, Vec::new()),
             log: Log::default(),
-            durable: Log::default(),
+            durable_log: Log::default(),
             disk: Logs::default(),
-            unwritten: Vec::new(),
-            writing: None,
-            reads: Vec::new(),
+            unwritten_changes: Vec::new(),
+            pending_write: None,
+            pending_reads: Vec::new(),
             last_request: RequestId::new(0),
-            pending: SortedMap::new(),
+            pending_requests: SortedMap::new(),
         }
     }
 
@@ -161,16 +161,20 @@ impl World {
             self.drain();
             self.replicas.assert_invariants();
         }
-        self.elect(OWN);
+        self.elect(NODE_UNDER_TEST);
         for _ in 0..4 {
             self.finish_work();
             self.advance_seconds(RETENTION_SECONDS.into());
         }
-        assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
+        assert!(
+            self.pending_requests.is_empty(),
+            "these requests have no reply: {:?}",
+            self.pending_requests
+        );
         if self.replica().view().retention.seconds.is_some() {
             assert_eq!(self.log.start, self.log.end, "records have not expired");
         }
-        self.flood();
+        self.flood_with_producers();
     }
 
     fn step(&mut self) {
@@ -178,7 +182,7 @@ impl World {
             0..35 => self.produce(),
             35..60 => self.consume(),
             60..105 if self.replica().leads().is_some() => self.fetch(),
-            60..105 => self.deliver(),
+            60..105 => self.respond_to_fetch(),
             105..117 => self.complete_read(),
             117..137 => {
                 let seconds = self.pick(&[0, 1, 1, 4, 25]);
@@ -187,7 +191,7 @@ impl World {
             137..139 => self.jump_wall_clock(),
             139..145 => self.apply_proposals(),
             145..148 => {
-                let leader = self.pick(&[OWN, PEER]);
+                let leader = self.pick(&[NODE_UNDER_TEST, PEER]);
                 self.elect(leader);
             }
             148 => self.restart(),
@@ -199,19 +203,19 @@ impl World {
     /// Sets the system clock to the correct time, to an earlier or a later time, or to zero.
     fn jump_wall_clock(&mut self) {
         let WallSeconds(true_time) = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN));
-        self.wall =
+        self.wall_clock =
             WallSeconds(self.pick(&[0, true_time - 5000, true_time - 70, true_time, true_time + 5000]));
         self.advance_seconds(0);
     }
 
     /// Advances both clocks, and passes the new times to the replicas.
     fn advance_seconds(&mut self, seconds: u64) {
-        let time = Duration::from_secs(seconds);
-        self.now = self.now + time;
-        self.wall = self.wall.plus(time);
-        self.wall_max = self.wall_max.plus(time).max(self.wall);
-        self.narrate(&self.wall);
-        self.replicas.note_wall_clock(self.now, self.wall);
+        let elapsed = Duration::from_secs(seconds);
+        self.now = self.now + elapsed;
+        self.wall_clock = self.wall_clock.plus(elapsed);
+        self.wall_clock_max = self.wall_clock_max.plus(elapsed).max(self.wall_clock);
+        self.narrate(&self.wall_clock);
+        self.replicas.note_wall_clock(self.now, self.wall_clock);
         self.replicas.handle_timeout(self.now);
     }
 

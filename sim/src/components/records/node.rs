@@ -13,7 +13,7 @@ use rivven_cluster::partition::replicas::io::Output;
 use rivven_cluster::partition::retention::Retention;
 
 use super::log::RETENTION_SECONDS;
-use super::{OWN, PEER, PendingRead, PendingWrite, World};
+use super::{NODE_UNDER_TEST, PEER, PendingRead, PendingWrite, World};
 use crate::kit::runtime::choice::below;
 
 impl World {
@@ -29,18 +29,18 @@ impl World {
                     {
                         let retention = self.replica().view().retention;
                         assert!(retention.seconds.is_some(), "records expire despite unlimited retention");
-                        self.log.assert_expired(start, self.now, self.wall_max);
+                        self.log.assert_expired(start, self.now, self.wall_clock_max);
                     }
                     self.log.apply(self.now, &change.what);
-                    self.unwritten.push(change.clone());
+                    self.unwritten_changes.push(change.clone());
                 }
                 Output::Send { to, message } => self.check_message(*to, message),
-                Output::Propose(alterations) => self.proposals.extend_from_slice(alterations),
+                Output::Propose(alterations) => self.isr_proposals.extend_from_slice(alterations),
                 Output::Reply { request, answer } => self.check_reply(*request, answer),
                 Output::Read { id, read } => {
                     let is_executed_now = self.rng.chance(1, 2);
                     let result = is_executed_now.then(|| self.disk.read(read));
-                    self.reads.push(PendingRead { id: *id, read: *read, result });
+                    self.pending_reads.push(PendingRead { id: *id, read: *read, result });
                 }
             }
         }
@@ -50,45 +50,45 @@ impl World {
     /// Lets the replicas do their deferred work. They must have none if they claim to be settled.
     pub(super) fn settle(&mut self) {
         let is_settled = self.replicas.is_settled();
-        let earlier = self.drain();
+        let earlier_outputs = self.drain();
         self.replicas.settle(self.now);
-        let count = earlier.len() + self.drain().len();
-        assert!(!is_settled || count == 0, "settled replicas had {count} outputs");
+        let output_count = earlier_outputs.len() + self.drain().len();
+        assert!(!is_settled || output_count == 0, "settled replicas had {output_count} outputs");
         assert!(self.replicas.is_settled(), "work is left after settling");
     }
 
     /// Completes the write in progress, and begins the next one.
     pub(super) fn write(&mut self) {
-        if let Some(PendingWrite { changes, marks, log }) = self.writing.take() {
+        if let Some(PendingWrite { changes, marks, log }) = self.pending_write.take() {
             self.narrate(&marks);
             for change in &changes {
                 self.disk.apply(change);
             }
-            self.durable = log;
+            self.durable_log = log;
             self.replicas.written(marks);
         }
-        let (committed, marks) = self.replicas.close_batch();
-        self.unwritten.extend(committed);
-        self.writing = Some(PendingWrite {
-            changes: core::mem::take(&mut self.unwritten),
+        let (commit_changes, marks) = self.replicas.close_batch();
+        self.unwritten_changes.extend(commit_changes);
+        self.pending_write = Some(PendingWrite {
+            changes: core::mem::take(&mut self.unwritten_changes),
             marks,
             log: self.log.clone(),
         });
     }
 
     pub(super) fn complete_read(&mut self) {
-        if self.reads.is_empty() {
+        if self.pending_reads.is_empty() {
             return;
         }
-        let position = below(&mut self.rng, self.reads.len());
-        let PendingRead { id, read, result } = self.reads.swap_remove(position);
+        let position = below(&mut self.rng, self.pending_reads.len());
+        let PendingRead { id, read, result } = self.pending_reads.swap_remove(position);
         self.narrate(&id);
         self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));
     }
 
     /// Completes all pending writes, reads and proposals.
     pub(super) fn finish_work(&mut self) {
-        for _ in 0..self.reads.len() + 3 {
+        for _ in 0..self.pending_reads.len() + 3 {
             self.settle();
             self.write();
             self.complete_read();
@@ -99,41 +99,50 @@ impl World {
 
     /// Replaces the process. The old process sees the registration of its successor before it ends.
     pub(super) fn restart(&mut self) {
-        let session = self.register(OWN);
+        let session = self.register(NODE_UNDER_TEST);
         self.observe();
         assert_eq!(self.replica().leader(), None, "a superseded process takes part");
         self.replicas.abandon();
         self.drain();
-        assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
-        self.unwritten.clear();
-        self.reads.clear();
-        self.writing = None;
-        self.log = self.durable.clone();
-        self.replicas = Replicas::start(OWN, self.settings, self.disk.stored());
+        assert!(
+            self.pending_requests.is_empty(),
+            "these requests have no reply: {:?}",
+            self.pending_requests
+        );
+        self.unwritten_changes.clear();
+        self.pending_reads.clear();
+        self.pending_write = None;
+        self.log = self.durable_log.clone();
+        self.replicas = Replicas::start(NODE_UNDER_TEST, self.settings, self.disk.stored());
         self.enter_session(session);
     }
 
     pub(super) fn begin_session(&mut self) {
-        let session = self.register(OWN);
+        let session = self.register(NODE_UNDER_TEST);
         self.enter_session(session);
     }
 
     fn enter_session(&mut self, session: NodeEpoch) {
         self.replicas.note_cluster(self.has_cluster_id.then(|| ClusterId::new(1)));
-        let all = self.replicas.begin(session, &self.metadata);
-        self.replicas.observe(self.now, &self.metadata, &all);
+        let hosted_partitions = self.replicas.begin(session, &self.metadata);
+        self.replicas.observe(self.now, &self.metadata, &hosted_partitions);
     }
 
     pub(super) fn register(&mut self, node: NodeId) -> NodeEpoch {
-        let known = self.metadata.node(node).map(|record| record.epoch);
-        if known.is_some() {
+        let known_epoch = self.metadata.node(node).map(|record| record.epoch);
+        if known_epoch.is_some() {
             self.fence(node);
         }
         let address = format!("node{node}:1").parse().expect("the address is valid");
-        let new = Registration::new(node, Token::new(1), BootId::new(self.index.value()), address);
-        let features = self.pick(&[1, 6]);
-        self.apply_metadata(&Command::RegisterNode(Registration { known, features, ..new }))
-            .expect("the node is fenced");
+        let registration =
+            Registration::new(node, Token::new(1), BootId::new(self.metadata_index.value()), address);
+        let feature_level = self.pick(&[1, 6]);
+        self.apply_metadata(&Command::RegisterNode(Registration {
+            known: known_epoch,
+            features: feature_level,
+            ..registration
+        }))
+        .expect("the node is fenced");
         self.unfence(node);
         self.session(node)
     }
@@ -158,9 +167,9 @@ impl World {
 
     /// Makes a node the leader, and then shows the replicas the metadata from before that.
     pub(super) fn elect(&mut self, leader: NodeId) {
-        let other = if leader == OWN { PEER } else { OWN };
-        let stale = self.metadata.clone();
-        self.fence(other);
+        let other_node = if leader == NODE_UNDER_TEST { PEER } else { NODE_UNDER_TEST };
+        let stale_metadata = self.metadata.clone();
+        self.fence(other_node);
         let record = self.metadata.partition(self.partition).expect("the topic exists");
         if record.leader.is_none() {
             let election = Election::Unclean(leader);
@@ -171,14 +180,14 @@ impl World {
             })
             .expect("the node is active");
         }
-        self.unfence(other);
+        self.unfence(other_node);
         self.observe();
-        self.replicas.observe(self.now, &stale, &BTreeSet::from([self.partition]));
+        self.replicas.observe(self.now, &stale_metadata, &BTreeSet::from([self.partition]));
         assert_eq!(self.replica().leader(), Some(leader), "the replica has not kept the latest view");
     }
 
     pub(super) fn apply_proposals(&mut self) {
-        for alteration in core::mem::take(&mut self.proposals) {
+        for alteration in core::mem::take(&mut self.isr_proposals) {
             match self.apply_metadata(&Command::AlterPartition(alteration.clone())) {
                 Ok(_) => self.observe(),
                 Err(refusal) => self.replicas.refused(self.now, &alteration, &refusal),
@@ -196,7 +205,7 @@ impl World {
             recovery: Recovery::Unclean,
             retention,
         };
-        let assignments = vec![self.pick(&[[OWN, PEER], [PEER, OWN]]).to_vec()];
+        let assignments = vec![self.pick(&[[NODE_UNDER_TEST, PEER], [PEER, NODE_UNDER_TEST]]).to_vec()];
         let outcome = self.apply_metadata(&Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic was created: {outcome:?}") };
         self.partition.topic = topic;
@@ -212,15 +221,19 @@ impl World {
             self.observe();
         }
         self.finish_work();
-        assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
+        assert!(
+            self.pending_requests.is_empty(),
+            "these requests have no reply: {:?}",
+            self.pending_requests
+        );
         assert!(self.disk.stored().is_empty(), "the log of a deleted topic remains");
         self.create_topic();
     }
 
     fn apply_metadata(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         self.narrate(command);
-        self.index = self.index.next();
-        let (result, _) = self.metadata.apply(self.index, command);
+        self.metadata_index = self.metadata_index.next();
+        let (result, _) = self.metadata.apply(self.metadata_index, command);
         result
     }
 

@@ -6,7 +6,7 @@ use rivven_cluster::partition::records;
 use rivven_cluster::partition::replica::io::{Answer, Batch, Fetch, Fetched};
 use rivven_cluster::partition::replicas::io::{Delivery, Message, Output};
 
-use super::{Mark, OWN, PEER, World};
+use super::{Mark, NODE_UNDER_TEST, PEER, World};
 
 /// The offset of a fetch that asks only for the start of the log.
 const LOG_START_QUERY: Offset = Offset::new(u64::MAX);
@@ -14,8 +14,8 @@ const LOG_START_QUERY: Offset = Offset::new(u64::MAX);
 impl World {
     /// Draws an offset in or next to the log, which may be inside a batch.
     pub(super) fn random_offset(&mut self) -> Offset {
-        let first = self.log.start.value().saturating_sub(1);
-        Offset::new(first).plus(self.rng.below(self.log.end.value() - first + 2))
+        let lowest_offset = self.log.start.value().saturating_sub(1);
+        Offset::new(lowest_offset).plus(self.rng.below(self.log.end.value() - lowest_offset + 2))
     }
 
     pub(super) fn fetch(&mut self) {
@@ -23,7 +23,7 @@ impl World {
         let previous_offset = at.value().checked_sub(1).map(Offset::new);
         let previous_batch = previous_offset.and_then(|offset| self.log.at(offset));
         let last_epoch = previous_batch.map(|batch| batch.epoch);
-        let from = if self.rng.chance(1, 20) { OWN } else { PEER };
+        let from = if self.rng.chance(1, 20) { NODE_UNDER_TEST } else { PEER };
         let leader_epoch = self.replica().view().partition.leader_epoch;
         let known_high_watermark = self.random_offset();
         let knows = (known_high_watermark, self.log.start);
@@ -36,17 +36,21 @@ impl World {
     pub(super) fn check_message(&self, to: NodeId, message: &Message) {
         let Message::Fetched(deliveries) = message else { return };
         for delivery in deliveries {
-            let mut next = delivery.fetched.fetch.at;
+            let mut next_offset = delivery.fetched.fetch.at;
             for batch in &delivery.records {
-                assert_eq!((to, batch.first), (PEER, next), "a response does not fit its fetch");
-                assert_eq!(Some(batch), self.log.at(next), "a follower got a batch that is not in the log");
-                next = batch.end();
+                assert_eq!((to, batch.first), (PEER, next_offset), "a response does not fit its fetch");
+                assert_eq!(
+                    Some(batch),
+                    self.log.at(next_offset),
+                    "a follower got a batch that is not in the log"
+                );
+                next_offset = batch.end();
             }
         }
     }
 
     /// Responds to the node's fetch, if it has one.
-    pub(super) fn deliver(&mut self) {
+    pub(super) fn respond_to_fetch(&mut self) {
         let Some((_, fetch)) = self.replica().fetch() else { return };
         let answer = match self.rng.below(40) {
             0 => Answer::OutOfRange { start: self.random_offset() },
@@ -66,44 +70,52 @@ impl World {
             let first_offset = batches.last().map_or(fetch.at, Batch::end);
             batches.push(self.random_batch(first_offset, fetch.leader_epoch));
         }
-        let mut expected = self.log.clone();
+        let mut expected_log = self.log.clone();
         // One wrong checksum invalidates the whole response. Otherwise, the batches before the first invalid one count.
         let mut is_valid = batches.iter().all(|batch| records::is_sound(&batch.records));
         for batch in &batches {
-            let continues_log = batch.epoch <= fetch.leader_epoch && expected.is_continued_by(batch);
+            let continues_log = batch.epoch <= fetch.leader_epoch && expected_log.is_continued_by(batch);
             if !is_valid || !continues_log {
                 is_valid = false;
                 break;
             }
-            expected.apply(self.now, &What::Append(batch.clone()));
+            expected_log.apply(self.now, &What::Append(batch.clone()));
         }
-        let high_watermark = if self.rng.chance(1, 2) { expected.end } else { self.random_offset() };
+        let high_watermark = if self.rng.chance(1, 2) { expected_log.end } else { self.random_offset() };
         let start = if self.rng.chance(1, 8) { self.random_offset() } else { self.log.start };
-        let is_useless = !is_valid && expected.end == self.log.end;
+        let is_useless = !is_valid && expected_log.end == self.log.end;
         if is_useless {
             self.settle();
         }
         self.respond(Fetched { fetch, answer: Answer::Matches { high_watermark, start } }, batches);
-        assert_eq!(self.log.end, expected.end, "the follower has not appended exactly the valid batches");
+        assert_eq!(self.log.end, expected_log.end, "the follower has not appended exactly the valid batches");
         if is_useless {
             self.replicas.settle(self.now);
-            let repeats =
-                self.drain().iter().any(|it| matches!(it, Output::Send { message: Message::Fetch(_), .. }));
-            assert!(!repeats, "a useless response makes the follower fetch without a pause");
+            let fetches_again = self
+                .drain()
+                .iter()
+                .any(|output| matches!(output, Output::Send { message: Message::Fetch(_), .. }));
+            assert!(!fetches_again, "a useless response makes the follower fetch without a pause");
         }
         self.marks.add(if is_valid { Mark::Replicated } else { Mark::Forged }, 1);
     }
 
     fn random_batch(&mut self, first: Offset, epoch: LeaderEpoch) -> Batch {
         let (count, records) = self.random_records();
-        let mut batch =
-            Batch { first, epoch, count, stamp: self.random_producer_sequence(), time: self.wall, records };
+        let mut batch = Batch {
+            first,
+            epoch,
+            count,
+            stamp: self.random_producer_sequence(),
+            time: self.wall_clock,
+            records,
+        };
         match self.rng.below(50) {
             0 => batch.first = self.random_offset(),
             1 => batch.count = 0,
             2 => batch.epoch = epoch.next(),
             3 => batch.epoch = LeaderEpoch::default(),
-            4 => batch.records = self.damage(&batch.records),
+            4 => batch.records = self.flip_bit(&batch.records),
             5..10 => batch.time.0 = batch.time.0.saturating_sub(self.pick(&[1, 60, 61, 5000])),
             _ => {}
         }

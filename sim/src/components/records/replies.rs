@@ -7,19 +7,26 @@ use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Partitio
 use super::{Mark, World};
 
 impl World {
-    pub(super) fn check_reply(&mut self, request: RequestId, answer: &Result<Answer, PartitionRequestError>) {
-        let partition_request = self.pending.remove(&request).expect("a request gets one reply");
+    pub(super) fn check_reply(
+        &mut self,
+        request_id: RequestId,
+        answer: &Result<Answer, PartitionRequestError>,
+    ) {
+        let partition_request = self.pending_requests.remove(&request_id).expect("a request gets one reply");
         match (partition_request, answer) {
-            (PartitionRequest::Produce(produce), Ok(Answer::Produced { first })) => match first {
-                Some(first) => self.check_acknowledged(&produce, *first),
-                None => assert_eq!(produce.acks, Acks::None, "an acknowledgment has no offset"),
-            },
+            (PartitionRequest::Produce(produce), Ok(Answer::Produced { first: first_offset })) => {
+                match first_offset {
+                    Some(first_offset) => self.check_acknowledged(&produce, *first_offset),
+                    None => assert_eq!(produce.acks, Acks::None, "an acknowledgment has no offset"),
+                }
+            }
             (PartitionRequest::Produce(produce), Err(PartitionRequestError::OutOfSequence { expected })) => {
                 assert!(self.replica().leads().is_some(), "a follower has judged a sequence number");
-                let known = produce.stamp.and_then(|stamp| self.log.sequences.get(&stamp.producer));
+                let modeled_sequence =
+                    produce.stamp.and_then(|stamp| self.log.next_sequences.get(&stamp.producer));
                 assert!(
-                    known.is_none_or(|next| next == expected),
-                    "the leader expects {expected}, not {known:?}"
+                    modeled_sequence.is_none_or(|next_sequence| next_sequence == expected),
+                    "the leader expects {expected}, not {modeled_sequence:?}"
                 );
             }
             (PartitionRequest::Consume(consume), Ok(Answer::Consumed { batches, .. })) => {
@@ -30,15 +37,15 @@ impl World {
         }
     }
 
-    fn check_acknowledged(&mut self, produce: &Produce, first: Offset) {
+    fn check_acknowledged(&mut self, produce: &Produce, first_offset: Offset) {
         // A retry is acknowledged even after its batch was deleted.
-        if first < self.log.start {
+        if first_offset < self.log.start {
             return;
         }
-        let batch = self.log.at(first).expect("an acknowledged batch is in the log");
+        let batch = self.log.at(first_offset).expect("an acknowledged batch is in the log");
         assert_eq!(
             (batch.first, batch.count, batch.stamp),
-            (first, produce.count, produce.stamp),
+            (first_offset, produce.count, produce.stamp),
             "another batch was acknowledged"
         );
         if produce.acks == Acks::All {
@@ -47,7 +54,7 @@ impl World {
         // A retry may find a batch that the peer has called committed without waiting for this node.
         if produce.stamp.is_none() {
             assert_eq!(
-                self.durable.at(first).map(|it| &it.records),
+                self.durable_log.at(first_offset).map(|durable_batch| &durable_batch.records),
                 Some(&produce.records),
                 "{batch:?} is not durable"
             );
@@ -55,14 +62,21 @@ impl World {
         self.marks.add(Mark::Acknowledged, 1);
     }
 
-    fn check_consumed(&mut self, mut next: Offset, batches: &[Batch]) {
+    fn check_consumed(&mut self, mut next_offset: Offset, batches: &[Batch]) {
         for batch in batches {
-            assert!((batch.first..batch.end()).contains(&next), "a consumer at {next} got {batch:?}");
+            assert!(
+                (batch.first..batch.end()).contains(&next_offset),
+                "a consumer at {next_offset} got {batch:?}"
+            );
             assert!(batch.end() <= self.replica().high_watermark(), "{batch:?} is not committed");
-            if self.log.start <= next {
-                assert_eq!(Some(batch), self.log.at(next), "a consumer got a batch that is not in the log");
+            if self.log.start <= next_offset {
+                assert_eq!(
+                    Some(batch),
+                    self.log.at(next_offset),
+                    "a consumer got a batch that is not in the log"
+                );
             }
-            next = batch.end();
+            next_offset = batch.end();
             self.marks.add(Mark::Consumed, 1);
         }
     }

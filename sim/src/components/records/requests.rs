@@ -11,7 +11,7 @@ use rivven_cluster::partition::replicas::io::{
 };
 use rivven_cluster::primitives::{to_u64, to_usize};
 
-use super::{Mark, OWN, World};
+use super::{Mark, NODE_UNDER_TEST, World};
 
 /// Number of producers that a partition is documented to remember.
 const PRODUCERS_MAX: u64 = 4096;
@@ -23,19 +23,22 @@ impl World {
     pub(super) fn produce(&mut self) {
         let produce = self.random_produce();
         let is_valid = self.is_valid(&produce);
-        let waiting_producers = self.pending.len() - self.consumers();
+        let waiting_producers = self.pending_requests.len() - self.waiting_consumers();
         let is_full = waiting_producers >= self.settings.waiting_max;
         let is_in_sequence = produce.stamp.is_none_or(|stamp| {
-            self.log.sequences.get(&stamp.producer).is_none_or(|next| *next == stamp.sequence)
+            self.log
+                .next_sequences
+                .get(&stamp.producer)
+                .is_none_or(|next_sequence| *next_sequence == stamp.sequence)
         });
-        let end = self.log.end;
+        let previous_end = self.log.end;
         let error = self.send_request(PartitionRequest::Produce(produce));
-        if let Some(batch) = self.log.at(end) {
+        if let Some(batch) = self.log.at(previous_end) {
             assert_eq!(error, None, "a rejected batch was appended");
             assert!(is_in_sequence, "{batch:?} is out of sequence");
             assert_ne!(batch.time.0, 0, "a batch has the time of a clock that was never set");
         }
-        let is_called_invalid = matches!(
+        let is_rejected_as_invalid = matches!(
             error,
             Some(
                 PartitionRequestError::TooLarge { .. }
@@ -43,7 +46,7 @@ impl World {
                     | PartitionRequestError::StampWithoutAll
             )
         );
-        assert_eq!(is_called_invalid, !is_valid, "the validation of a batch ended with {error:?}");
+        assert_eq!(is_rejected_as_invalid, !is_valid, "the validation of a batch ended with {error:?}");
         self.marks.add(Mark::Invalid, u64::from(!is_valid));
         self.check_limit(is_valid && is_full, error.as_ref());
     }
@@ -65,7 +68,7 @@ impl World {
         }
         match self.rng.below(20) {
             0 => produce.count = self.pick(&[0, count - 1, count + 1, u32::MAX]),
-            1 => produce.records = self.damage(&produce.records),
+            1 => produce.records = self.flip_bit(&produce.records),
             2 => produce.records = self.truncate_with_valid_checksum(&produce.records),
             _ => {}
         }
@@ -83,7 +86,7 @@ impl World {
         let is_readable = match OpaqueBatch::decode(&produce.records) {
             Ok(Some(batch)) => self.has_cluster_id && batch.count == produce.count,
             Ok(None) | Err(_) => records::decode(&produce.records, produce.count)
-                .is_ok_and(|all| records::encode(&all) == produce.records),
+                .is_ok_and(|decoded_records| records::encode(&decoded_records) == produce.records),
         };
         let has_valid_size = produce.count > 0 && produce.records.len() <= self.settings.batch_bytes_max;
         let has_valid_acks = produce.stamp.is_none() || produce.acks == Acks::All;
@@ -93,24 +96,24 @@ impl World {
     /// Draws up to three records, and returns their count and their encoding.
     pub(super) fn random_records(&mut self) -> (u32, Bytes) {
         let count = self.pick(&[1, 2, 3]);
-        let record = |_| Record {
+        let random_record = |_| Record {
             key: self.rng.chance(1, 2).then(|| Bytes::from("key")),
             value: Bytes::copy_from_slice(&self.rng.draw().to_le_bytes()),
         };
-        (count, records::encode(&Vec::from_iter((0..count).map(record))))
+        (count, records::encode(&Vec::from_iter((0..count).map(random_record))))
     }
 
     pub(super) fn random_producer_sequence(&mut self) -> Option<Stamp> {
         let producer = ProducerId::new(self.rng.below(3));
-        let next = self.log.sequences.get(&producer).copied().unwrap_or_default();
-        let sequence = next.saturating_add_signed(self.pick(&[-2, -1, 0, 0, 0, 1]));
+        let next_sequence = self.log.next_sequences.get(&producer).copied().unwrap_or_default();
+        let sequence = next_sequence.saturating_add_signed(self.pick(&[-2, -1, 0, 0, 0, 1]));
         self.rng.chance(1, 2).then_some(Stamp { producer, sequence })
     }
 
     /// Flips one bit, which each decoder must notice.
-    pub(super) fn damage(&mut self, sound: &[u8]) -> Bytes {
-        let mut bytes = sound.to_vec();
-        bytes[to_usize(self.rng.below(to_u64(sound.len())))] ^= 1 << self.rng.below(8);
+    pub(super) fn flip_bit(&mut self, intact: &[u8]) -> Bytes {
+        let mut bytes = intact.to_vec();
+        bytes[to_usize(self.rng.below(to_u64(intact.len())))] ^= 1 << self.rng.below(8);
         let damaged = Bytes::from(bytes);
         assert_eq!(records::decode(&damaged, 1), Err(RecordsError::Checksum), "damaged records were decoded");
         assert_eq!(OpaqueBatch::decode(&damaged), Err(RecordsError::Checksum), "a damaged batch was decoded");
@@ -124,13 +127,16 @@ impl World {
             wait: self.pick(&[Duration::ZERO, TIMEOUT, Duration::MAX]),
             from_anybody: self.rng.chance(3, 4),
         };
-        let is_full = self.consumers() + self.reads.len() >= self.settings.waiting_max;
+        let is_full = self.waiting_consumers() + self.pending_reads.len() >= self.settings.waiting_max;
         let error = self.send_request(PartitionRequest::Consume(consume));
         self.check_limit(is_full, error.as_ref());
     }
 
-    fn consumers(&self) -> usize {
-        self.pending.values().filter(|it| matches!(it, PartitionRequest::Consume(_))).count()
+    fn waiting_consumers(&self) -> usize {
+        self.pending_requests
+            .values()
+            .filter(|request| matches!(request, PartitionRequest::Consume(_)))
+            .count()
     }
 
     fn check_limit(&mut self, is_full: bool, error: Option<&PartitionRequestError>) {
@@ -139,18 +145,18 @@ impl World {
     }
 
     /// Lets new producers write to a new topic, in a few runs more than a partition remembers.
-    pub(super) fn flood(&mut self) {
+    pub(super) fn flood_with_producers(&mut self) {
         self.replace_topic();
-        self.elect(OWN);
-        let producers = if self.rng.chance(1, 60) { PRODUCERS_MAX + 2 } else { 2 };
-        let stamp = |producer| Stamp { producer: ProducerId::new(producer), sequence: 0 };
-        for producer in 0..producers {
+        self.elect(NODE_UNDER_TEST);
+        let producer_count = if self.rng.chance(1, 60) { PRODUCERS_MAX + 2 } else { 2 };
+        let first_sequence_of = |producer| Stamp { producer: ProducerId::new(producer), sequence: 0 };
+        for producer in 0..producer_count {
             let records = records::encode(&[Record::default()]);
             let produce = Produce {
                 acks: Acks::All,
                 timeout: Duration::ZERO,
                 count: 1,
-                stamp: Some(stamp(producer)),
+                stamp: Some(first_sequence_of(producer)),
                 records,
             };
             assert_eq!(
@@ -162,10 +168,10 @@ impl World {
             self.settle();
             self.advance_seconds(1);
         }
-        for producer in 0..producers {
-            let is_recent = producers - producer <= PRODUCERS_MAX;
+        for producer in 0..producer_count {
+            let is_recent = producer_count - producer <= PRODUCERS_MAX;
             assert_eq!(
-                self.replicas.remembers(self.partition, stamp(producer)),
+                self.replicas.remembers(self.partition, first_sequence_of(producer)),
                 is_recent,
                 "memory of producer {producer}"
             );
@@ -178,7 +184,7 @@ impl World {
         self.drain();
         self.last_request = self.last_request.next();
         self.narrate(&(self.last_request, &partition_request));
-        self.pending.insert(self.last_request, partition_request.clone());
+        self.pending_requests.insert(self.last_request, partition_request.clone());
         self.replicas.handle_ask(self.now, self.last_request, (self.partition, None), partition_request);
         for output in self.drain() {
             if let Output::Reply { answer: Err(error), .. } = output {

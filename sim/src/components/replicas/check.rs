@@ -32,19 +32,23 @@ impl World {
     pub(super) fn check(&mut self) {
         self.check_leaders();
         self.check_candidates();
-        self.check_end();
+        self.check_reported_end();
         for host in &self.hosts {
             let Some(replica) = &host.replica else { continue };
             replica.assert_invariants();
             let log = replica.log();
             assert_eq!((log.start.value(), log.end.value()), (host.log.start, host.log.end()));
             for offset in host.log.start..replica.high_watermark().value() {
-                let stored = host.log.at(offset);
-                let committed = self.committed.get(&offset).copied();
-                if stored.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
+                let stored_record = host.log.at(offset);
+                let committed_record = self.committed.get(&offset).copied();
+                if stored_record.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
                     continue;
                 }
-                assert_eq!(stored, committed, "node {} says that offset {offset} is committed", host.node);
+                assert_eq!(
+                    stored_record, committed_record,
+                    "node {} says that offset {offset} is committed",
+                    host.node
+                );
             }
         }
     }
@@ -55,19 +59,26 @@ impl World {
         let Some(replica) = &host.replica else { return };
         let Some(epoch) = replica.leads() else { return };
         for node in replica.view().partition.in_sync.iter().filter(|node| **node != host.node) {
-            assert_eq!(host.fetches.get(node), Some(&epoch), "node {node} counts without a fetch");
+            assert_eq!(
+                host.answered_fetch_epochs.get(node),
+                Some(&epoch),
+                "node {node} counts without a fetch"
+            );
         }
     }
 
     /// Checks that the end that the present leader reports to consumers covers all committed records (KIP-207).
-    fn check_end(&self) {
-        let Some(leader) = self.record().leader else { return };
+    fn check_reported_end(&self) {
+        let Some(leader) = self.partition_record().leader else { return };
         let Some(replica) = &self.hosts[host_of(leader)].replica else { return };
-        if replica.leads() == Some(self.record().leader_epoch)
+        if replica.leads() == Some(self.partition_record().leader_epoch)
             && let Ok(end) = replica.latest()
-            && let Some(last) = self.committed.keys().last()
+            && let Some(last_committed) = self.committed.keys().last()
         {
-            assert!(*last < end.value(), "the log ends at {end}, although offset {last} is committed");
+            assert!(
+                *last_committed < end.value(),
+                "the log ends at {end}, although offset {last_committed} is committed"
+            );
         }
     }
 
@@ -83,11 +94,11 @@ impl World {
     /// Checks that every replica that may be elected has all committed records on its disk. A node that returned with
     /// another disk is exempt until it has registered that disk.
     fn check_candidates(&self) {
-        let record = self.record();
+        let record = self.partition_record();
         for node in record.in_sync.iter().chain(&record.eligible) {
             let host = &self.hosts[host_of(*node)];
             let is_registered_disk =
-                self.metadata.node(*node).map(|known| known.token.value()) == Some(host.token);
+                self.metadata.node(*node).map(|node_record| node_record.token.value()) == Some(host.token);
             if is_registered_disk {
                 self.check_candidate(*node);
             }
@@ -95,19 +106,19 @@ impl World {
     }
 
     fn check_candidate(&self, node: NodeId) {
-        let disk = &self.hosts[host_of(node)].synced;
+        let disk = &self.hosts[host_of(node)].synced_log;
         for (offset, record) in self.committed.range(..disk.start) {
             assert!(
-                self.deleted.contains(record),
+                self.deleted_records.contains(record),
                 "node {node} lacks offset {offset}, which was not deleted"
             );
         }
         for (offset, record) in self.committed.range(disk.start..) {
-            let record_here = disk.at(*offset);
+            let stored_record = disk.at(*offset);
             assert!(
-                record_here == Some(*record),
+                stored_record == Some(*record),
                 "node {node} may be elected, and lacks the committed record at {offset}: {:?}",
-                self.record()
+                self.partition_record()
             );
         }
     }

@@ -21,17 +21,17 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.check_logs_match();
         self.maybe_lose_node();
-        let loses_late = self.rng.chance(1, 3);
+        let loses_rejoining_replica = self.rng.chance(1, 3);
         self.wire.clear();
         self.is_fault_free = true;
-        let mut last = None;
+        let mut final_value = None;
         for round in 0..ROUNDS {
             self.restart_all();
             if round == PRODUCE_ROUND
-                && let Some(leader) = self.record().leader
+                && let Some(leader) = self.partition_record().leader
             {
                 self.produce(host_of(leader), Acks::All, 1, Duration::from_secs(3600));
-                last = Some(self.last_value);
+                final_value = Some(self.last_value);
             }
             for host in 0..self.hosts.len() {
                 // The first call may only start the sync, and the second completes it.
@@ -41,7 +41,7 @@ impl World {
             }
             while !self.wire.is_empty() {
                 let packet = self.wire.remove(0).into_inner();
-                if loses_late && round < PRODUCE_ROUND {
+                if loses_rejoining_replica && round < PRODUCE_ROUND {
                     self.lose_rejoining_replica(&packet);
                 }
                 self.deliver(packet);
@@ -50,7 +50,7 @@ impl World {
             self.check();
         }
         self.check_logs_match();
-        self.check_converged(last);
+        self.check_converged(final_value);
         self.count_marks();
     }
 
@@ -58,7 +58,7 @@ impl World {
     fn maybe_lose_node(&mut self) {
         let host = below(&mut self.rng, self.hosts.len());
         if self.rng.chance(1, 3) {
-            self.lose(host);
+            self.crash_permanently(host);
         }
     }
 
@@ -66,31 +66,31 @@ impl World {
     /// in one run of three.
     fn lose_rejoining_replica(&mut self, packet: &Packet) {
         let Packet::Alter(alteration) = packet else { return };
-        let record = self.record();
-        let is_last = record.in_sync.len() + 1 == record.replicas.len();
-        let is_back = |(node, _): &&(NodeId, NodeEpoch)| !record.in_sync.contains(node);
-        if is_last && let Some((node, _)) = alteration.in_sync.iter().find(is_back) {
-            self.lose(host_of(*node));
+        let record = self.partition_record();
+        let is_last_to_rejoin = record.in_sync.len() + 1 == record.replicas.len();
+        let is_rejoining = |(node, _): &&(NodeId, NodeEpoch)| !record.in_sync.contains(node);
+        if is_last_to_rejoin && let Some((node, _)) = alteration.in_sync.iter().find(is_rejoining) {
+            self.crash_permanently(host_of(*node));
         }
     }
 
     /// Crashes a host permanently, unless the partition needs it or another host is already lost.
-    fn lose(&mut self, host: usize) {
+    fn crash_permanently(&mut self, host: usize) {
         let node = self.hosts[host].node;
-        let record = self.record();
+        let record = self.partition_record();
         let is_needed = record.in_sync.contains(&node) || record.eligible.contains(&node);
-        let min_in_sync = self.history.last().map_or(0, |view| view.min_in_sync);
+        let min_in_sync = self.views.last().map_or(0, |view| view.min_in_sync);
         let can_spare_replica = min_in_sync < usize::from(REPLICATION_FACTOR);
-        if self.absent.is_none() && !is_needed && can_spare_replica {
+        if self.absent_host.is_none() && !is_needed && can_spare_replica {
             self.crash(host);
             self.fence(host, FenceReason::Dead);
-            self.absent = Some(host);
+            self.absent_host = Some(host);
         }
     }
 
     fn restart_all(&mut self) {
         for host in 0..self.hosts.len() {
-            if self.absent == Some(host) {
+            if self.absent_host == Some(host) {
                 continue;
             }
             self.start_and_register(host);
@@ -101,39 +101,43 @@ impl World {
             self.unfence(host);
         }
         for host in 0..self.hosts.len() {
-            self.observe(host, self.history.len() - 1);
+            self.observe(host, self.views.len() - 1);
         }
     }
 
-    fn check_converged(&self, last: Option<u64>) {
-        let record = self.record();
+    fn check_converged(&self, final_value: Option<u64>) {
+        let record = self.partition_record();
         let Some(leader) = record.leader else {
             let has_no_candidate = record.in_sync.is_empty() && record.eligible.is_empty();
             assert!(has_no_candidate, "no leader, though a replica is eligible: {record:?}");
             assert!(self.has_discarded_copies, "no eligible replica is left: {record:?}");
             return;
         };
-        let absent = self.absent.map(|host| self.hosts[host].node);
+        let absent_node = self.absent_host.map(|host| self.hosts[host].node);
         let mut replicas = record.replicas.clone();
-        replicas.retain(|node| Some(*node) != absent);
+        replicas.retain(|node| Some(*node) != absent_node);
         replicas.sort_unstable();
         assert_eq!(record.in_sync, replicas, "all are in sync in the end");
-        let waits = |target: &[NodeId]| target.iter().any(|node| Some(*node) == absent);
-        let is_done = record.reassignment.as_deref().is_none_or(|moves| waits(&moves.target));
-        assert!(is_done, "a reassignment ends");
-        let first = &self.hosts[host_of(leader)];
+        let waits_for_absent_node = |target: &[NodeId]| target.iter().any(|node| Some(*node) == absent_node);
+        let is_reassignment_settled = record
+            .reassignment
+            .as_deref()
+            .is_none_or(|reassignment| waits_for_absent_node(&reassignment.target));
+        assert!(is_reassignment_settled, "a reassignment ends");
+        let leader_host = &self.hosts[host_of(leader)];
         for node in &replicas {
             let host = &self.hosts[host_of(*node)];
             let replica = host.replica.as_ref().expect("it has a replica");
             assert_eq!(replica.high_watermark(), replica.log().end, "all is committed in the end, at {node}");
-            assert_eq!(host.log.end(), first.log.end(), "all have as much in the end");
+            assert_eq!(host.log.end(), leader_host.log.end(), "all have as much in the end");
         }
-        for (offset, value) in self.acknowledged.range(first.log.start..) {
-            let stored = first.log.at(*offset).map(|record| record.value);
-            assert_eq!(stored, Some(*value), "what was acknowledged at {offset} is there in the end");
+        for (offset, value) in self.acknowledged.range(leader_host.log.start..) {
+            let stored_value = leader_host.log.at(*offset).map(|record| record.value);
+            assert_eq!(stored_value, Some(*value), "what was acknowledged at {offset} is there in the end");
         }
-        let is_last = |value: u64| self.acknowledged.values().any(|known| *known == value);
-        assert!(last.is_none_or(is_last), "what is produced in peace is acknowledged");
+        let is_acknowledged =
+            |value: u64| self.acknowledged.values().any(|acknowledged_value| *acknowledged_value == value);
+        assert!(final_value.is_none_or(is_acknowledged), "what is produced in peace is acknowledged");
         assert!(self.pending_produces.is_empty(), "every producer is answered in the end");
     }
 

@@ -55,21 +55,22 @@ impl Log {
     }
 
     pub(super) fn truncate(&mut self, end: u64) {
-        let left = end.saturating_sub(self.start);
-        self.records.truncate(to_usize(left));
+        let kept_count = end.saturating_sub(self.start);
+        self.records.truncate(to_usize(kept_count));
     }
 
     pub(super) fn trim(&mut self, start: u64) {
-        let trimmed = start.saturating_sub(self.start);
-        self.records.drain(..to_usize(trimmed));
+        let trimmed_count = start.saturating_sub(self.start);
+        self.records.drain(..to_usize(trimmed_count));
         self.start = start;
     }
 
-    /// Returns up to `records_max` records from `at` on, in batches of one epoch each.
-    pub(super) fn read(&self, at: u64, records_max: usize) -> Vec<Batch> {
+    /// Returns up to `records_max` records from `first_offset` on, in batches of one epoch each.
+    pub(super) fn read(&self, first_offset: u64, records_max: usize) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
-        let from = to_usize(at - self.start);
-        for (record, offset) in self.records.iter().skip(from).take(records_max).zip(at..) {
+        let first_position = to_usize(first_offset - self.start);
+        for (record, offset) in self.records.iter().skip(first_position).take(records_max).zip(first_offset..)
+        {
             let bytes = record.value.to_le_bytes();
             match batches.last_mut() {
                 Some(batch) if batch.epoch == record.epoch => {
@@ -130,21 +131,22 @@ pub(super) struct Host {
     /// Log as the process sees it.
     pub(super) log: Log,
     /// Log that remains after a crash.
-    pub(super) synced: Log,
-    pub(super) syncing: Option<PendingSync>,
+    pub(super) synced_log: Log,
+    pub(super) pending_sync: Option<PendingSync>,
     /// Whether the log has changes that are not being synced yet.
     pub(super) is_dirty: bool,
     /// High watermark that was stored with the last sync.
-    pub(super) checkpoint: u64,
+    pub(super) stored_high_watermark: u64,
     /// For each follower, the leader epoch of the last fetch that this node has answered.
-    pub(super) fetches: SortedMap<NodeId, LeaderEpoch>,
+    pub(super) answered_fetch_epochs: SortedMap<NodeId, LeaderEpoch>,
 }
 
 /// Everything that decides what the node does next, except the metadata that it has applied.
 impl Hash for Host {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.token, self.is_up, self.session, &self.replica).hash(state);
-        (&self.log, &self.synced, &self.syncing, self.is_dirty, self.checkpoint).hash(state);
+        (&self.log, &self.synced_log, &self.pending_sync, self.is_dirty, self.stored_high_watermark)
+            .hash(state);
     }
 }
 
@@ -159,11 +161,11 @@ impl Host {
             applied_view: 0,
             replica: None,
             log: Log::default(),
-            synced: Log::default(),
-            syncing: None,
+            synced_log: Log::default(),
+            pending_sync: None,
             is_dirty: false,
-            checkpoint: 0,
-            fetches: SortedMap::new(),
+            stored_high_watermark: 0,
+            answered_fetch_epochs: SortedMap::new(),
         }
     }
 
@@ -174,17 +176,17 @@ impl Host {
         Stored {
             log: Extent::stored(start, end),
             epochs: self.log.epochs(),
-            high_watermark: Offset::new(self.checkpoint),
+            high_watermark: Offset::new(self.stored_high_watermark),
         }
     }
 
     /// Deletes the log, in memory and on the disk.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn delete_log(&mut self) {
         self.log = Log::default();
-        self.synced = Log::default();
-        self.syncing = None;
+        self.synced_log = Log::default();
+        self.pending_sync = None;
         self.is_dirty = false;
-        self.checkpoint = 0;
+        self.stored_high_watermark = 0;
     }
 
     pub(super) fn stats(&self) -> Stats {

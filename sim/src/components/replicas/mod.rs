@@ -35,31 +35,31 @@ const TAPE_STEPS_MAX: u64 = 2000;
 
 /// Runs a number of steps from one seed, then ends all faults. A narrated run prints what happens.
 #[must_use]
-pub fn play(seed: u64, steps: u64, narrates: bool) -> Outcome {
-    play_from(Seed::new(seed).stream("replicas", 0), seed, steps, narrates)
+pub fn play(seed: u64, step_count: u64, narrates: bool) -> Outcome {
+    play_from(Seed::new(seed).stream("replicas", 0), seed, step_count, narrates)
 }
 
 /// Runs with draws from the bytes of a fuzzer, then ends all faults.
 #[must_use]
 pub fn play_tape(tape: &[u8]) -> Outcome {
     // Each step takes at least two bytes.
-    let steps = to_u64(tape.len() / 3).min(TAPE_STEPS_MAX);
-    play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, steps, false)
+    let step_count = to_u64(tape.len() / 3).min(TAPE_STEPS_MAX);
+    play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, step_count, false)
 }
 
-fn play_from(rng: Stream, seed: u64, steps: u64, narrates: bool) -> Outcome {
+fn play_from(rng: Stream, seed: u64, step_count: u64, narrates: bool) -> Outcome {
     let mut world = World::new(rng, seed);
     world.narrates = narrates;
-    let mut played = 0;
-    let run = caught(|| {
-        for step in 0..steps {
-            played = step;
+    let mut current_step = 0;
+    let result = caught(|| {
+        for step in 0..step_count {
+            current_step = step;
             world.narrate(|| format!("step {step}"));
             world.step();
             world.check();
         }
         world.heal();
     });
-    let violation = run.err().map(|panic| format!("at step {played}: {panic}"));
+    let violation = result.err().map(|panic| format!("at step {current_step}: {panic}"));
     Outcome { trace: world.trace, marks: world.marks.including(Mark::ALL), violation }
 }

@@ -33,14 +33,14 @@ pub struct Budget {
     pub repeats: u8,
 }
 
-const NOTHING: Budget =
+const EMPTY_BUDGET: Budget =
     Budget { records: 0, crashes: 0, disks: 0, fences: 0, elections: 0, lags: 0, repeats: 0 };
 
 /// Budgets that are tried. They are small enough for all states to be visited.
 pub const BUDGETS: [Budget; 3] = [
-    Budget { records: 1, elections: 1, repeats: 1, ..NOTHING },
-    Budget { records: 1, lags: 1, ..NOTHING },
-    Budget { records: 1, crashes: 1, ..NOTHING },
+    Budget { records: 1, elections: 1, repeats: 1, ..EMPTY_BUDGET },
+    Budget { records: 1, lags: 1, ..EMPTY_BUDGET },
+    Budget { records: 1, crashes: 1, ..EMPTY_BUDGET },
 ];
 
 /// An event that can happen. A `usize` is the index of a node's host.
@@ -73,7 +73,7 @@ pub enum Event {
     /// The disk of this node is replaced with an empty one.
     LoseDisk(usize),
     /// This node starts and registers.
-    Return(usize),
+    Restart(usize),
     /// This node is fenced.
     Fence(usize),
     /// This node is unfenced.
@@ -102,10 +102,10 @@ impl Small {
         let world = &self.world;
         let remaining = &self.remaining;
         let node = &world.hosts[host];
-        let last = world.history.len() - 1;
-        if node.is_up && node.session.is_some() && node.applied_view < last {
-            events.push(Event::ApplyMetadata { host, view: last });
-            if node.applied_view + 1 < last {
+        let latest_view = world.views.len() - 1;
+        if node.is_up && node.session.is_some() && node.applied_view < latest_view {
+            events.push(Event::ApplyMetadata { host, view: latest_view });
+            if node.applied_view + 1 < latest_view {
                 events.push(Event::ApplyMetadata { host, view: node.applied_view + 1 });
             }
         }
@@ -119,7 +119,7 @@ impl Small {
             if !has_fetch_in_flight && replica.fetch().is_some() {
                 events.push(Event::Fetch(host));
             }
-            if node.is_dirty || node.syncing.is_some() {
+            if node.is_dirty || node.pending_sync.is_some() {
                 events.push(Event::Sync(host));
             }
             if remaining.records > 0 && replica.leads().is_some() {
@@ -128,7 +128,7 @@ impl Small {
         }
         if node.is_up && remaining.crashes > 0 {
             events.push(Event::Crash { host, completes_sync: false });
-            if node.syncing.is_some() {
+            if node.pending_sync.is_some() {
                 events.push(Event::Crash { host, completes_sync: true });
             }
         }
@@ -136,7 +136,7 @@ impl Small {
             events.push(Event::LoseDisk(host));
         }
         if node.session.is_none() {
-            events.push(Event::Return(host));
+            events.push(Event::Restart(host));
         }
         let Some(record) = world.metadata.node(node.node) else { return };
         let is_fenced = record.state == NodeState::Fenced;
@@ -157,18 +157,18 @@ impl SmallWorld for Small {
         if self.remaining.lags > 0 {
             events.push(Event::Lag);
         }
-        let record = self.world.record();
+        let record = self.world.partition_record();
         if self.remaining.elections > 0 {
-            let others = record.in_sync.iter().filter(|node| record.leader != Some(**node));
-            events.extend(others.map(|node| Event::Elect(*node)));
+            let followers = record.in_sync.iter().filter(|node| record.leader != Some(**node));
+            events.extend(followers.map(|node| Event::Elect(*node)));
         }
         for host in 0..self.world.hosts.len() {
             self.add_host_events(host, &mut events);
         }
-        for packet in self.world.wire.iter().map(Shared::fingerprint) {
-            events.push(Event::Deliver(packet));
+        for packet_hash in self.world.wire.iter().map(Shared::fingerprint) {
+            events.push(Event::Deliver(packet_hash));
             if self.remaining.repeats > 0 {
-                events.push(Event::Repeat(packet));
+                events.push(Event::Repeat(packet_hash));
             }
         }
         events
@@ -202,7 +202,7 @@ impl SmallWorld for Small {
                 remaining.disks -= 1;
                 world.replace_disk(host, 0);
             }
-            Event::Return(host) => world.start_and_register(host),
+            Event::Restart(host) => world.start_and_register(host),
             Event::Fence(host) => {
                 remaining.fences -= 1;
                 world.fence(host, FenceReason::Dead);
@@ -223,23 +223,23 @@ impl SmallWorld for Small {
 
     fn fingerprint(&self) -> u64 {
         let world = &self.world;
-        let mut state = Fingerprint::default();
-        (self.remaining, world.now, world.record()).hash(&mut state);
+        let mut hasher = Fingerprint::default();
+        (self.remaining, world.now, world.partition_record()).hash(&mut hasher);
         for host in &world.hosts {
-            host.hash(&mut state);
+            host.hash(&mut hasher);
             if host.session.is_some() {
-                world.history[host.applied_view..].hash(&mut state);
+                world.views[host.applied_view..].hash(&mut hasher);
             }
             let record = world.metadata.node(host.node);
-            record.map(|record| (record.epoch, record.state)).hash(&mut state);
+            record.map(|record| (record.epoch, record.state)).hash(&mut hasher);
         }
         // The order of the messages in flight does not matter.
-        let mut wire: Vec<u64> = world.wire.iter().map(Shared::fingerprint).collect();
-        wire.sort_unstable();
-        (wire, &world.committed, &world.leaders).hash(&mut state);
+        let mut packet_hashes: Vec<u64> = world.wire.iter().map(Shared::fingerprint).collect();
+        packet_hashes.sort_unstable();
+        (packet_hashes, &world.committed, &world.leaders).hash(&mut hasher);
         for (request, produce) in &world.pending_produces {
-            (request, produce.host, &produce.values).hash(&mut state);
+            (request, produce.host, &produce.values).hash(&mut hasher);
         }
-        state.finish()
+        hasher.finish()
     }
 }

@@ -16,35 +16,37 @@ use super::world::{Packet, PendingProduce, REPLICATION_FACTOR, World};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum length of a log. In short logs, more events concern the same records.
-const LOG_MAX: u64 = 14;
+const LOG_RECORDS_MAX: u64 = 14;
 /// Maximum number of messages in flight.
 const WIRE_MAX: usize = 40;
 /// Maximum number of delayed copies of messages.
-const DUPLICATES_MAX: usize = 12;
+const DELAYED_COPIES_MAX: usize = 12;
 
 impl World {
     /// Applies one random event.
     pub(super) fn step(&mut self) {
         let host = below(&mut self.rng, self.hosts.len());
         match self.rng.below(100) {
-            0..=10 if self.elects_uncleanly && self.record().leader.is_none() => self.elect_uncleanly(host),
-            0..=10 => self.produce_somewhere(host),
+            0..=10 if self.elects_uncleanly && self.partition_record().leader.is_none() => {
+                self.elect_uncleanly(host)
+            }
+            0..=10 => self.produce_at_random(host),
             11..=34 => self.fetch(host),
             35..=64 => self.deliver_one(),
             65..=76 => self.sync(host),
             77..=86 => self.apply_metadata(host),
-            87 if let Some(isr_candidate) = self.isr_candidate() => self.replace_process(isr_candidate),
+            87 if let Some(isr_candidate) = self.proposed_isr_member() => self.replace_process(isr_candidate),
             87..=89 => {
                 let millis = self.rng.below(400);
                 self.advance_clock(Duration::from_millis(millis));
             }
-            90 if !self.spares(host) => self.fence(host, FenceReason::Dead),
+            90 if !self.should_spare(host) => self.fence(host, FenceReason::Dead),
             91 | 92 => self.unfence(host),
-            93 if !self.spares(host) => self.fail(host),
+            93 if !self.should_spare(host) => self.maybe_crash(host),
             94 | 95 => self.start_or_register(host),
             96 if !self.spares_leader || self.rng.chance(1, 10) => self.elect_another(),
-            97 => self.move_partition(),
-            98 if !self.spares(host) => self.configure(host),
+            97 => self.start_or_cancel_reassignment(),
+            98 if !self.should_spare(host) => self.reconfigure_or_shut_down(host),
             99 => self.trim(host),
             _ => {}
         }
@@ -52,20 +54,20 @@ impl World {
 
     /// Decides whether a fault spares this host. In every second run, faults mostly spare the leader, so that more
     /// happens in one epoch.
-    fn spares(&mut self, host: usize) -> bool {
-        let leader = self.record().leader;
+    fn should_spare(&mut self, host: usize) -> bool {
+        let leader = self.partition_record().leader;
         let may_lead = leader.is_none_or(|leader| leader == self.hosts[host].node);
         self.spares_leader && may_lead && self.rng.chance(9, 10)
     }
 
     /// Sends records to the leader in four of five cases, and otherwise to any host.
-    fn produce_somewhere(&mut self, host: usize) {
+    fn produce_at_random(&mut self, host: usize) {
         let knows_leader = self.rng.chance(4, 5);
-        let host = match self.record().leader {
+        let host = match self.partition_record().leader {
             Some(leader) if knows_leader => host_of(leader),
             _ => host,
         };
-        if self.hosts[host].log.records.len() < to_usize(LOG_MAX) {
+        if self.hosts[host].log.records.len() < to_usize(LOG_RECORDS_MAX) {
             let acks = match self.rng.below(10) {
                 0 => Acks::None,
                 1 | 2 => Acks::Leader,
@@ -82,22 +84,23 @@ impl World {
         let Some(replica) = &mut self.hosts[host].replica else { return };
         let values: Vec<u64> = (self.last_value + 1..=self.last_value + count).collect();
         self.last_value += count;
-        let request = RequestId::new(self.last_value);
+        let request_id = RequestId::new(self.last_value);
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
-        let until = self.now + timeout;
+        let deadline = self.now + timeout;
         let count = u32::try_from(count).expect("a few");
         let stamp = None;
         let time = WallSeconds::default();
-        replica.produce(Produce { request, acks, until, count, stamp, time, records });
+        replica.produce(Produce { request: request_id, acks, until: deadline, count, stamp, time, records });
         if acks != Acks::None {
-            self.pending_produces.insert(request, PendingProduce { host, acks, values });
+            self.pending_produces.insert(request_id, PendingProduce { host, acks, values });
         }
         self.drain(host);
     }
 
     /// Sends a fetch from a follower to its leader.
     pub(super) fn fetch(&mut self, host: usize) {
-        let Some((leader, fetch)) = self.hosts[host].replica.as_ref().and_then(|it| it.fetch()) else {
+        let Some((leader, fetch)) = self.hosts[host].replica.as_ref().and_then(|replica| replica.fetch())
+        else {
             return;
         };
         let to = host_of(leader);
@@ -108,7 +111,7 @@ impl World {
     /// twenty is lost. Some messages are also copied, and the copy arrives much later.
     fn deliver_one(&mut self) {
         if self.rng.chance(1, 20)
-            && let Some(packet) = self.pick_duplicate()
+            && let Some(packet) = self.take_delayed_copy()
         {
             self.deliver(packet);
             return;
@@ -122,10 +125,10 @@ impl World {
             if is_duplicated { self.wire[position].clone() } else { self.wire.swap_remove(position) };
         let packet = packet.into_inner();
         if self.rng.chance(1, 10) {
-            if self.duplicates.len() == DUPLICATES_MAX {
-                self.pick_duplicate();
+            if self.delayed_copies.len() == DELAYED_COPIES_MAX {
+                self.take_delayed_copy();
             }
-            self.duplicates.push(packet.clone());
+            self.delayed_copies.push(packet.clone());
         }
         let is_lost = self.rng.chance(1, 20);
         if !is_lost {
@@ -138,12 +141,12 @@ impl World {
     }
 
     /// Removes a random one of the delayed copies, and returns it.
-    fn pick_duplicate(&mut self) -> Option<Packet> {
-        if self.duplicates.is_empty() {
+    fn take_delayed_copy(&mut self) -> Option<Packet> {
+        if self.delayed_copies.is_empty() {
             return None;
         }
-        let position = below(&mut self.rng, self.duplicates.len());
-        Some(self.duplicates.swap_remove(position))
+        let position = below(&mut self.rng, self.delayed_copies.len());
+        Some(self.delayed_copies.swap_remove(position))
     }
 
     pub(super) fn deliver(&mut self, packet: Packet) {
@@ -162,7 +165,7 @@ impl World {
                     "a fetch of another epoch is answered"
                 );
                 if !is_refused {
-                    host.fetches.insert(follower, fetch.leader_epoch);
+                    host.answered_fetch_epochs.insert(follower, fetch.leader_epoch);
                 }
                 let has_records = matches!(fetched.answer, Answer::Matches { .. });
                 let records =
@@ -176,7 +179,7 @@ impl World {
                 let last_record =
                     host.log.end().checked_sub(1).and_then(|last_offset| host.log.at(last_offset));
                 let is_stale = match (last_record, fetched.fetch.last_epoch) {
-                    (Some(last_record), Some(fetched_after)) => last_record.epoch != fetched_after,
+                    (Some(last_record), Some(fetch_last_epoch)) => last_record.epoch != fetch_last_epoch,
                     _ => false,
                 };
                 let is_used = replica.fetched(&fetched, records);
@@ -203,18 +206,18 @@ impl World {
     pub(super) fn sync(&mut self, host: usize) {
         let node = &mut *self.hosts[host];
         let Some(replica) = &mut node.replica else { return };
-        match node.syncing.take() {
+        match node.pending_sync.take() {
             Some(PendingSync { mark, log, high_watermark }) => {
-                node.synced = log;
-                node.checkpoint = high_watermark;
+                node.synced_log = log;
+                node.stored_high_watermark = high_watermark;
                 replica.written(mark);
-                let end = node.synced.end();
+                let synced_end = node.synced_log.end();
                 let node_id = node.node;
-                self.narrate(|| format!("  node {node_id} has synced up to {end}"));
+                self.narrate(|| format!("  node {node_id} has synced up to {synced_end}"));
             }
             None if node.is_dirty => {
                 let high_watermark = replica.high_watermark().value();
-                node.syncing =
+                node.pending_sync =
                     Some(PendingSync { mark: replica.mark(), log: node.log.clone(), high_watermark });
                 node.is_dirty = false;
             }
@@ -225,19 +228,19 @@ impl World {
 
     /// Lets a node apply newer metadata, perhaps with some changes skipped.
     fn apply_metadata(&mut self, host: usize) {
-        let unapplied = self.history.len() - 1 - self.hosts[host].applied_view;
-        if unapplied == 0 || self.hosts[host].session.is_none() {
+        let unapplied_count = self.views.len() - 1 - self.hosts[host].applied_view;
+        if unapplied_count == 0 || self.hosts[host].session.is_none() {
             return;
         }
-        let skipped_to = 1 + below(&mut self.rng, unapplied);
-        self.marks.add(Mark::ViewsSkipped, u64::from(skipped_to > 1));
-        let seen = self.hosts[host].applied_view + skipped_to;
-        self.observe(host, seen);
+        let applied_count = 1 + below(&mut self.rng, unapplied_count);
+        self.marks.add(Mark::ViewsSkipped, u64::from(applied_count > 1));
+        let view_index = self.hosts[host].applied_view + applied_count;
+        self.observe(host, view_index);
     }
 
     /// Advances the clock, and handles the timers that are due.
-    pub(super) fn advance_clock(&mut self, time: Duration) {
-        let now = self.now + time;
+    pub(super) fn advance_clock(&mut self, duration: Duration) {
+        let now = self.now + duration;
         self.now = now;
         for host in 0..self.hosts.len() {
             let Some(replica) = &mut self.hosts[host].replica else { continue };
@@ -250,30 +253,32 @@ impl World {
     }
 
     /// Crashes a host in two cases of five. It usually loses its disk too, if the topic can survive that.
-    fn fail(&mut self, host: usize) {
+    fn maybe_crash(&mut self, host: usize) {
         if self.hosts[host].is_up && self.rng.chance(2, 5) {
             self.crash(host);
-            if self.losses_left > 0 && self.rng.chance(4, 5) {
+            if self.disk_losses_left > 0 && self.rng.chance(4, 5) {
                 self.lose_disk(host);
             }
         }
     }
 
     /// Returns a host that a leader wants to put in sync, by a proposal in flight.
-    fn isr_candidate(&self) -> Option<usize> {
-        let is_out = |node: &NodeId| !self.record().in_sync.contains(node);
-        let proposed = self.wire.iter().find_map(|packet| match &**packet {
-            Packet::Alter(alteration) => alteration.in_sync.iter().map(|(node, _)| *node).find(is_out),
+    fn proposed_isr_member(&self) -> Option<usize> {
+        let is_outside_isr = |node: &NodeId| !self.partition_record().in_sync.contains(node);
+        let proposed_node = self.wire.iter().find_map(|packet| match &**packet {
+            Packet::Alter(alteration) => {
+                alteration.in_sync.iter().map(|(node, _)| *node).find(is_outside_isr)
+            }
             Packet::Fetch { .. } | Packet::Fetched { .. } | Packet::Refused { .. } => None,
         });
-        let host = host_of(proposed?);
+        let host = host_of(proposed_node?);
         self.hosts[host].is_up.then_some(host)
     }
 
     /// Restarts a process and unfences it at once. It loses its disk, if the topic can survive that.
     fn replace_process(&mut self, host: usize) {
         self.crash(host);
-        if self.losses_left > 0 {
+        if self.disk_losses_left > 0 {
             self.lose_disk(host);
         }
         self.start_and_register(host);
@@ -299,12 +304,12 @@ impl World {
     }
 
     fn elect_another(&mut self) {
-        let record = self.record();
-        let others: Vec<NodeId> =
+        let record = self.partition_record();
+        let followers: Vec<NodeId> =
             record.in_sync.iter().copied().filter(|node| record.leader != Some(*node)).collect();
-        let election = match others.as_slice() {
+        let election = match followers.as_slice() {
             [] => Election::Preferred,
-            others => Election::Designated(*pick(&mut self.rng, others)),
+            followers => Election::Designated(*pick(&mut self.rng, followers)),
         };
         self.elect(election);
     }
@@ -313,19 +318,19 @@ impl World {
     fn elect_uncleanly(&mut self, host: usize) {
         if self.elect(Election::Unclean(self.hosts[host].node)) {
             self.marks.add(Mark::ElectedUnclean, 1);
-            self.last_unclean_epoch = self.record().leader_epoch;
+            self.last_unclean_epoch = self.partition_record().leader_epoch;
             self.has_discarded_copies = true;
             self.committed.clear();
             self.acknowledged.clear();
         }
     }
 
-    fn move_partition(&mut self) {
+    fn start_or_cancel_reassignment(&mut self) {
         let partition = self.partition;
-        let epoch = self.record().epoch;
-        let moves = self.record().reassignment.is_some();
-        if moves && self.rng.chance(1, 2) {
-            let view = self.history.last().expect("the topic is there");
+        let epoch = self.partition_record().epoch;
+        let is_reassigning = self.partition_record().reassignment.is_some();
+        if is_reassigning && self.rng.chance(1, 2) {
+            let view = self.views.last().expect("the topic is there");
             let is_below_min_isr = view.partition.in_sync.len() < view.min_in_sync;
             if self.commit_metadata(Command::CancelReassignment { partition, epoch }).is_ok() {
                 self.marks.add(Mark::Cancelled, 1);
@@ -345,16 +350,17 @@ impl World {
             target.swap(position, other);
         }
         target.truncate(REPLICATION_FACTOR.into());
-        let done = self.commit_metadata(Command::StartReassignment { partition, epoch, target });
-        self.marks.add(Mark::Reassigned, u64::from(done.is_ok()));
+        let result = self.commit_metadata(Command::StartReassignment { partition, epoch, target });
+        self.marks.add(Mark::Reassigned, u64::from(result.is_ok()));
     }
 
     /// Changes the topic's configuration, or announces that a node will shut down.
-    fn configure(&mut self, host: usize) {
+    fn reconfigure_or_shut_down(&mut self, host: usize) {
         if self.rng.chance(1, 4) {
-            let floor = u64::from(self.min_in_sync_floor);
+            let lowest_min_in_sync = u64::from(self.min_in_sync_floor);
             let min_in_sync =
-                u16::try_from(self.rng.between(floor, u64::from(REPLICATION_FACTOR) + 1)).expect("a few");
+                u16::try_from(self.rng.between(lowest_min_in_sync, u64::from(REPLICATION_FACTOR) + 1))
+                    .expect("a few");
             self.set_min_in_sync(min_in_sync);
             return;
         }
@@ -384,7 +390,7 @@ impl World {
         let Some(replica) = &mut self.hosts[host].replica else { return };
         let start = replica.trim(Offset::new(start)).value();
         let log = &self.hosts[host].log;
-        self.deleted.extend((log.start..start).filter_map(|offset| log.at(offset)));
+        self.deleted_records.extend((log.start..start).filter_map(|offset| log.at(offset)));
         self.drain(host);
     }
 }

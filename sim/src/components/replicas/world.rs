@@ -27,7 +27,7 @@ use super::marks::Mark;
 use crate::components::shared::Shared;
 
 /// Number of nodes.
-pub(super) const NODES: u64 = 5;
+pub(super) const NODE_COUNT: u64 = 5;
 /// Number of nodes that have a replica.
 pub(super) const REPLICATION_FACTOR: u16 = 3;
 /// Short timeouts, so that replicas are often removed from the ISR.
@@ -78,14 +78,14 @@ pub(super) struct World {
     /// Metadata; copied only when it changes, since other simulated clusters may share it.
     pub(super) metadata: Rc<Metadata>,
     /// Index of the last metadata command.
-    index: LogIndex,
+    metadata_index: LogIndex,
     pub(super) partition: PartitionId,
     /// Views of the partition, one after each command that changed the metadata.
-    pub(super) history: Vec<Shared<View>>,
+    pub(super) views: Vec<Shared<View>>,
     pub(super) hosts: Vec<Shared<Host>>,
     pub(super) wire: Vec<Shared<Packet>>,
     /// Copies of messages that are delayed for a long time.
-    pub(super) duplicates: Vec<Packet>,
+    pub(super) delayed_copies: Vec<Packet>,
     /// Committed records by offset.
     pub(super) committed: SortedMap<u64, Record>,
     /// Leader of each epoch.
@@ -95,7 +95,7 @@ pub(super) struct World {
     /// discard complete replicas, so fewer disks may be lost than the topic promises.
     pub(super) has_discarded_copies: bool,
     /// Records that retention has deleted from any log.
-    pub(super) deleted: BTreeSet<Record>,
+    pub(super) deleted_records: BTreeSet<Record>,
     /// Whether the operator forces unclean elections.
     pub(super) elects_uncleanly: bool,
     /// Leader epoch of the last unclean election. Nothing is promised of what earlier leaders commit.
@@ -103,17 +103,17 @@ pub(super) struct World {
     /// Values of the records that all replicas in sync acknowledged, by offset.
     pub(super) acknowledged: SortedMap<u64, u64>,
     /// Number of disks that may still be lost.
-    pub(super) losses_left: u64,
+    pub(super) disk_losses_left: u64,
     /// Lowest `min_in_sync` that the topic may have: one more than the number of disks that may be lost.
     pub(super) min_in_sync_floor: u16,
     /// Value of the last record that was produced. The values are consecutive.
     pub(super) last_value: u64,
     /// Responses to producers.
-    pub(super) answers: Vec<(RequestId, Result<Offset, ProduceError>)>,
+    pub(super) produce_results: Vec<(RequestId, Result<Offset, ProduceError>)>,
     /// Whether faults and elections mostly spare the leader.
     pub(super) spares_leader: bool,
     /// Host that does not return when all other faults end.
-    pub(super) absent: Option<usize>,
+    pub(super) absent_host: Option<usize>,
     /// Whether all faults have ended.
     pub(super) is_fault_free: bool,
     pub(super) marks: Counts,
@@ -126,14 +126,14 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(mut rng: Stream, seed: u64) -> World {
         let min_in_sync = u16::try_from(rng.between(1, 4)).expect("a few");
-        let losses_left = rng.below(u64::from(min_in_sync));
+        let disk_losses_left = rng.below(u64::from(min_in_sync));
         let spares_leader = rng.chance(1, 2);
         let elects_uncleanly = rng.chance(1, 4);
         World {
             spares_leader,
             elects_uncleanly,
             trace: seed,
-            ..World::of(NODES, rng, min_in_sync, losses_left)
+            ..World::of(NODE_COUNT, rng, min_in_sync, disk_losses_left)
         }
     }
 
@@ -144,7 +144,7 @@ impl World {
         World {
             narrates,
             is_fault_free: true,
-            ..World::of(NODES, rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
+            ..World::of(NODE_COUNT, rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
         }
     }
 
@@ -157,31 +157,31 @@ impl World {
         }
     }
 
-    fn of(nodes: u64, rng: Stream, min_in_sync: u16, losses_left: u64) -> World {
+    fn of(node_count: u64, rng: Stream, min_in_sync: u16, disk_losses_left: u64) -> World {
         let mut world = World {
             rng,
             now: Instant::ORIGIN,
             metadata: Rc::default(),
-            index: LogIndex::new(1),
+            metadata_index: LogIndex::new(1),
             partition: PartitionId { topic: TopicId::new(0), number: 0 },
-            history: Vec::new(),
-            hosts: (1..=nodes).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
+            views: Vec::new(),
+            hosts: (1..=node_count).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
             wire: Vec::new(),
-            duplicates: Vec::new(),
+            delayed_copies: Vec::new(),
             committed: SortedMap::new(),
             leaders: SortedMap::new(),
             pending_produces: SortedMap::new(),
             has_discarded_copies: false,
-            deleted: BTreeSet::new(),
+            deleted_records: BTreeSet::new(),
             elects_uncleanly: false,
             last_unclean_epoch: LeaderEpoch::default(),
             acknowledged: SortedMap::new(),
-            losses_left,
-            min_in_sync_floor: u16::try_from(losses_left).expect("a few") + 1,
+            disk_losses_left,
+            min_in_sync_floor: u16::try_from(disk_losses_left).expect("a few") + 1,
             last_value: 0,
-            answers: Vec::new(),
+            produce_results: Vec::new(),
             spares_leader: false,
-            absent: None,
+            absent_host: None,
             is_fault_free: false,
             marks: Counts::default(),
             trace: 0,
@@ -199,8 +199,8 @@ impl World {
             retention: Retention::default(),
         };
         let assignments = vec![(1..=u64::from(REPLICATION_FACTOR)).filter_map(NodeId::new).collect()];
-        let created = world.commit_metadata(Command::CreateTopic { spec, assignments });
-        let Ok(Outcome::Created(topic)) = created else { panic!("no topic: {created:?}") };
+        let outcome = world.commit_metadata(Command::CreateTopic { spec, assignments });
+        let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic: {outcome:?}") };
         world.partition.topic = topic;
         world.record_view();
         for host in 0..world.hosts.len() {
@@ -211,8 +211,8 @@ impl World {
 
     /// Commits a command to the metadata log, and applies it.
     pub(super) fn commit_metadata(&mut self, command: Command) -> Result<Outcome, Refusal> {
-        self.index = self.index.next();
-        let (result, deltas) = Rc::make_mut(&mut self.metadata).apply(self.index, &command);
+        self.metadata_index = self.metadata_index.next();
+        let (result, deltas) = Rc::make_mut(&mut self.metadata).apply(self.metadata_index, &command);
         self.narrate(|| format!("  ordered: {command:?}: {result:?}"));
         if !deltas.is_empty() {
             self.record_view();
@@ -223,7 +223,7 @@ impl World {
     /// Commits an election, and returns whether it was accepted.
     pub(super) fn elect(&mut self, election: Election) -> bool {
         let partition = self.partition;
-        let epoch = self.record().epoch;
+        let epoch = self.partition_record().epoch;
         self.commit_metadata(Command::ElectLeader { partition, epoch, election }).is_ok()
     }
 
@@ -240,28 +240,29 @@ impl World {
     fn record_view(&mut self) {
         let nodes: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         let Some(view) = View::of(&self.metadata, self.partition, &nodes) else { return };
-        if let Some(before) = self.history.last()
+        if let Some(previous_view) = self.views.last()
             && let Some(leader) = view.partition.leader
         {
-            let old = &before.partition;
-            let is_new = view.partition.leader_epoch > old.leader_epoch;
-            self.marks.add(Mark::LeaderChanged, u64::from(is_new));
-            let is_eligible = old.in_sync.is_empty() && old.eligible.contains(&leader);
-            self.marks.add(Mark::ElectedEligible, u64::from(is_new && is_eligible));
+            let previous_record = &previous_view.partition;
+            let is_new_epoch = view.partition.leader_epoch > previous_record.leader_epoch;
+            self.marks.add(Mark::LeaderChanged, u64::from(is_new_epoch));
+            let is_eligible =
+                previous_record.in_sync.is_empty() && previous_record.eligible.contains(&leader);
+            self.marks.add(Mark::ElectedEligible, u64::from(is_new_epoch && is_eligible));
         }
         self.marks.add(Mark::Leaderless, u64::from(view.partition.leader.is_none()));
-        self.narrate(|| format!("  view {}: {:?}", self.history.len(), view.partition));
-        self.history.push(Shared::new(view));
+        self.narrate(|| format!("  view {}: {:?}", self.views.len(), view.partition));
+        self.views.push(Shared::new(view));
     }
 
     /// Returns the current record of the partition.
-    pub(super) fn record(&self) -> &Partition {
+    pub(super) fn partition_record(&self) -> &Partition {
         self.metadata.partition(self.partition).expect("the topic stays")
     }
 
     /// Lets a node apply another view of the metadata.
     pub(super) fn observe(&mut self, host: usize, view_index: usize) {
-        let view = View::clone(&self.history[view_index]);
+        let view = View::clone(&self.views[view_index]);
         let now = self.now;
         self.narrate(|| format!("  node {} sees view {view_index}", self.hosts[host].node));
         let node = &mut *self.hosts[host];
@@ -270,8 +271,8 @@ impl World {
         if let Some(replica) = &mut node.replica {
             replica.observe(now, view);
         } else if view.partition.replicas.contains(&node.node) {
-            let own = (node.node, session);
-            let replica = Replica::start(own, self.partition, SETTINGS, node.stored(), view, now);
+            let node_session = (node.node, session);
+            let replica = Replica::start(node_session, self.partition, SETTINGS, node.stored(), view, now);
             node.replica = Some(replica);
         }
         self.drain(host);
@@ -280,7 +281,7 @@ impl World {
     /// Carries out the effects of a node's replica.
     pub(super) fn drain(&mut self, host: usize) {
         while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
-            self.mix(to_u64(host));
+            self.mix_into_trace(to_u64(host));
             self.narrate(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
             let node = &mut *self.hosts[host];
             match effect {
@@ -304,33 +305,34 @@ impl World {
                     node.is_dirty = true;
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),
-                Effect::Reply { request, result } => self.check_reply(request, result),
+                Effect::Reply { request: request_id, result } => self.check_reply(request_id, result),
                 Effect::Committed(end) => self.record_committed(host, end.value()),
                 Effect::Removed(_) => {
                     node.replica = None;
-                    node.forget();
+                    node.delete_log();
                 }
             }
         }
     }
 
-    fn check_reply(&mut self, request: RequestId, result: Result<Offset, ProduceError>) {
-        self.answers.push((request, result));
-        let produce = self.pending_produces.remove(&request).expect("a producer is answered once");
+    fn check_reply(&mut self, request_id: RequestId, result: Result<Offset, ProduceError>) {
+        self.produce_results.push((request_id, result));
+        let produce = self.pending_produces.remove(&request_id).expect("a producer is answered once");
         match result {
-            Ok(first) => {
-                for (offset, value) in (first.value()..).zip(produce.values) {
-                    let committed = self.committed.get(&offset).map(|record| record.value);
-                    let disk = &self.hosts[produce.host].synced;
-                    let stored = disk.at(offset).map(|record| record.value);
+            Ok(first_offset) => {
+                for (offset, value) in (first_offset.value()..).zip(produce.values) {
+                    let committed_value = self.committed.get(&offset).map(|record| record.value);
+                    let disk = &self.hosts[produce.host].synced_log;
+                    let stored_value = disk.at(offset).map(|record| record.value);
                     assert!(
-                        offset < disk.start || stored == Some(value),
+                        offset < disk.start || stored_value == Some(value),
                         "what is acknowledged is on the disk"
                     );
-                    let written = self.hosts[produce.host].log.at(offset);
-                    let is_given_up = written.is_some_and(|record| record.epoch < self.last_unclean_epoch);
-                    if produce.acks == Acks::All && !is_given_up {
-                        assert_eq!(committed, Some(value), "what is acknowledged by all is committed");
+                    let log_record = self.hosts[produce.host].log.at(offset);
+                    let predates_unclean_election =
+                        log_record.is_some_and(|record| record.epoch < self.last_unclean_epoch);
+                    if produce.acks == Acks::All && !predates_unclean_election {
+                        assert_eq!(committed_value, Some(value), "what is acknowledged by all is committed");
                         self.acknowledged.insert(offset, value);
                         self.marks.add(Mark::Acknowledged, 1);
                     }
@@ -359,11 +361,11 @@ impl World {
                 "node:1".parse().expect("a sound name"),
             )
         };
-        let registered = self.commit_metadata(Command::RegisterNode(registration));
-        let Ok(Outcome::Registered(session)) = registered else { panic!("not registered: {registered:?}") };
+        let outcome = self.commit_metadata(Command::RegisterNode(registration));
+        let Ok(Outcome::Registered(session)) = outcome else { panic!("not registered: {outcome:?}") };
         self.hosts[host].session = Some(session);
-        if !self.history.is_empty() {
-            self.observe(host, self.history.len() - 1);
+        if !self.views.is_empty() {
+            self.observe(host, self.views.len() - 1);
         }
     }
 
@@ -383,7 +385,12 @@ impl World {
         let seen = record.changed;
         let state = record.state;
         if session == Some(epoch) && state == NodeState::Fenced {
-            let _ = self.commit_metadata(Command::UnfenceNode { node, epoch, seen, applied: self.index });
+            let _ = self.commit_metadata(Command::UnfenceNode {
+                node,
+                epoch,
+                seen,
+                applied: self.metadata_index,
+            });
         }
     }
 
@@ -395,12 +402,12 @@ impl World {
 
     pub(super) fn crash_with(&mut self, host: usize, completes_sync: bool) {
         let node = &mut *self.hosts[host];
-        let in_progress = node.syncing.take();
-        if completes_sync && let Some(sync) = in_progress {
-            node.synced = sync.log;
-            node.checkpoint = sync.high_watermark;
+        let pending_sync = node.pending_sync.take();
+        if completes_sync && let Some(sync) = pending_sync {
+            node.synced_log = sync.log;
+            node.stored_high_watermark = sync.high_watermark;
         }
-        node.log = node.synced.clone();
+        node.log = node.synced_log.clone();
         node.is_up = false;
         node.session = None;
         node.replica = None;
@@ -413,7 +420,7 @@ impl World {
     /// Replaces a disk with an empty one, or with one that has an old copy of the log.
     pub(super) fn lose_disk(&mut self, host: usize) {
         let end = self.rng.below(self.hosts[host].log.end() + 1);
-        self.losses_left -= 1;
+        self.disk_losses_left -= 1;
         self.replace_disk(host, end);
     }
 
@@ -425,8 +432,8 @@ impl World {
             node.log.start = 0;
             node.log.records.clear();
         }
-        node.synced = node.log.clone();
-        node.checkpoint = 0;
+        node.synced_log = node.log.clone();
+        node.stored_high_watermark = 0;
         node.token += 1;
         self.marks.add(Mark::DiskLost, 1);
         self.narrate(|| format!("  node {} has another disk, with {end} records", self.hosts[host].node));
@@ -443,7 +450,7 @@ impl World {
         }
     }
 
-    pub(super) fn mix(&mut self, value: u64) {
+    pub(super) fn mix_into_trace(&mut self, value: u64) {
         self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 }

@@ -18,11 +18,11 @@ use crate::kit::runtime::turns::Turns;
 #[derive(Clone, Debug)]
 pub(super) struct ProcessFaults {
     /// Number of calls until the process ends.
-    pub(super) ends_after: u64,
+    pub(super) calls_until_end: u64,
     /// How the process ends, and what that does to the unsynced writes.
     pub(super) cut: Cut,
     /// Number of calls until a sync fails, if one does.
-    pub(super) fails_after: Option<u64>,
+    pub(super) calls_until_sync_failure: Option<u64>,
     /// Whether the failed sync discards the dirty pages.
     pub(super) drops_pages: bool,
     pub(super) rng: Stream,
@@ -34,20 +34,20 @@ pub(super) struct TurnFolder {
     pub(super) folder: SimFolder,
     pub(super) turns: Turns,
     pub(super) faults: Arc<Mutex<ProcessFaults>>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) counts: Arc<CallStats>,
     pub(super) narrates: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct CallStats {
     /// Hash of all calls.
     pub(super) trace: AtomicU64,
     /// Number of jobs that create files at present.
-    pub(super) jobs: AtomicU64,
+    pub(super) running_jobs: AtomicU64,
     /// Number of jobs that were started to create files.
-    pub(super) begun_jobs: AtomicU64,
+    pub(super) started_jobs: AtomicU64,
     /// Number of times that a batch waited for such a job.
-    pub(super) waits: AtomicU64,
+    pub(super) job_waits: AtomicU64,
     /// Number of syncs that failed while the process ran.
     pub(super) failed_syncs: AtomicU64,
 }
@@ -72,15 +72,15 @@ impl TurnFolder {
             println!("{call}");
         }
         let mut faults = lock(&self.faults);
-        faults.ends_after = faults.ends_after.saturating_sub(1);
-        if faults.ends_after == 0 && !self.has_ended() {
+        faults.calls_until_end = faults.calls_until_end.saturating_sub(1);
+        if faults.calls_until_end == 0 && !self.has_ended() {
             let cut = faults.cut;
             self.folder.cut(cut, &mut faults.rng);
         }
-        if let Some(left) = &mut faults.fails_after {
-            *left = left.saturating_sub(1);
-            if *left == 0 {
-                faults.fails_after = None;
+        if let Some(remaining_calls) = &mut faults.calls_until_sync_failure {
+            *remaining_calls = remaining_calls.saturating_sub(1);
+            if *remaining_calls == 0 {
+                faults.calls_until_sync_failure = None;
                 let disk_faults = DiskFaults {
                     fails_next_sync: true,
                     drops_pages: faults.drops_pages,
@@ -91,11 +91,11 @@ impl TurnFolder {
         }
     }
 
-    fn count_failure(&self, synced: io::Result<()>) -> io::Result<()> {
-        if synced.is_err() && !self.has_ended() {
+    fn track_sync_failure(&self, sync_result: io::Result<()>) -> io::Result<()> {
+        if sync_result.is_err() && !self.has_ended() {
             self.counts.failed_syncs.fetch_add(1, Ordering::Relaxed);
         }
-        synced
+        sync_result
     }
 
     /// Checks whether the process has ended.
@@ -136,28 +136,28 @@ impl Folder for TurnFolder {
 
     fn sync(&self) -> io::Result<()> {
         self.yield_turn("sync the folder");
-        self.count_failure(self.folder.sync())
+        self.track_sync_failure(self.folder.sync())
     }
 
     fn sync_name(&self) -> io::Result<()> {
         self.yield_turn("sync the name of the folder");
-        self.count_failure(self.folder.sync_name())
+        self.track_sync_failure(self.folder.sync_name())
     }
 
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        self.counts.begun_jobs.fetch_add(1, Ordering::Relaxed);
-        self.counts.jobs.fetch_add(1, Ordering::Relaxed);
+        self.counts.started_jobs.fetch_add(1, Ordering::Relaxed);
+        self.counts.running_jobs.fetch_add(1, Ordering::Relaxed);
         let counts = Arc::clone(&self.counts);
         self.turns.start(move || {
             job();
-            counts.jobs.fetch_sub(1, Ordering::Relaxed);
+            counts.running_jobs.fetch_sub(1, Ordering::Relaxed);
         });
     }
 
     fn wait_for_jobs(&self) {
-        if self.counts.jobs.load(Ordering::Relaxed) > 0 {
-            self.counts.waits.fetch_add(1, Ordering::Relaxed);
-            self.turns.wait_until(|| self.counts.jobs.load(Ordering::Relaxed) == 0);
+        if self.counts.running_jobs.load(Ordering::Relaxed) > 0 {
+            self.counts.job_waits.fetch_add(1, Ordering::Relaxed);
+            self.turns.wait_until(|| self.counts.running_jobs.load(Ordering::Relaxed) == 0);
         }
     }
 
@@ -186,6 +186,6 @@ impl FileBytes for TurnFile {
 
     fn sync(&mut self) -> io::Result<()> {
         self.folder.yield_turn("sync a file");
-        self.folder.count_failure(self.file.sync())
+        self.folder.track_sync_failure(self.file.sync())
     }
 }

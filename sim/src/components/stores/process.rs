@@ -10,7 +10,7 @@ use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::{Seed, Stream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::folder::{Counts, ProcessFaults, TurnFolder};
+use super::folder::{CallStats, ProcessFaults, TurnFolder};
 use super::marks::Mark;
 use crate::cluster::storage::busy_disk::DiskFaults;
 use crate::cluster::storage::folder::SimFolder;
@@ -22,7 +22,7 @@ use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::turns::Turns;
 
 /// Number of processes in a run.
-const PROCESSES: u64 = 5;
+const PROCESS_COUNT: u64 = 5;
 
 /// The disk of a node, and what it must hold.
 pub(super) struct Processes {
@@ -30,16 +30,16 @@ pub(super) struct Processes {
     rng: Stream,
     disk: SimFolder,
     /// Generates the operations of the node, and knows what is durable.
-    life: Life,
+    model: Life,
     /// The batch that the last process had not finished.
-    in_flight: Option<Step>,
-    counts: Arc<Counts>,
+    unacknowledged_step: Option<Step>,
+    counts: Arc<CallStats>,
     narrates: bool,
     pub(super) marks: components::Counts,
 }
 
 /// What the thread that saves a snapshot hands back.
-struct Saved {
+struct SaveOutcome {
     result: Result<(), StorageError>,
     saver: Box<dyn SnapshotSaver>,
 }
@@ -48,7 +48,7 @@ struct Saved {
 struct PendingSave {
     snapshot: Snapshot,
     /// `None` until the thread has finished.
-    outcome: Arc<Mutex<Option<Saved>>>,
+    outcome: Arc<Mutex<Option<SaveOutcome>>>,
 }
 
 /// A running process.
@@ -57,7 +57,7 @@ struct Process {
     store: SegmentStorage<TurnFolder>,
     /// `None` while the thread that saves a snapshot has it.
     saver: Option<Box<dyn SnapshotSaver>>,
-    saving: Option<PendingSave>,
+    pending_save: Option<PendingSave>,
 }
 
 impl Processes {
@@ -66,8 +66,8 @@ impl Processes {
             seed,
             rng: seed.stream("processes", 0),
             disk: SimFolder::default(),
-            life: Life::of(seed.stream("operations", 0)),
-            in_flight: None,
+            model: Life::of(seed.stream("operations", 0)),
+            unacknowledged_step: None,
             counts: Arc::default(),
             narrates,
             marks: components::Counts::default(),
@@ -80,30 +80,30 @@ impl Processes {
 
     /// Runs all processes. Returns the broken rule, if any.
     pub(super) fn run(&mut self) -> Result<(), String> {
-        for number in 0..PROCESSES {
-            let folder = self.start(number);
-            self.run_process(number, &folder)?;
+        for process_number in 0..PROCESS_COUNT {
+            let folder = self.start(process_number);
+            self.run_process(process_number, &folder)?;
         }
-        self.marks.add(Mark::MadeInAdvance, self.counts.begun_jobs.load(Ordering::Relaxed));
-        self.marks.add(Mark::WaitedForAFile, self.counts.waits.load(Ordering::Relaxed));
+        self.marks.add(Mark::MadeInAdvance, self.counts.started_jobs.load(Ordering::Relaxed));
+        self.marks.add(Mark::WaitedForAFile, self.counts.job_waits.load(Ordering::Relaxed));
         self.marks.add(Mark::FailedSyncs, self.counts.failed_syncs.load(Ordering::Relaxed));
         Ok(())
     }
 
-    fn start(&mut self, number: u64) -> TurnFolder {
+    fn start(&mut self, process_number: u64) -> TurnFolder {
         self.disk.set_disk_faults(DiskFaults::default());
         let rng = &mut self.rng;
         let calls_max = 1 << rng.between(3, 12);
         let faults = ProcessFaults {
-            ends_after: rng.between(1, calls_max + 1),
+            calls_until_end: rng.between(1, calls_max + 1),
             cut: *pick(rng, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
-            fails_after: rng.chance(1, 4).then(|| rng.between(1, 400)),
+            calls_until_sync_failure: rng.chance(1, 4).then(|| rng.between(1, 400)),
             drops_pages: rng.chance(1, 2),
-            rng: self.seed.stream("fate", number),
+            rng: self.seed.stream("fate", process_number),
         };
         TurnFolder {
             folder: self.disk.attach(),
-            turns: Turns::new(self.seed.stream("turns", number)),
+            turns: Turns::new(self.seed.stream("turns", process_number)),
             faults: Arc::new(Mutex::new(faults)),
             counts: Arc::clone(&self.counts),
             narrates: self.narrates,
@@ -111,13 +111,15 @@ impl Processes {
     }
 
     /// Runs a process until all of its threads have ended.
-    fn run_process(&mut self, number: u64, folder: &TurnFolder) -> Result<(), String> {
-        let failures = self.counts.failed_syncs.load(Ordering::Relaxed);
-        match self.work(number, folder) {
-            Err(ProcessError::Rule(violation)) => return Err(format!("process {number}: {violation}")),
+    fn run_process(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), String> {
+        let failed_syncs_before = self.counts.failed_syncs.load(Ordering::Relaxed);
+        match self.open_and_operate(process_number, folder) {
+            Err(ProcessError::Violation(violation)) => {
+                return Err(format!("process {process_number}: {violation}"));
+            }
             Err(ProcessError::Store(error)) if !folder.has_ended() => {
-                if self.counts.failed_syncs.load(Ordering::Relaxed) == failures {
-                    return Err(format!("process {number} fails on a sound disk: {error}"));
+                if self.counts.failed_syncs.load(Ordering::Relaxed) == failed_syncs_before {
+                    return Err(format!("process {process_number} fails on a sound disk: {error}"));
                 }
                 folder.folder.cut(Cut::Killed, &mut self.rng);
             }
@@ -132,9 +134,9 @@ impl Processes {
     }
 
     /// Opens the store, and carries out operations.
-    fn work(&mut self, number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
+    fn open_and_operate(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
         // Each process has another salt.
-        let salt = 77 + number;
+        let salt = 77 + process_number;
         let mut store = SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, |_| {})?;
         if folder.has_ended() {
             return Err(ProcessError::Ended);
@@ -143,12 +145,13 @@ impl Processes {
         self.disk.settle();
         self.check_recovered_state(&mut store)?;
         let saver = store.detach_saver();
-        let mut process = Process { folder: folder.clone(), store, saver, saving: None };
-        let done = self.run_operations(&mut process);
-        let Process { mut store, saver, saving, .. } = process;
-        self.marks.add(Mark::EndedDuringASave, u64::from(done.is_err() && saving.is_some()));
-        if done.is_err() {
-            self.marks.add(Mark::EndedDuringTheCreationOfAFile, self.counts.jobs.load(Ordering::Relaxed));
+        let mut process = Process { folder: folder.clone(), store, saver, pending_save: None };
+        let result = self.run_operations(&mut process);
+        let Process { mut store, saver, pending_save, .. } = process;
+        self.marks.add(Mark::EndedDuringASave, u64::from(result.is_err() && pending_save.is_some()));
+        if result.is_err() {
+            self.marks
+                .add(Mark::EndedDuringTheCreationOfAFile, self.counts.running_jobs.load(Ordering::Relaxed));
             if !folder.has_ended() {
                 // The process halts, and the other threads end with it.
                 folder.folder.cut(Cut::Killed, &mut self.rng);
@@ -157,82 +160,83 @@ impl Processes {
             store.finish()?;
         }
         drop((store, saver));
-        done
+        result
     }
 
     /// Checks the contents at the start of a process.
     fn check_recovered_state(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
-        let found = with_batches(store.recover()?, self.disk.attach(), &owner())?;
-        let in_flight = self.in_flight.take();
-        if found != self.life.durable
-            && let Some(step) = in_flight
+        let recovered = with_batches(store.recover()?, self.disk.attach(), &owner())?;
+        let unacknowledged_step = self.unacknowledged_step.take();
+        if recovered != self.model.durable
+            && let Some(step) = unacknowledged_step
         {
-            self.life.done(&step);
+            self.model.done(&step);
             self.marks.add(Mark::Kept, 1);
         } else {
-            self.marks.add(Mark::Lost, u64::from(in_flight.is_some()));
+            self.marks.add(Mark::Lost, u64::from(unacknowledged_step.is_some()));
         }
-        if found != self.life.durable {
-            return Err(ProcessError::Rule(difference(&found, &self.life.durable)));
+        if recovered != self.model.durable {
+            return Err(ProcessError::Violation(difference(&recovered, &self.model.durable)));
         }
-        self.life.try_records(store)?;
+        self.model.try_records(store)?;
         Ok(())
     }
 
     fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         for _ in 0..self.rng.between(20, 120) {
             self.take_saved(process)?;
-            match self.life.step() {
-                Step::Save(_) => self.save(process),
+            match self.model.step() {
+                Step::Save(_) => self.start_save(process),
                 Step::Write(batch) => self.write(process, batch)?,
             }
             if self.rng.chance(1, 3) {
                 process.store.tidy()?;
-                self.marks.add(Mark::TidiedDuringASave, u64::from(process.saving.is_some()));
+                self.marks.add(Mark::TidiedDuringASave, u64::from(process.pending_save.is_some()));
             }
             if self.rng.chance(1, 8) {
-                self.life.try_records(&mut process.store)?;
+                self.model.try_records(&mut process.store)?;
             }
         }
-        if let Some(saving) = &process.saving {
-            process.folder.turns.wait_until(|| lock(&saving.outcome).is_some());
+        if let Some(pending_save) = &process.pending_save {
+            process.folder.turns.wait_until(|| lock(&pending_save.outcome).is_some());
         }
         self.take_saved(process)
     }
 
     fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), ProcessError> {
-        let written = process.store.write(&batch);
+        let write_result = process.store.write(&batch);
         let step = Step::Write(batch);
-        if written.is_err() || process.folder.has_ended() {
+        if write_result.is_err() || process.folder.has_ended() {
             // The batch was not acknowledged.
-            self.in_flight = Some(step);
-            written?;
+            self.unacknowledged_step = Some(step);
+            write_result?;
             return Err(ProcessError::Ended);
         }
         self.disk.settle();
-        self.life.done(&step);
-        self.marks.add(Mark::WrittenDuringASave, u64::from(process.saving.is_some()));
+        self.model.done(&step);
+        self.marks.add(Mark::WrittenDuringASave, u64::from(process.pending_save.is_some()));
         Ok(())
     }
 
     /// Starts to save the snapshot that the node wants to save, unless a save is in progress.
-    fn save(&mut self, process: &mut Process) {
-        let snapshot = self.life.take_saved();
+    fn start_save(&mut self, process: &mut Process) {
+        let snapshot = self.model.take_saved();
         let Some(mut saver) = process.saver.take() else { return };
         let Some(snapshot) = snapshot else { return };
         let outcome = Arc::new(Mutex::new(None));
-        process.saving = Some(PendingSave { snapshot: snapshot.clone(), outcome: Arc::clone(&outcome) });
+        process.pending_save =
+            Some(PendingSave { snapshot: snapshot.clone(), outcome: Arc::clone(&outcome) });
         process.folder.turns.start(move || {
             let result = saver.save(&snapshot);
-            *lock(&outcome) = Some(Saved { result, saver });
+            *lock(&outcome) = Some(SaveOutcome { result, saver });
         });
     }
 
     /// If the save has finished, tells the node that its snapshot is saved. The next batch refers to that snapshot.
     fn take_saved(&mut self, process: &mut Process) -> Result<(), ProcessError> {
-        let Some(saving) = process.saving.take() else { return Ok(()) };
-        let Some(Saved { result, saver }) = lock(&saving.outcome).take() else {
-            process.saving = Some(saving);
+        let Some(pending_save) = process.pending_save.take() else { return Ok(()) };
+        let Some(SaveOutcome { result, saver }) = lock(&pending_save.outcome).take() else {
+            process.pending_save = Some(pending_save);
             return Ok(());
         };
         process.saver = Some(saver);
@@ -241,13 +245,13 @@ impl Processes {
             return Err(ProcessError::Ended);
         }
         self.disk.settle();
-        self.life.give_saved(saving.snapshot);
+        self.model.give_saved(pending_save.snapshot);
         Ok(())
     }
 }
 
 /// Describes the first part in which a store differs from what it should hold.
-fn difference(found: &Durable, expected: &Durable) -> String {
+fn difference(recovered: &Durable, expected: &Durable) -> String {
     let snapshot = |durable: &Durable| {
         durable
             .snapshot
@@ -260,15 +264,15 @@ fn difference(found: &Durable, expected: &Durable) -> String {
         (first.map(|entry| entry.at), last.map(|entry| entry.at), durable.entries.len())
     };
     let parts = [
-        ("boot number", format!("{:?}", found.boot), format!("{:?}", expected.boot)),
-        ("snapshot", format!("{:?}", snapshot(found)), format!("{:?}", snapshot(expected))),
-        ("log", format!("{:?}", entries(found)), format!("{:?}", entries(expected))),
-        ("vote", format!("{:?}", found.hard_state), format!("{:?}", expected.hard_state)),
-        ("logs of the partitions", format!("{:?}", found.logs), format!("{:?}", expected.logs)),
+        ("boot number", format!("{:?}", recovered.boot), format!("{:?}", expected.boot)),
+        ("snapshot", format!("{:?}", snapshot(recovered)), format!("{:?}", snapshot(expected))),
+        ("log", format!("{:?}", entries(recovered)), format!("{:?}", entries(expected))),
+        ("vote", format!("{:?}", recovered.hard_state), format!("{:?}", expected.hard_state)),
+        ("logs of the partitions", format!("{:?}", recovered.logs), format!("{:?}", expected.logs)),
     ];
-    for (name, found, expected) in parts {
-        if found != expected {
-            return format!("the {name} is {found}, and should be {expected}");
+    for (name, recovered, expected) in parts {
+        if recovered != expected {
+            return format!("the {name} is {recovered}, and should be {expected}");
         }
     }
     "it finds another standing, or other entries".to_owned()
@@ -281,7 +285,7 @@ enum ProcessError {
     /// The process has ended, although its last call succeeded.
     Ended,
     /// A broken rule.
-    Rule(String),
+    Violation(String),
 }
 
 impl From<StorageError> for ProcessError {

@@ -53,20 +53,20 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
     let mut extra_trace = 0;
-    let violation = violation.or_else(|| catch_violation(|| play_extra(seed, &mut extra_trace)));
+    let violation = violation.or_else(|| catch_violation(|| run_second_world(seed, &mut extra_trace)));
     Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
 }
 
 /// Runs the second world of a seed, if it has one.
-fn play_extra(seed: u64, trace: &mut u64) -> Option<String> {
+fn run_second_world(seed: u64, trace: &mut u64) -> Option<String> {
     match seed % 16 {
         0 => {
             *trace = over_quic::play(seed);
             None
         }
-        1 | 9 => fleet::start_apart(seed, trace),
-        2 => fleet::vanish(seed, trace),
-        3 => fleet::cut_off(seed, trace),
+        1 | 9 => fleet::start_partitioned(seed, trace),
+        2 => fleet::crash_majority(seed, trace),
+        3 => fleet::isolate_member(seed, trace),
         5 => fleet::update_metadata(seed, trace),
         6 | 7 | 10 | 11 => {
             *trace = solo::play(seed);
@@ -89,8 +89,8 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
     };
     let mut rng = Seed::new(seed).stream("chaos", 0).behind(tape);
     let violation = catch_violation(|| {
-        let members = rng.between(3, 7);
-        let mut world = start(members, &mut rng, seed);
+        let member_count = rng.between(3, 7);
+        let mut world = start(member_count, &mut rng, seed);
         for _ in 0..TAPE_FAULTS_MAX {
             world.run_for(Duration::from_millis(10 * rng.between(5, 255)));
             if rng.tape_left() == 0 {
@@ -99,57 +99,57 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
             inject_fault(&mut world, &mut rng);
         }
         trace = world.trace();
-        if seed % 16 == 15 { finish(world, &mut trace) } else { false_alarm(&world) }
+        if seed % 16 == 15 { heal_and_check(world, &mut trace) } else { find_false_alarm(&world) }
     });
     Outcome { trace, violation, ..Outcome::default() }
 }
 
 /// Returns the violation that a run found, or the message of its panic.
-fn catch_violation(play: impl FnOnce() -> Option<String>) -> Option<String> {
-    match caught(play) {
+fn catch_violation(run_world: impl FnOnce() -> Option<String>) -> Option<String> {
+    match caught(run_world) {
         Ok(violation) => violation,
         Err(panic_message) => Some(panic_message),
     }
 }
 
 fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String> {
-    let members = rng.between(3, 12);
-    let mut world = start(members, &mut rng, seed);
+    let member_count = rng.between(3, 12);
+    let mut world = start(member_count, &mut rng, seed);
     while world.now() < Instant::ORIGIN + FAULT_DURATION {
         world.run_for(Duration::from_millis(rng.between(50, 4000)));
         inject_fault(&mut world, &mut rng);
         *trace = world.trace();
     }
-    finish(world, trace)
+    heal_and_check(world, trace)
 }
 
-fn start(members: u64, rng: &mut Stream, seed: u64) -> World {
+fn start(member_count: u64, rng: &mut Stream, seed: u64) -> World {
     let setting = Setting {
         is_warm: rng.chance(1, 2),
         loss_ppm: if rng.chance(1, 2) { rng.below(300_000) } else { 0 },
-        ..Setting::new(to_usize(members), seed)
+        ..Setting::new(to_usize(member_count), seed)
     };
     let mut world = World::new(setting);
     world.is_checked = true;
-    world.forges_ppm = if rng.chance(1, 4) { 20_000 } else { 0 };
+    world.corruption_ppm = if rng.chance(1, 4) { 20_000 } else { 0 };
     world.event_filter = is_conflict;
     world
 }
 
 /// Ends the faults, and waits until the members agree.
-fn finish(mut world: World, trace: &mut u64) -> Option<String> {
+fn heal_and_check(mut world: World, trace: &mut u64) -> Option<String> {
     end_faults(&mut world);
-    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, all_agree);
     *trace = world.trace();
-    if let Some(violation) = false_alarm(&world) {
+    if let Some(violation) = find_false_alarm(&world) {
         return Some(violation);
     }
-    elapsed.is_none().then(|| describe(&world))
+    elapsed.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Describes the first report of a duplicate ID, unless a corrupted datagram may have caused it.
-fn false_alarm(world: &World) -> Option<String> {
-    if world.has_forged() {
+fn find_false_alarm(world: &World) -> Option<String> {
+    if world.has_corrupted() {
         return None;
     }
     let report = world.reported_events.first()?;
@@ -159,14 +159,14 @@ fn false_alarm(world: &World) -> Option<String> {
 /// Clones the host of a member that is stopped, and starts both.
 fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("clone", 0);
-    let members = rng.between(2, 12);
+    let member_count = rng.between(2, 12);
     let loss_ppm = if rng.chance(1, 2) { rng.below(100_000) } else { 0 };
-    let setting = Setting::new(to_usize(members), seed);
+    let setting = Setting::new(to_usize(member_count), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
     world.is_checked = true;
     world.event_filter = is_conflict;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
-    let original = to_usize(rng.below(members));
+    let original = to_usize(rng.below(member_count));
     if rng.chance(1, 2) {
         world.send_input(original, Input::Leave);
         world.run_for(Duration::from_secs(3));
@@ -192,7 +192,7 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     world.crash(if is_original_fenced { original } else { copy });
     let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, is_whole);
     *trace = world.trace();
-    elapsed.is_none().then(|| describe(&world))
+    elapsed.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Checks for a report that an ID is used twice.
@@ -204,12 +204,12 @@ fn is_conflict(event: &Event) -> bool {
 /// 30, 43 s among 60), so that it is only a mass suspicion, or longer than any suspicion.
 fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("moment", 0);
-    let members = to_usize(rng.between(30, 60));
+    let member_count = to_usize(rng.between(30, 60));
     let is_long = seed.is_multiple_of(32);
-    let mut world = World::new(Setting::new(members, seed));
+    let mut world = World::new(Setting::new(member_count, seed));
     world.is_checked = true;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
-    world.split(members / 2);
+    world.split(member_count / 2);
     if is_long {
         world.run_for(Duration::from_millis(rng.between(70_000, 100_000)));
     }
@@ -221,13 +221,13 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     if let Some(death) = world.reported_events.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
     }
-    elapsed.is_none().then(|| describe(&world))
+    elapsed.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Applies one random fault or event. The first three members are the seeds, so they neither crash nor leave.
 fn inject_fault(world: &mut World, rng: &mut Stream) {
-    let slots = world.slots();
-    let member = below(rng, slots);
+    let slot_count = world.slot_count();
+    let member = below(rng, slot_count);
     let is_up = world.swim(member).is_some();
     let is_seed = member < SEED_MEMBERS;
     match rng.below(12) {
@@ -236,13 +236,13 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
         3 => world.pause(member, Duration::from_millis(rng.between(100, 20_000))),
         // A partition cuts off about a third of the members.
         4 => {
-            for other in 0..slots {
+            for other in 0..slot_count {
                 let side = if rng.chance(1, 3) { 1 } else { 0 };
                 world.set_side(other, side);
             }
         }
         5 | 6 => world.reunite(),
-        7 if slots < MEMBERS_MAX => {
+        7 if slot_count < MEMBERS_MAX => {
             world.join();
         }
         8 if is_up && !is_seed => world.send_input(member, Input::Leave),
@@ -252,7 +252,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
             world.send_input(member, Input::Describe(metadata));
         }
         10 => {
-            let other = (member + 1) % slots;
+            let other = (member + 1) % slot_count;
             if is_up && world.swim(other).is_some() {
                 world.swap(member, other);
             }
@@ -271,10 +271,10 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
 /// Ends all faults, and stops the members that left or were fenced. Crashed members stay down.
 fn end_faults(world: &mut World) {
     world.set_loss_ppm(0);
-    world.forges_ppm = 0;
+    world.corruption_ppm = 0;
     world.reunite();
     world.run_for(Duration::from_secs(25));
-    for slot in 0..world.slots() {
+    for slot in 0..world.slot_count() {
         let has_stopped = world.swim(slot).is_some_and(|swim| {
             matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced | Lifecycle::Leaving)
         });
@@ -284,26 +284,27 @@ fn end_faults(world: &mut World) {
     }
 }
 
-fn agrees(world: &World) -> bool {
-    if !world.has_forged() {
+fn all_agree(world: &World) -> bool {
+    if !world.has_corrupted() {
         return is_whole(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
     }
     // A member may have sent a false claim about itself, such as that it left. Its receivers rightly believe it.
     world.running().all(|(observer, swim)| {
-        let state_of = |slot: usize| swim.member(id_of(slot)).map(|known| known.state);
-        let all_known =
+        let state_of = |slot: usize| swim.member(id_of(slot)).map(|member| member.state);
+        let knows_all_running =
             world.running().all(|(slot, _)| matches!(state_of(slot), Some(State::Alive | State::Left)));
-        let mut live_members = swim.members().filter(|known| known.state.is_live());
-        let none_made_up = live_members.all(|known| world.swim(slot_of(known.record.id)).is_some());
-        let keeps_itself = state_of(observer) == Some(State::Alive);
-        all_known && none_made_up && keeps_itself && knows_metadata(world, swim)
+        let mut live_members = swim.members().filter(|member| member.state.is_live());
+        let are_live_ones_running =
+            live_members.all(|member| world.swim(slot_of(member.record.id)).is_some());
+        let considers_itself_alive = state_of(observer) == Some(State::Alive);
+        knows_all_running && are_live_ones_running && considers_itself_alive && knows_metadata(world, swim)
     })
 }
 
 /// Checks that a member knows the current metadata of all live members.
 fn knows_metadata(world: &World, swim: &Swim) -> bool {
-    swim.members().filter(|known| known.state.is_live()).all(|known| {
-        let id = known.record.id;
+    swim.members().filter(|member| member.state.is_live()).all(|member| {
+        let id = member.record.id;
         let owner = world.swim(slot_of(id));
         owner.is_none_or(|owner| owner.metadata(id) == swim.metadata(id))
     })
@@ -324,7 +325,7 @@ fn describe_table(slot: usize, swim: &Swim) -> String {
     format!("{} ({:?}, {}): {}", id_of(slot), swim.lifecycle(), swim.size(), entries.join(", "))
 }
 
-fn describe(world: &World) -> String {
-    let all: Vec<String> = world.running().map(|(slot, swim)| describe_table(slot, swim)).collect();
-    format!("no agreement within {AGREEMENT_TIMEOUT:?}:\n  {}", all.join("\n  "))
+fn describe_disagreement(world: &World) -> String {
+    let tables: Vec<String> = world.running().map(|(slot, swim)| describe_table(slot, swim)).collect();
+    format!("no agreement within {AGREEMENT_TIMEOUT:?}:\n  {}", tables.join("\n  "))
 }

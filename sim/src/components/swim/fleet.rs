@@ -11,14 +11,14 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, State};
 
-use super::theory::{is_whole, mass_failure_limit, suspicion_longest};
+use super::theory::{is_whole, longest_suspicion_timeout, mass_failure_limit};
 use super::world::{SEED_MEMBERS, Setting, World, address_of, id_of, is_death};
 
-const STEP: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time until groups merge: the names are resolved again within 35 s, and then the tables are compared.
-const MERGE_MAX: Duration = Duration::from_secs(90);
+const MERGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum time until all members have all metadata after the last change.
-const FETCH_MAX: Duration = Duration::from_secs(6);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Draws from `low..high`, which excludes `high`.
 fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
@@ -29,71 +29,73 @@ fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
 ///
 /// The name may have addresses of the other family too, may list the other group only later, and may be one of several
 /// seeds.
-pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("start apart", 0);
     // The result is always 2. The draw stays, because the later draws of each seed depend on it.
-    let groups = between(&mut rng, 2, 3);
-    let size = between(&mut rng, 2, 6);
-    let members = groups * size;
+    let group_count = between(&mut rng, 2, 3);
+    let group_size = between(&mut rng, 2, 6);
+    let member_count = group_count * group_size;
     let name: PeerName = "service:7946".parse().expect("a name");
     let mut seeds = vec![name.clone()];
     // Up to two further seeds are the addresses of hosts that do not exist.
     let further_count = [0, 0, 1, 2, 2][between(&mut rng, 0, 5)];
-    let further = [99, 98].into_iter().take(further_count);
-    seeds.extend(further.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
+    let further_slots = [99, 98].into_iter().take(further_count);
+    seeds.extend(further_slots.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
     // The members use IPv4, so they cannot dial these addresses.
     let ipv6_address_count = rng.below(2) * 10;
-    let undialable =
+    let undialable_addresses =
         (0..ipv6_address_count).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
     let addresses_of =
-        |slots: core::ops::Range<usize>| undialable.clone().chain(slots.map(address_of)).collect();
-    let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(members, seed) });
+        |slots: core::ops::Range<usize>| undialable_addresses.clone().chain(slots.map(address_of)).collect();
+    let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(member_count, seed) });
     world.is_checked = true;
     let is_listed_late = rng.chance(1, 2);
-    for slot in 0..members {
-        let group = slot / size;
+    for slot in 0..member_count {
+        let group = slot / group_size;
         world.set_side(slot, u8::try_from(group).expect("a few"));
-        let listed = if is_listed_late { group * size..(group + 1) * size } else { 0..members };
-        world.set_addresses(slot, &name, addresses_of(listed));
+        let listed_slots =
+            if is_listed_late { group * group_size..(group + 1) * group_size } else { 0..member_count };
+        world.set_addresses(slot, &name, addresses_of(listed_slots));
     }
     world.run_for(Duration::from_secs(rng.between(10, 60)));
-    for slot in 0..members {
+    for slot in 0..member_count {
         world.set_side(slot, 0);
-        world.set_addresses(slot, &name, addresses_of(0..members));
+        world.set_addresses(slot, &name, addresses_of(0..member_count));
     }
-    let elapsed = world.run_until_done(STEP, MERGE_MAX, is_whole);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, is_whole);
     *trace = world.trace();
-    elapsed
-        .is_none()
-        .then(|| format!("{groups} groups of {size} behind one name did not merge within {MERGE_MAX:?}"))
+    elapsed.is_none().then(|| {
+        format!("{group_count} groups of {group_size} behind one name did not merge within {MERGE_TIMEOUT:?}")
+    })
 }
 
 /// Crashes more than half of the members at once. All survivors must declare them dead in time, and no other member.
-pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("vanish", 0);
-    let members = between(&mut rng, 8, 40);
+    let member_count = between(&mut rng, 8, 40);
     // In half of the runs, only one member survives.
-    let survivors_bound = if rng.chance(1, 2) { 2 } else { members / 2 };
-    let survivors = between(&mut rng, 1, survivors_bound);
+    let survivors_bound = if rng.chance(1, 2) { 2 } else { member_count / 2 };
+    let survivor_count = between(&mut rng, 1, survivors_bound);
     // Half of the runs have no loss.
     let loss_ppm = rng.below(2) * rng.below(50_000);
     let mut world =
-        World::new(Setting { loss_ppm, zones: between(&mut rng, 1, 3), ..Setting::new(members, seed) });
+        World::new(Setting { loss_ppm, zones: between(&mut rng, 1, 3), ..Setting::new(member_count, seed) });
     world.is_checked = true;
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
-    for slot in survivors..members {
+    for slot in survivor_count..member_count {
         world.crash(slot);
     }
-    let limit = mass_failure_limit(members);
-    let elapsed =
-        world.run_until_done(STEP, limit, |world| world.running().all(|(_, swim)| swim.size() <= survivors));
+    let timeout = mass_failure_limit(member_count);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, timeout, |world| {
+        world.running().all(|(_, swim)| swim.size() <= survivor_count)
+    });
     *trace = world.trace();
-    if let Some(death) = world.deaths(..survivors).next() {
+    if let Some(death) = world.deaths(..survivor_count).next() {
         return Some(format!("{death:?}, but that member runs"));
     }
     elapsed.is_none().then(|| {
-        format!("{survivors} survivors of {members} still consider crashed members live after {limit:?}")
+        format!("{survivor_count} survivors of {member_count} still consider crashed members live after {timeout:?}")
     })
 }
 
@@ -101,34 +103,38 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
 ///
 /// If that lasts less than two fifths of the maximum suspicion timeout, it suspects only the members that it has probed.
 /// If it lasts less than the whole timeout, it declares no member dead.
-pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("cut off", 0);
-    let members = between(&mut rng, 12, 30);
+    let member_count = between(&mut rng, 12, 30);
     // The result is always 1. The draw stays, because the later draws of each seed depend on it.
-    let isolated = between(&mut rng, 1, 2);
-    let mut world = World::new(Setting::new(members, seed));
+    let isolated_count = between(&mut rng, 1, 2);
+    let mut world = World::new(Setting::new(member_count, seed));
     world.is_checked = true;
     world.event_filter = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
-    let longest = suspicion_longest(members);
-    let duration = longest * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
-    world.split(isolated);
+    let suspicion_timeout_max = longest_suspicion_timeout(member_count);
+    let duration = suspicion_timeout_max * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
+    world.split(isolated_count);
     world.run_for(duration);
-    let failed: u64 =
-        (0..isolated).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
-    let suspected = world.reported_events.iter().filter(|report| report.member == 0).count();
-    let is_short = duration < longest * 2 / 5;
-    if is_short && to_u64(suspected) > failed {
-        return Some(format!("{suspected} suspects after {failed} failed probes in {duration:?}"));
+    let failed_probes: u64 =
+        (0..isolated_count).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
+    let suspicion_count = world.reported_events.iter().filter(|report| report.member == 0).count();
+    let is_short = duration < suspicion_timeout_max * 2 / 5;
+    if is_short && to_u64(suspicion_count) > failed_probes {
+        return Some(format!(
+            "{suspicion_count} suspects after {failed_probes} failed probes in {duration:?}"
+        ));
     }
     world.reunite();
-    world.run_for(longest);
+    world.run_for(suspicion_timeout_max);
     *trace = world.trace();
-    if let Some(death) = world.deaths(isolated..).next() {
-        return Some(format!("{death:?} after {isolated} of {members} were cut off for {duration:?}"));
+    if let Some(death) = world.deaths(isolated_count..).next() {
+        return Some(format!(
+            "{death:?} after {isolated_count} of {member_count} were cut off for {duration:?}"
+        ));
     }
     if !is_whole(&world) {
-        return Some(format!("no agreement {longest:?} after a cut of {duration:?}"));
+        return Some(format!("no agreement {suspicion_timeout_max:?} after a cut of {duration:?}"));
     }
     None
 }
@@ -139,15 +145,15 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
 /// restart no member may have to refute a claim.
 pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("update metadata", 0);
-    let members = between(&mut rng, 10, 16);
+    let member_count = between(&mut rng, 10, 16);
     // With a long latency, an owner changes its metadata while answers are in flight.
     let latency = (Duration::from_millis(1), Duration::from_millis(rng.between(2, 200)));
-    let mut world = World::new(Setting { latency, ..Setting::new(members, seed) });
+    let mut world = World::new(Setting { latency, ..Setting::new(member_count, seed) });
     world.is_checked = true;
     let has_restarts = rng.chance(1, 2);
-    let mut read = SortedMap::new();
+    let mut last_reads = SortedMap::new();
     for round in 1..=12_u8 {
-        for slot in 0..world.slots() {
+        for slot in 0..world.slot_count() {
             // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
             let length = [1, 64, 65, 200][between(&mut rng, 0, 4)];
             let is_seed = slot < SEED_MEMBERS;
@@ -163,17 +169,17 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
         }
         for _ in 0..rng.between(1, 12) {
             world.run_for(Duration::from_millis(100));
-            if let Some(violation) = find_older_value(&world, &mut read) {
+            if let Some(violation) = find_older_value(&world, &mut last_reads) {
                 return Some(violation);
             }
         }
     }
-    let elapsed = world.run_until_done(STEP, FETCH_MAX, has_all_metadata);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, FETCH_TIMEOUT, has_all_metadata);
     *trace = world.trace();
     if !has_restarts && let Some((slot, _)) = world.running().find(|(_, swim)| swim.stats().refutations > 0) {
         return Some(format!("member {slot} was accused because it changed its metadata"));
     }
-    elapsed.is_none().then(|| format!("metadata is outdated {FETCH_MAX:?} after the last change"))
+    elapsed.is_none().then(|| format!("metadata is outdated {FETCH_TIMEOUT:?} after the last change"))
 }
 
 /// One process's view of the metadata of one member.
@@ -185,16 +191,18 @@ struct MetadataView {
 }
 
 /// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous read.
-fn find_older_value(world: &World, read: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
+fn find_older_value(world: &World, last_reads: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
     for (reader, swim) in world.running() {
-        for owner in 0..world.slots() {
+        for owner in 0..world.slot_count() {
             let value = swim.metadata(id_of(owner)).first().copied();
             let view = MetadataView { reader, reader_boot: swim.record().boot, owner };
-            let before = read.insert(view, value).flatten();
+            let previous_value = last_reads.insert(view, value).flatten();
             // An answer of a restarted owner can overtake the last records of its previous process.
             let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
-            if value < before && (value.is_none() || !has_restarted) {
-                return Some(format!("member {reader} read {before:?} and then {value:?} of member {owner}"));
+            if value < previous_value && (value.is_none() || !has_restarted) {
+                return Some(format!(
+                    "member {reader} read {previous_value:?} and then {value:?} of member {owner}"
+                ));
             }
         }
     }

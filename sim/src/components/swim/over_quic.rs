@@ -21,7 +21,7 @@ use crate::kit::runtime::choice::pick;
 /// Time in which the members must agree: the longest suspicion, and some periods.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of the misconfigured member. The regular members have lower numbers.
-const STRANGER: u8 = 6;
+const MISCONFIGURED_MEMBER: u8 = 6;
 
 struct World {
     wire: Wire,
@@ -50,29 +50,29 @@ pub(super) fn play(seed: u64) -> u64 {
             rng,
             members: SortedMap::new(),
         };
-        for number in [1, 2, 3] {
-            world.change(number).await;
+        for member_number in [1, 2, 3] {
+            world.start_or_disturb(member_number).await;
         }
         for _ in 0..5 {
-            let number = *pick(&mut world.rng, &[2, 3, 4, 5]);
-            world.change(number).await;
+            let member_number = *pick(&mut world.rng, &[2, 3, 4, 5]);
+            world.start_or_disturb(member_number).await;
         }
-        world.misconfigure().await;
-        assert!(world.agree().await, "a misconfigured member has changed the view of the others");
-        world.clone_member().await;
+        world.check_misconfigured_member().await;
+        assert!(world.all_agree().await, "a misconfigured member has changed the view of the others");
+        world.check_cloned_member().await;
         world.wire.datagrams()
     })
 }
 
 impl World {
-    fn config(&mut self, number: u8, is_ipv6: bool) -> SwimConfig {
+    fn config(&mut self, member_number: u8, is_ipv6: bool) -> SwimConfig {
         let ip: IpAddr = match (self.is_one_host, is_ipv6) {
             (true, false) => Ipv4Addr::LOCALHOST.into(),
             (true, true) => Ipv6Addr::LOCALHOST.into(),
-            (false, false) => Ipv4Addr::new(192, 0, 2, number).into(),
-            (false, true) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, number.into()).into(),
+            (false, false) => Ipv4Addr::new(192, 0, 2, member_number).into(),
+            (false, true) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, member_number.into()).into(),
         };
-        let address = SocketAddr::new(ip, 7000 + u16::from(number));
+        let address = SocketAddr::new(ip, 7000 + u16::from(member_number));
         // A member with a wildcard asks the operating system about each address that is not a loopback one.
         let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
         let mut seeds = vec![EVERY_SOCKET.to_owned()];
@@ -85,7 +85,7 @@ impl World {
             advertise_addr: Some(address),
             known_peers: seeds.iter().map(|name| name.parse().expect("a valid name")).collect(),
             cluster: "simulated".to_owned(),
-            credentials: Some(credentials(Caller::Node(node_id(number.into())), 0)),
+            credentials: Some(credentials(Caller::Node(node_id(member_number.into())), 0)),
             ..SwimConfig::default()
         }
     }
@@ -97,106 +97,113 @@ impl World {
     }
 
     /// Starts, crashes or stops a member, or changes its metadata. Then waits until all members agree.
-    async fn change(&mut self, number: u8) {
-        match (self.members.remove(&number), self.rng.below(4)) {
+    async fn start_or_disturb(&mut self, member_number: u8) {
+        match (self.members.remove(&member_number), self.rng.below(4)) {
             (None, _) => {
-                let config = self.config(number, self.is_ipv6);
+                let config = self.config(member_number, self.is_ipv6);
                 let node = self.start(config).expect("a member starts");
-                self.members.insert(number, Member { node, metadata: Vec::new() });
+                self.members.insert(member_number, Member { node, metadata: Vec::new() });
             }
             (Some(crashed), 0) => drop(crashed),
             (Some(member), 1) => member.node.leave().await.expect("a member leaves"),
             (Some(mut member), _) => {
-                let new = vec![number; *pick(&mut self.rng, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
-                let is_accepted = member.node.set_metadata(new.clone()).await.is_ok();
-                assert_eq!(is_accepted, new.len() <= METADATA_MAX, "metadata of {} bytes", new.len());
+                let new_metadata =
+                    vec![member_number; *pick(&mut self.rng, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
+                let is_accepted = member.node.set_metadata(new_metadata.clone()).await.is_ok();
+                assert_eq!(
+                    is_accepted,
+                    new_metadata.len() <= METADATA_MAX,
+                    "metadata of {} bytes",
+                    new_metadata.len()
+                );
                 if is_accepted {
-                    member.metadata = new;
+                    member.metadata = new_metadata;
                 }
-                self.members.insert(number, member);
+                self.members.insert(member_number, member);
             }
         }
         let agreement = async {
-            while !self.agree().await {
+            while !self.all_agree().await {
                 sleep(Duration::from_millis(500)).await;
             }
         };
         assert!(
             timeout(AGREEMENT_TIMEOUT, agreement).await.is_ok(),
-            "the members disagree about member {number}"
+            "the members disagree about member {member_number}"
         );
     }
 
-    async fn agree(&self) -> bool {
-        let mut agree = true;
+    async fn all_agree(&self) -> bool {
+        let mut all_agree = true;
         for Member { node: observer, .. } in self.members.values() {
             let mut live_members = observer.members().await.expect("a member runs");
             live_members.retain(|member| !matches!(member.state, State::Dead | State::Left));
-            agree &= live_members.len() == self.members.len();
+            all_agree &= live_members.len() == self.members.len();
             for Member { node: subject, metadata } in self.members.values() {
                 let is_alive = live_members
                     .iter()
                     .any(|member| member.record.id == subject.id() && member.state == State::Alive);
                 let has_metadata =
                     observer.metadata(subject.id()).await.is_ok_and(|observed| observed == *metadata);
-                agree &= is_alive && has_metadata;
+                all_agree &= is_alive && has_metadata;
             }
         }
-        agree
+        all_agree
     }
 
     /// Starts a second process with the certificate of member 1. One of the two must report the conflict.
-    async fn clone_member(&mut self) {
+    async fn check_cloned_member(&mut self) {
         let credentials = self.config(1, self.is_ipv6).credentials;
-        let config = SwimConfig { credentials, ..self.config(STRANGER + 1, self.is_ipv6) };
+        let config = SwimConfig { credentials, ..self.config(MISCONFIGURED_MEMBER + 1, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
-        let (first, second) = tokio::join!(events(&clone), events(&self.members[&1].node));
-        let is_reported = [first, second].concat().contains(&Event::IdConflict(clone.id()));
+        let (clone_events, original_events) = tokio::join!(events(&clone), events(&self.members[&1].node));
+        let is_reported = [clone_events, original_events].concat().contains(&Event::IdConflict(clone.id()));
         // The two processes can learn of each other only through a third member.
         assert!(is_reported || self.members.len() == 1, "two processes share an ID, and neither reports it");
     }
 
     /// Starts a member with one mistake in its configuration, and checks that the mistake is reported.
-    async fn misconfigure(&mut self) {
-        let mut config = self.config(STRANGER, self.is_ipv6);
-        let other_family = self.config(STRANGER, !self.is_ipv6);
-        let caller = Caller::Node(node_id(STRANGER.into()));
-        let mut expected = None;
+    async fn check_misconfigured_member(&mut self) {
+        let mut config = self.config(MISCONFIGURED_MEMBER, self.is_ipv6);
+        let other_family_config = self.config(MISCONFIGURED_MEMBER, !self.is_ipv6);
+        let caller = Caller::Node(node_id(MISCONFIGURED_MEMBER.into()));
+        let mut expected_failure = None;
         // A member does not start with the mistakes 0 to 3. With the others, it starts and cannot dial its peers.
         let mistake = self.rng.below(7);
         match mistake {
             0 => config.node_id = 1,
             1 => config.cluster = "other".to_owned(),
             2 => config.advertise_addr = Some(wildcard(config.bind_addr)),
-            3 => config.bind_addr = other_family.bind_addr,
+            3 => config.bind_addr = other_family_config.bind_addr,
             // The certificate is from another authority.
             4 => {
                 config.credentials = Some(credentials(caller, 1));
-                expected = Some(DialFailure::OtherAuthority);
+                expected_failure = Some(DialFailure::OtherAuthority);
             }
             5 => {
                 config.cluster = "other".to_owned();
                 let cluster = config.cluster.parse().expect("a valid name");
                 config.credentials = authority(0).issue(Identity { caller, cluster }).ok();
-                expected = Some(DialFailure::OtherCluster);
+                expected_failure = Some(DialFailure::OtherCluster);
             }
             _ => {
                 let seed = self.members[&1].node.address().to_string().parse().expect("an address is a name");
-                config = SwimConfig { known_peers: vec![seed], ..other_family };
-                expected = Some(DialFailure::AddressFamily);
+                config = SwimConfig { known_peers: vec![seed], ..other_family_config };
+                expected_failure = Some(DialFailure::AddressFamily);
             }
         }
-        let stranger = match (mistake, self.start(config)) {
+        let misconfigured_member = match (mistake, self.start(config)) {
             (0 | 1, Err(SwimNodeError::NotOurs(_)))
             | (2, Err(SwimNodeError::Wildcard(_)))
             | (3, Err(SwimNodeError::Family { .. })) => return,
-            (4.., Ok(stranger)) => stranger,
-            (_, started) => panic!("a member with mistake {mistake} has the result {started:?}"),
+            (4.., Ok(misconfigured_member)) => misconfigured_member,
+            (_, start_result) => panic!("a member with mistake {mistake} has the result {start_result:?}"),
         };
-        let is_expected = |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected);
+        let is_expected =
+            |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected_failure);
         assert!(
-            events(&stranger).await.into_iter().any(is_expected),
-            "a misconfigured member does not report {expected:?}"
+            events(&misconfigured_member).await.into_iter().any(is_expected),
+            "a misconfigured member does not report {expected_failure:?}"
         );
     }
 }
@@ -209,6 +216,7 @@ async fn events(member: &SwimNode) -> Vec<Event> {
 }
 
 fn wildcard(address: SocketAddr) -> SocketAddr {
-    let any = if address.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    SocketAddr::new(any, address.port())
+    let unspecified_ip =
+        if address.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    SocketAddr::new(unspecified_ip, address.port())
 }

@@ -25,11 +25,11 @@ use crate::components::shared::Shared;
 use crate::kit::search::explore::{Fingerprint, SmallWorld};
 
 /// Number of members.
-const MEMBERS: usize = 3;
+const MEMBER_COUNT: usize = 3;
 /// Maximum number of messages in flight. Further ones are lost.
 const WIRE_MAX: usize = 4;
 /// Base of the wall clock in seconds. Each start of a member is 10 seconds later.
-const WALL: u32 = 1_800_000_000;
+const WALL_START_SECONDS: u32 = 1_800_000_000;
 /// Timeouts that are short, so that a suspicion ends after a few timers.
 const TIMING: Timing = Timing {
     suspicion_min: Some(Duration::from_secs(1)),
@@ -58,14 +58,14 @@ pub struct Budget {
     pub repeats: u8,
 }
 
-const NOTHING: Budget = Budget { lost: 0, timers: 0, crashes: 0, leaves: 0, words: 0, repeats: 0 };
+const EMPTY_BUDGET: Budget = Budget { lost: 0, timers: 0, crashes: 0, leaves: 0, words: 0, repeats: 0 };
 
 /// Budgets that are tried. They are small enough for all states to be visited.
 pub const BUDGETS: [Budget; 4] = [
-    Budget { lost: 4, timers: 3, words: 1, ..NOTHING },
-    Budget { lost: 7, timers: 3, leaves: 1, ..NOTHING },
-    Budget { timers: 2, crashes: 1, ..NOTHING },
-    Budget { timers: 1, crashes: 1, leaves: 1, ..NOTHING },
+    Budget { lost: 4, timers: 3, words: 1, ..EMPTY_BUDGET },
+    Budget { lost: 7, timers: 3, leaves: 1, ..EMPTY_BUDGET },
+    Budget { timers: 2, crashes: 1, ..EMPTY_BUDGET },
+    Budget { timers: 1, crashes: 1, leaves: 1, ..EMPTY_BUDGET },
 ];
 
 /// An event that can happen.
@@ -123,12 +123,12 @@ struct Slot {
     /// Highest epoch that the member ever created.
     highest_epoch: Epoch,
     /// Epoch in which the member last left, if it ever did.
-    left_at: Option<Epoch>,
+    left_epoch: Option<Epoch>,
 }
 
 impl Hash for Slot {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.boot, self.now, self.highest_epoch, self.left_at).hash(state);
+        (self.boot, self.now, self.highest_epoch, self.left_epoch).hash(state);
         let Some(swim) = &self.swim else { return };
         let ranked_table = table(swim).map(|claim| claim.map(|(epoch, state)| (epoch, rank(state))));
         (ranked_table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
@@ -147,21 +147,21 @@ impl Small {
     /// Creates three members that know each other.
     #[must_use]
     pub fn new(budget: Budget) -> Small {
-        let slot = |member| {
+        let new_slot = |member| {
             let swim = start(member, 1, Instant::ORIGIN);
             let highest_epoch = swim.record().epoch;
-            Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, highest_epoch, left_at: None }
+            Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, highest_epoch, left_epoch: None }
         };
-        let mut slots: Vec<Slot> = (0..MEMBERS).map(slot).collect();
+        let mut slots: Vec<Slot> = (0..MEMBER_COUNT).map(new_slot).collect();
         let records: Vec<_> =
             slots.iter().filter_map(|slot| slot.swim.as_ref()).map(|swim| *swim.record()).collect();
         for (member, slot) in slots.iter_mut().enumerate() {
             let Some(swim) = &mut slot.swim else { continue };
-            for it in records.iter().filter(|record| record.id != id_of(member)) {
-                swim.introduce(it);
+            for peer_record in records.iter().filter(|record| record.id != id_of(member)) {
+                swim.introduce(peer_record);
             }
         }
-        let timers = budget.timers;
+        let timer_budget = budget.timers;
         let mut small = Small {
             slots: slots.into_iter().map(Shared::new).collect(),
             wire: Vec::new(),
@@ -173,16 +173,16 @@ impl Small {
             small.happen(&Event::Timer(0));
             small.wire.clear();
         }
-        small.remaining.timers = timers;
+        small.remaining.timers = timer_budget;
         small
     }
 
     /// Passes an input or a timeout to a member, sends its outputs, and checks how its table changed.
-    fn step(&mut self, member: usize, act: impl FnOnce(&mut Swim, Instant)) {
+    fn step(&mut self, member: usize, input: impl FnOnce(&mut Swim, Instant)) {
         let slot = &mut *self.slots[member];
         let Some(swim) = &mut slot.swim else { return };
-        let before = table(swim);
-        act(swim, slot.now);
+        let table_before = table(swim);
+        input(swim, slot.now);
         swim.assert_invariants();
         while let Some(output) = swim.poll() {
             let (to, body) = match output {
@@ -202,8 +202,8 @@ impl Small {
         self.wire.sort_by_key(Shared::fingerprint);
         self.wire.truncate(WIRE_MAX);
         slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
-        let after = table(swim);
-        self.check_transitions(member, &before, &after);
+        let table_after = table(swim);
+        self.check_transitions(member, &table_before, &table_after);
     }
 
     fn deliver(&mut self, packet: &Packet) {
@@ -223,30 +223,34 @@ impl Small {
     /// Checks a change of a member's table. A claim is only replaced by a newer one: a later epoch, or a stronger
     /// state in the same epoch (SWIM §4.2). No member is known with an epoch that it never created, or as left
     /// although it did not leave, or as dead without having been a suspect.
-    fn check_transitions(&self, member: usize, before: &Table, after: &Table) {
-        for (other, (old, new)) in before.iter().zip(after).enumerate() {
-            let Some(old) = old else { continue };
-            let Some(new) = new else { continue };
-            assert!(new >= old, "member {member} held {other} as {old:?}, and holds it as {new:?}");
-            let (old_epoch, old_state) = *old;
-            let (new_epoch, new_state) = *new;
+    fn check_transitions(&self, member: usize, table_before: &Table, table_after: &Table) {
+        for (subject, (old_claim, new_claim)) in table_before.iter().zip(table_after).enumerate() {
+            let Some(old_claim) = old_claim else { continue };
+            let Some(new_claim) = new_claim else { continue };
+            assert!(
+                new_claim >= old_claim,
+                "member {member} held {subject} as {old_claim:?}, and holds it as {new_claim:?}"
+            );
+            let (old_epoch, old_state) = *old_claim;
+            let (new_epoch, new_state) = *new_claim;
             let skips_suspicion = new_state == State::Dead && old_state == State::Alive;
-            assert!(!skips_suspicion, "member {member} holds {other} dead, and never suspected it");
+            assert!(!skips_suspicion, "member {member} holds {subject} dead, and never suspected it");
             let has_returned = old_state == State::Left && new_state != State::Left;
             assert!(
                 !has_returned || new_epoch.generation() > old_epoch.generation(),
-                "member {member}: {other} has come back in the start that it had left in"
+                "member {member}: {subject} has come back in the start that it had left in"
             );
         }
-        for (other, known) in after.iter().enumerate() {
-            let Some((epoch, state)) = *known else { continue };
-            let slot = &self.slots[other];
+        for (subject, claim) in table_after.iter().enumerate() {
+            let Some((epoch, state)) = *claim else { continue };
+            let slot = &self.slots[subject];
             assert!(
                 epoch <= slot.highest_epoch,
-                "member {member} holds {other} at an epoch that it never had"
+                "member {member} holds {subject} at an epoch that it never had"
             );
-            let has_left = slot.left_at.is_some_and(|at| epoch.generation() <= at.generation());
-            assert!(state != State::Left || has_left, "member {member} holds {other} gone");
+            let has_left =
+                slot.left_epoch.is_some_and(|left_epoch| epoch.generation() <= left_epoch.generation());
+            assert!(state != State::Left || has_left, "member {member} holds {subject} gone");
         }
     }
 }
@@ -275,10 +279,10 @@ impl SmallWorld for Small {
                 }
             }
         }
-        for packet in self.wire.iter().map(Shared::fingerprint) {
-            events.push(Event::Deliver(packet));
+        for packet_hash in self.wire.iter().map(Shared::fingerprint) {
+            events.push(Event::Deliver(packet_hash));
             if self.remaining.repeats > 0 {
-                events.push(Event::Repeat(packet));
+                events.push(Event::Repeat(packet_hash));
             }
         }
         events
@@ -311,7 +315,7 @@ impl SmallWorld for Small {
                 slot.boot += 1;
                 let mut swim = start(member, slot.boot, slot.now);
                 // It has a file of seeds, which contains only their addresses.
-                for other in (0..MEMBERS).filter(|other| *other != member) {
+                for other in (0..MEMBER_COUNT).filter(|other| *other != member) {
                     swim.handle(slot.now, Input::Met { id: id_of(other), address: address_of(other) });
                 }
                 slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
@@ -327,7 +331,7 @@ impl SmallWorld for Small {
             Event::Leave(member) => {
                 self.remaining.leaves -= 1;
                 let slot = &mut *self.slots[member];
-                slot.left_at = slot.swim.as_ref().map(|swim| swim.record().epoch);
+                slot.left_epoch = slot.swim.as_ref().map(|swim| swim.record().epoch);
                 self.step(member, |swim, now| swim.handle(now, Input::Leave));
             }
         }
@@ -340,15 +344,15 @@ impl SmallWorld for Small {
             slot.hash(&mut state);
         }
         // The order of the messages in flight does not matter.
-        let mut wire: Vec<u64> = self.wire.iter().map(Shared::fingerprint).collect();
-        wire.sort_unstable();
-        wire.hash(&mut state);
+        let mut packet_hashes: Vec<u64> = self.wire.iter().map(Shared::fingerprint).collect();
+        packet_hashes.sort_unstable();
+        packet_hashes.hash(&mut state);
         state.finish()
     }
 }
 
 /// State of all members in the table of one member.
-type Table = [Option<(Epoch, State)>; MEMBERS];
+type Table = [Option<(Epoch, State)>; MEMBER_COUNT];
 
 fn table(swim: &Swim) -> Table {
     core::array::from_fn(|other| swim.member(id_of(other)).map(|member| (member.record.epoch, member.state)))
@@ -368,12 +372,12 @@ fn start(member: usize, boot: u32, now: Instant) -> Swim {
     let mut config = Config::new(id_of(member), cluster, address_of(member), boot);
     config.timing = TIMING;
     let seed = Seed::new(0).child("member", id_of(member).value() << 16 | u64::from(boot));
-    let start = Start { wall: WallSeconds(WALL + 10 * boot), remembered: None, seed };
+    let start = Start { wall: WallSeconds(WALL_START_SECONDS + 10 * boot), remembered: None, seed };
     Swim::start(config, start, now).expect("a sound configuration")
 }
 
 fn slot_at(address: SocketAddr) -> usize {
-    (0..MEMBERS).find(|member| address_of(*member) == address).expect("the address of a member")
+    (0..MEMBER_COUNT).find(|member| address_of(*member) == address).expect("the address of a member")
 }
 
 /// Returns the ID of a request at its receiver, whose lowest byte is the ID of the requester.

@@ -36,12 +36,12 @@ pub struct Gate {
 
 impl Gate {
     /// Requires the measured value to be within a relative tolerance of the expected value.
-    fn near(name: &str, expected: f64, share: f64, measured: f64) -> Gate {
+    fn near(name: &str, expected: f64, tolerance: f64, measured: f64) -> Gate {
         Gate {
             name: name.to_owned(),
-            expected: format!("{expected:.3} ± {:.0} %", share * 100.0),
+            expected: format!("{expected:.3} ± {:.0} %", tolerance * 100.0),
             measured: format!("{measured:.3}"),
-            holds: (measured / expected - 1.0).abs() <= share,
+            holds: (measured / expected - 1.0).abs() <= tolerance,
         }
     }
 
@@ -61,7 +61,7 @@ impl Gate {
     }
 }
 
-const TICK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[expect(clippy::as_conversions, clippy::cast_precision_loss, reason = "counts below 2^52")]
 fn float(n: u64) -> f64 {
@@ -73,7 +73,7 @@ fn mean(values: &[f64]) -> f64 {
 }
 
 /// Returns the sum of a counter over the running members.
-fn total(world: &World, counter: fn(&Stats) -> u64) -> u64 {
+fn sum_over_members(world: &World, counter: fn(&Stats) -> u64) -> u64 {
     world.running().map(|(_, swim)| counter(swim.stats())).sum()
 }
 
@@ -81,9 +81,10 @@ fn total(world: &World, counter: fn(&Stats) -> u64) -> u64 {
 fn quantile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let skipped =
-        (0..sorted.len()).filter(|at| float(to_u64(*at)) < share * float(to_u64(sorted.len()))).count();
-    sorted.get(skipped.saturating_sub(1)).copied().unwrap_or_default()
+    let count_below = (0..sorted.len())
+        .filter(|position| float(to_u64(*position)) < share * float(to_u64(sorted.len())))
+        .count();
+    sorted.get(count_below.saturating_sub(1)).copied().unwrap_or_default()
 }
 
 /// Measures the messages per member and period in a quiet cluster.
@@ -91,11 +92,12 @@ fn quantile(values: &[f64], share: f64) -> f64 {
 pub fn quiet_load(members: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    let before = world.datagrams;
+    let datagrams_before = world.datagrams;
     let periods = 20_u32;
     world.run_for(Duration::from_secs(u64::from(periods)));
-    let sent = float(world.datagrams - before) / float(to_u64(members) * u64::from(periods));
-    Gate::near("messages a member and period", 2.0, 0.025, sent)
+    let sent_per_member_and_period =
+        float(world.datagrams - datagrams_before) / float(to_u64(members) * u64::from(periods));
+    Gate::near("messages a member and period", 2.0, 0.025, sent_per_member_and_period)
 }
 
 /// Checks that every running member considers exactly the running members alive.
@@ -112,7 +114,7 @@ pub fn is_whole(world: &World) -> bool {
 /// Checks that [`is_whole`] holds, and that the tables hold only members that are alive.
 pub(super) fn is_whole_without_suspects(world: &World) -> bool {
     is_whole(world)
-        && world.running().all(|(_, swim)| swim.members().all(|known| known.state == State::Alive))
+        && world.running().all(|(_, swim)| swim.members().all(|member| member.state == State::Alive))
 }
 
 /// Checks that no running member considers `member` alive or suspect.
@@ -127,59 +129,62 @@ pub fn is_dead_to_all(world: &World, member: usize) -> bool {
 /// Measures how quickly `crashes` crashes are detected. A hundredth of the members crashes at a time.
 #[must_use]
 pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
-    let at_once = (members / 100).max(1);
-    let mut rounds = Vec::new();
-    let mut waits = Vec::new();
-    let mut last = Vec::new();
-    let mut run = 0;
-    while rounds.len() < crashes {
-        let mut world = World::new(Setting::new(members, seed.wrapping_mul(1_000_003).wrapping_add(run)));
-        run += 1;
+    let crashes_per_run = (members / 100).max(1);
+    let mut detection_rounds = Vec::new();
+    let mut first_probe_waits = Vec::new();
+    let mut full_detection_times = Vec::new();
+    let mut run_number = 0;
+    while detection_rounds.len() < crashes {
+        let mut world =
+            World::new(Setting::new(members, seed.wrapping_mul(1_000_003).wrapping_add(run_number)));
+        run_number += 1;
         // The crashes happen at different points of the protocol period.
-        world.run_for(Duration::from_secs(3) + Duration::from_millis(run * 37 % 1000));
-        let victims: Vec<usize> = (0..at_once).map(|index| (index * 97 + 1) % members).collect();
-        let crashed = world.now();
+        world.run_for(Duration::from_secs(3) + Duration::from_millis(run_number * 37 % 1000));
+        let victims: Vec<usize> = (0..crashes_per_run).map(|index| (index * 97 + 1) % members).collect();
+        let crashed_at = world.now();
         for victim in victims.iter() {
             world.crash(*victim);
         }
-        let longest = Duration::from_secs(if members > 5000 { 8 } else { 150 });
-        let done = |world: &World| victims.iter().all(|victim| is_dead_to_all(world, *victim));
-        let elapsed = world.run_until_done(Duration::from_millis(200), longest, done);
-        last.extend(elapsed.map(|elapsed| elapsed.as_secs_f64()));
+        let timeout = Duration::from_secs(if members > 5000 { 8 } else { 150 });
+        let is_detected_by_all = |world: &World| victims.iter().all(|victim| is_dead_to_all(world, *victim));
+        let elapsed = world.run_until_done(Duration::from_millis(200), timeout, is_detected_by_all);
+        full_detection_times.extend(elapsed.map(|elapsed| elapsed.as_secs_f64()));
         for victim in &victims {
             let keys_of_victim = (*victim, 0)..(*victim + 1, 0);
             let pings = world.pings_to_crashed.range(keys_of_victim).map(|(_, at)| *at);
-            let Some(first) = pings.min() else { continue };
-            let wait = first.saturating_since(crashed).as_secs_f64();
-            waits.push(wait);
-            rounds.push(wait.floor() + 1.0);
+            let Some(first_ping_at) = pings.min() else { continue };
+            let wait = first_ping_at.saturating_since(crashed_at).as_secs_f64();
+            first_probe_waits.push(wait);
+            detection_rounds.push(wait.floor() + 1.0);
         }
     }
-    let others = float(to_u64(members - 1));
-    let theory: f64 = (0..members).map(|k| (1.0 - float(to_u64(k)) / others).max(0.0).powf(others)).sum();
+    let other_member_count = float(to_u64(members - 1));
+    let expected_rounds: f64 = (0..members)
+        .map(|k| (1.0 - float(to_u64(k)) / other_member_count).max(0.0).powf(other_member_count))
+        .sum();
     // The bounds of 5 % are meant for 1500 samples. With fewer samples they are three standard errors: the standard
     // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
     // mean.
-    let error = 3.0 / float(to_u64(rounds.len())).sqrt();
-    let (of_rounds, of_waits) = if members > 5000 {
+    let three_standard_errors = 3.0 / float(to_u64(detection_rounds.len())).sqrt();
+    let (rounds_tolerance, waits_tolerance) = if members > 5000 {
         (0.15, 0.15)
-    } else if rounds.len() >= 1500 {
+    } else if detection_rounds.len() >= 1500 {
         (0.05, 0.05)
     } else {
-        (0.6 * error, error)
+        (0.6 * three_standard_errors, three_standard_errors)
     };
     let mut gates = vec![
-        Gate::near("first detection, rounds", theory, of_rounds, mean(&rounds)),
+        Gate::near("first detection, rounds", expected_rounds, rounds_tolerance, mean(&detection_rounds)),
         Gate::near(
             "first probe of a crashed member, periods",
-            others / (others + 1.0),
-            of_waits,
-            mean(&waits),
+            other_member_count / (other_member_count + 1.0),
+            waits_tolerance,
+            mean(&first_probe_waits),
         ),
     ];
-    if !last.is_empty() {
-        let p50 = quantile(&last, 0.5);
-        let p99 = quantile(&last, 0.99);
+    if !full_detection_times.is_empty() {
+        let p50 = quantile(&full_detection_times, 0.5);
+        let p99 = quantile(&full_detection_times, 0.99);
         gates.push(Gate {
             name: "crash known to all, periods p50 / p99".to_owned(),
             expected: "(reported)".to_owned(),
@@ -192,14 +197,14 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
 
 /// Returns the maximum suspicion timeout of `Timing::LAN`.
 #[must_use]
-pub fn suspicion_longest(members: usize) -> Duration {
+pub fn longest_suspicion_timeout(members: usize) -> Duration {
     Duration::from_secs_f64(24.0 * float(to_u64(members)).log10().max(1.0))
 }
 
 /// Returns the time within which the manual promises that all survivors detect a mass failure.
 #[must_use]
 pub fn mass_failure_limit(members: usize) -> Duration {
-    suspicion_longest(members) + Duration::from_secs(15 + to_u64(members) / 64)
+    longest_suspicion_timeout(members) + Duration::from_secs(15 + to_u64(members) / 64)
 }
 
 /// Measures the time until `survivors` members have declared all others dead, which crashed at once.
@@ -222,69 +227,73 @@ pub fn mass_failure(members: usize, survivors: usize, seed: u64) -> Gate {
 pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    let mut times = Vec::new();
-    for number in 0..tries {
-        let member = to_usize(number * 13) % members;
-        world.send_input(member, Input::Describe(number.to_le_bytes().to_vec()));
+    let mut spread_times = Vec::new();
+    for attempt in 0..tries {
+        let member = to_usize(attempt * 13) % members;
+        world.send_input(member, Input::Describe(attempt.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
         let epoch = world.swim(member).expect("it runs").record().epoch;
-        let all = to_u64(members) - to_u64(members / 10_000);
-        let knows = |world: &World| {
-            let known = world.running().filter(|(_, swim)| {
+        let required_count = to_u64(members) - to_u64(members / 10_000);
+        let has_spread = |world: &World| {
+            let informed_members = world.running().filter(|(_, swim)| {
                 swim.member(id_of(member)).is_some_and(|member| member.record.epoch == epoch)
             });
-            to_u64(known.count()) >= all
+            to_u64(informed_members.count()) >= required_count
         };
-        if let Some(elapsed) = world.run_until_done(TICK, Duration::from_secs(30), knows) {
-            times.push(elapsed.as_secs_f64());
+        if let Some(elapsed) = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(30), has_spread) {
+            spread_times.push(elapsed.as_secs_f64());
         }
         world.run_for(Duration::from_secs(5));
     }
     let gossip_interval_seconds = 0.2;
-    let limit = rumor_rounds(members) * gossip_interval_seconds;
-    Gate::below("news known to 99.99 %, median", limit, "s", Some(quantile(&times, 0.5)))
+    let limit_seconds = rumor_rounds(members) * gossip_interval_seconds;
+    Gate::below("news known to 99.99 %, median", limit_seconds, "s", Some(quantile(&spread_times, 0.5)))
 }
 
 /// Returns the rounds of a rumor with fanout 3, by the logistic law: `x(t) = 1 / (1 + (n+1) e^(-f t / 2))`.
 fn rumor_rounds(members: usize) -> f64 {
     let n = float(to_u64(members));
-    let reached = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
+    let reached_share = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
     let mut rounds = 1.0;
-    while reached(rounds) < 0.9999 {
+    while reached_share(rounds) < 0.9999 {
         rounds += 1.0;
     }
     rounds
 }
 
-/// Measures how quickly two halves merge after a partition of `cut` seconds.
+/// Measures how quickly two halves merge after a partition of `partition_seconds` seconds.
 #[must_use]
-pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
+pub fn merge(members: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
     world.split(members / 2);
-    world.run_for(Duration::from_secs(cut));
+    world.run_for(Duration::from_secs(partition_seconds));
     world.reunite();
     world.event_filter = is_death;
-    let held_dead = world.running().next().map_or(0, |(_, swim)| members - swim.size());
-    let sent = world.datagrams;
-    let limit = if members <= 100 {
+    let declared_dead_count = world.running().next().map_or(0, |(_, swim)| members - swim.size());
+    let datagrams_before = world.datagrams;
+    let limit_seconds = if members <= 100 {
         5
     } else if members <= 1000 {
         10
     } else {
         30
     };
-    let elapsed = world.run_until_done(TICK, Duration::from_secs(2 * limit), is_whole_without_suspects);
+    let elapsed = world.run_until_done(
+        CHECK_INTERVAL,
+        Duration::from_secs(2 * limit_seconds),
+        is_whole_without_suspects,
+    );
     world.run_for(Duration::from_secs(5));
     let deaths = world.reported_events.len();
     let name = format!(
-        "whole after {cut} s in halves ({held_dead} declared dead), {} datagrams",
-        world.datagrams - sent
+        "whole after {partition_seconds} s in halves ({declared_dead_count} declared dead), {} datagrams",
+        world.datagrams - datagrams_before
     );
     vec![
-        Gate::within(&name, float(limit), elapsed),
+        Gate::within(&name, float(limit_seconds), elapsed),
         Gate::below(
-            &format!("healthy members declared dead in the merge after {cut} s"),
+            &format!("healthy members declared dead in the merge after {partition_seconds} s"),
             0.0,
             "",
             Some(float(to_u64(deaths))),
@@ -298,14 +307,16 @@ pub fn join(members: usize, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
     let joiner = world.join();
-    let size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
-    let knows_all = world.run_until_done(TICK, Duration::from_secs(60), |world| size(world) > members);
-    let whole = world.run_until_done(TICK, Duration::from_secs(60), is_whole);
-    let total_time = knows_all.zip(whole).map(|(first_phase, second_phase)| first_phase + second_phase);
-    let limit = if members <= 1000 { 3.0 } else { 10.0 };
+    let joiner_table_size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
+    let time_to_know_all = world
+        .run_until_done(CHECK_INTERVAL, Duration::from_secs(60), |world| joiner_table_size(world) > members);
+    let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), is_whole);
+    let total_time =
+        time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
+    let limit_seconds = if members <= 1000 { 3.0 } else { 10.0 };
     vec![
-        Gate::within("a newcomer knows all", limit, knows_all),
-        Gate::within("and is known to all", limit, total_time),
+        Gate::within("a newcomer knows all", limit_seconds, time_to_know_all),
+        Gate::within("and is known to all", limit_seconds, total_time),
     ]
 }
 
@@ -316,29 +327,29 @@ pub fn false_deaths(members: usize, loss_percent: u64, hours: u64, seed: u64) ->
     let mut world = World::new(setting);
     let seconds = hours * 3600 / to_u64(members);
     world.run_for(Duration::from_secs(seconds));
-    let dead = total(&world, |stats| stats.declared_dead);
+    let death_count = sum_over_members(&world, |stats| stats.declared_dead);
     let limit = if loss_percent <= 10 { 0.0 } else { 0.05 };
     let name = format!("false deaths a member and hour at {loss_percent} % loss, {hours} h");
-    Gate::below(&name, limit, "", Some(float(dead) / float(hours)))
+    Gate::below(&name, limit, "", Some(float(death_count) / float(hours)))
 }
 
 /// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
 #[must_use]
-pub fn false_suspicions(loss_percent: u64, failures: u64, seed: u64) -> Gate {
+pub fn false_suspicions(loss_percent: u64, failures_min: u64, seed: u64) -> Gate {
     let caution = Caution { stream_ping: false, awareness: false, ..Caution::ALL };
     let setting = Setting { loss_ppm: loss_percent * 10_000, caution, ..Setting::new(100, seed) };
     let p = float(loss_percent) / 100.0;
-    let theory = (1.0 - (1.0 - p).powi(2)) * (1.0 - (1.0 - p).powi(4)).powi(3);
+    let expected_share = (1.0 - (1.0 - p).powi(2)) * (1.0 - (1.0 - p).powi(4)).powi(3);
     let mut world = World::new(setting);
     // Runs until there are enough failures for a small error of the mean.
-    while total(&world, |stats| stats.probes_failed) < failures {
+    while sum_over_members(&world, |stats| stats.probes_failed) < failures_min {
         world.run_for(Duration::from_secs(10));
     }
-    let failed = total(&world, |stats| stats.probes_failed);
-    let measured = float(failed) / float(total(&world, |stats| stats.probes));
+    let failed_probes = sum_over_members(&world, |stats| stats.probes_failed);
+    let measured = float(failed_probes) / float(sum_over_members(&world, |stats| stats.probes));
     Gate::near(
         &format!("probes that fail at {loss_percent} % loss, a thousand"),
-        theory * 1e3,
+        expected_share * 1e3,
         0.1,
         measured * 1e3,
     )
@@ -348,10 +359,10 @@ pub fn false_suspicions(loss_percent: u64, failures: u64, seed: u64) -> Gate {
 #[must_use]
 pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
     let mut deaths = 0;
-    for number in 0..tries {
-        let mut world = World::new(Setting::new(members, seed + number));
+    for attempt in 0..tries {
+        let mut world = World::new(Setting::new(members, seed + attempt));
         world.event_filter = is_death;
-        world.run_for(Duration::from_secs(3) + Duration::from_millis(number * 91));
+        world.run_for(Duration::from_secs(3) + Duration::from_millis(attempt * 91));
         world.pause(0, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
         deaths += to_u64(world.deaths(1..).count());
@@ -364,35 +375,35 @@ pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
 /// healthy members with and without Lifeguard's extensions.
 #[must_use]
 pub fn lifeguard(seed: u64) -> Vec<Gate> {
-    let without = slow_members(Caution::NONE, seed);
-    let with = slow_members(Caution::ALL, seed);
-    let factor = float(without) / float(with.max(1));
+    let deaths_without_lifeguard = false_deaths_beside_slow_members(Caution::NONE, seed);
+    let deaths_with_lifeguard = false_deaths_beside_slow_members(Caution::ALL, seed);
+    let factor = float(deaths_without_lifeguard) / float(deaths_with_lifeguard.max(1));
     vec![Gate {
         name: "false deaths of healthy members, plain SWIM against ours".to_owned(),
         expected: "at least 50 times fewer".to_owned(),
-        measured: format!("{without} against {with}: {factor:.0} times"),
+        measured: format!("{deaths_without_lifeguard} against {deaths_with_lifeguard}: {factor:.0} times"),
         holds: factor >= 50.0,
     }]
 }
 
 /// Pauses different numbers of members again and again, and counts the false deaths of the other members.
-fn slow_members(caution: Caution, seed: u64) -> u64 {
+fn false_deaths_beside_slow_members(caution: Caution, seed: u64) -> u64 {
     let mut deaths = 0;
-    for slow in [1, 4, 16, 32_usize] {
-        for pause in [1_000, 4_000, 16_000, 32_000] {
-            let mut world = World::new(Setting { caution, ..Setting::new(100, seed + to_u64(slow)) });
+    for slow_count in [1, 4, 16, 32_usize] {
+        for pause_ms in [1_000, 4_000, 16_000, 32_000] {
+            let mut world = World::new(Setting { caution, ..Setting::new(100, seed + to_u64(slow_count)) });
             world.event_filter = is_death;
-            let mut played = 0;
-            while played < 120_000 {
+            let mut elapsed_ms = 0;
+            while elapsed_ms < 120_000 {
                 // They run only for a moment between pauses: long enough to send their claims and to receive a few
                 // messages.
-                for member in 0..slow {
-                    world.starve(member, Duration::from_millis(pause), 2);
+                for member in 0..slow_count {
+                    world.starve(member, Duration::from_millis(pause_ms), 2);
                 }
-                world.run_for(Duration::from_millis(pause + 1));
-                played += pause + 1;
+                world.run_for(Duration::from_millis(pause_ms + 1));
+                elapsed_ms += pause_ms + 1;
             }
-            deaths += to_u64(world.deaths(slow..).count());
+            deaths += to_u64(world.deaths(slow_count..).count());
         }
     }
     deaths
@@ -403,29 +414,29 @@ fn slow_members(caution: Caution, seed: u64) -> u64 {
 pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    let each_second = (members / 20 / 60).max(1);
-    let mut down = SortedMap::<u64, Vec<usize>>::new();
-    let mut next = SEED_MEMBERS;
+    let crashes_per_second = (members / 20 / 60).max(1);
+    let mut restarts_by_second = SortedMap::<u64, Vec<usize>>::new();
+    let mut next_victim = SEED_MEMBERS;
     for second in 0..minutes * 60 {
-        for _ in 0..each_second {
-            if world.swim(next).is_some() {
-                world.crash(next);
-                down.entry(second + 30).or_default().push(next);
+        for _ in 0..crashes_per_second {
+            if world.swim(next_victim).is_some() {
+                world.crash(next_victim);
+                restarts_by_second.entry(second + 30).or_default().push(next_victim);
             }
             // The members crash in turn, except for the seeds.
-            next = SEED_MEMBERS + (next + 1 - SEED_MEMBERS) % (members - SEED_MEMBERS);
+            next_victim = SEED_MEMBERS + (next_victim + 1 - SEED_MEMBERS) % (members - SEED_MEMBERS);
         }
-        for member in down.remove(&second).unwrap_or_default() {
+        for member in restarts_by_second.remove(&second).unwrap_or_default() {
             world.restart(member);
         }
         world.run_for(Duration::from_secs(1));
     }
-    for member in down.into_values().flatten() {
+    for member in restarts_by_second.into_values().flatten() {
         world.restart(member);
     }
     let elapsed = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
         world.running().all(|(_, swim)| {
-            swim.members().filter(|known| known.state == State::Alive).count() == world.running().count()
+            swim.members().filter(|member| member.state == State::Alive).count() == world.running().count()
         })
     });
     vec![Gate::within("all agree after churn of 5 % a minute", 300.0, elapsed)]

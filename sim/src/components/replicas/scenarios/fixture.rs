@@ -14,7 +14,7 @@ use crate::cluster::world::identities::node_id;
 use crate::components::shared::Shared;
 
 /// Time after which a lagging replica is removed from the ISR.
-pub(super) const LAG: Duration = SETTINGS.lag_max;
+pub(super) const LAG_MAX: Duration = SETTINGS.lag_max;
 /// Timeout of a producer's request.
 const PRODUCE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of rounds after which nothing changes any more without a new event.
@@ -24,11 +24,11 @@ const ROUNDS: usize = 12;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum WriteOutcome {
     /// There is no answer yet.
-    Open,
+    Pending,
     /// The record was acknowledged.
-    Written,
+    Acknowledged,
     /// The record was not written.
-    Refused,
+    Rejected,
     /// The record may be committed, or not.
     Ambiguous,
 }
@@ -65,20 +65,20 @@ impl Fixture {
         self.world.heal();
     }
 
-    pub(super) fn record(&self) -> &Partition {
-        self.world.record()
+    pub(super) fn partition_record(&self) -> &Partition {
+        self.world.partition_record()
     }
 
     pub(super) fn in_sync(&self) -> Vec<u64> {
-        sorted_numbers(&self.record().in_sync)
+        sorted_numbers(&self.partition_record().in_sync)
     }
 
     pub(super) fn replicas(&self) -> Vec<u64> {
-        sorted_numbers(&self.record().replicas)
+        sorted_numbers(&self.partition_record().replicas)
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
-        self.record().leader.map(NodeId::value)
+        self.partition_record().leader.map(NodeId::value)
     }
 
     pub(super) fn replica(&self, node: u64) -> &Replica {
@@ -93,11 +93,11 @@ impl Fixture {
         *self.replica(node).stats()
     }
 
-    pub(super) fn committed(&self, node: u64) -> u64 {
+    pub(super) fn high_watermark(&self, node: u64) -> u64 {
         self.replica(node).high_watermark().value()
     }
 
-    pub(super) fn end_of(&self, node: u64) -> u64 {
+    pub(super) fn log_end(&self, node: u64) -> u64 {
         self.world.hosts[host_index(node)].log.end()
     }
 
@@ -121,14 +121,14 @@ impl Fixture {
 
     pub(super) fn reassign_to(&mut self, nodes: &[u64]) {
         let partition = self.world.partition;
-        let epoch = self.record().epoch;
+        let epoch = self.partition_record().epoch;
         let target = nodes.iter().map(|node| node_id(*node)).collect();
         assert!(self.commit_metadata(Command::StartReassignment { partition, epoch, target }), "it moves");
     }
 
     pub(super) fn cancel_reassignment(&mut self) {
         let partition = self.world.partition;
-        let epoch = self.record().epoch;
+        let epoch = self.partition_record().epoch;
         assert!(self.commit_metadata(Command::CancelReassignment { partition, epoch }), "it is taken back");
     }
 
@@ -160,7 +160,7 @@ impl Fixture {
 
     /// Crashes a process. Its disk keeps what was synced.
     pub(super) fn crash(&mut self, node: u64) {
-        self.world.hosts[host_index(node)].syncing = None;
+        self.world.hosts[host_index(node)].pending_sync = None;
         self.world.crash(host_index(node));
         self.world.check();
     }
@@ -211,14 +211,15 @@ impl Fixture {
     /// Returns the result of a write.
     pub(super) fn outcome(&self, value: u64) -> WriteOutcome {
         // The ID of a request is the value of its record.
-        let Some((_, result)) = self.world.answers.iter().find(|(request_id, _)| request_id.value() == value)
+        let Some((_, result)) =
+            self.world.produce_results.iter().find(|(request_id, _)| request_id.value() == value)
         else {
-            return WriteOutcome::Open;
+            return WriteOutcome::Pending;
         };
         match result {
-            Ok(_) => WriteOutcome::Written,
+            Ok(_) => WriteOutcome::Acknowledged,
             Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
-                WriteOutcome::Refused
+                WriteOutcome::Rejected
             }
             Err(_) => WriteOutcome::Ambiguous,
         }
@@ -239,17 +240,17 @@ impl Fixture {
 
     /// Lets a node apply all of the metadata.
     pub(super) fn apply_metadata(&mut self, node: u64) {
-        let last = self.world.history.len() - 1;
-        self.world.observe(host_index(node), last);
+        let latest_view = self.world.views.len() - 1;
+        self.world.observe(host_index(node), latest_view);
         self.world.check();
     }
 
     /// Removes the matching messages from the network, and returns them.
     pub(super) fn intercept(&mut self, matches: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let wire = core::mem::take(&mut self.world.wire);
-        let (taken, left): (Vec<_>, Vec<_>) = wire.into_iter().partition(|packet| matches(packet));
-        self.world.wire = left;
-        taken.into_iter().map(Shared::into_inner).collect()
+        let (intercepted, remaining): (Vec<_>, Vec<_>) = wire.into_iter().partition(|packet| matches(packet));
+        self.world.wire = remaining;
+        intercepted.into_iter().map(Shared::into_inner).collect()
     }
 
     /// Delivers these messages in order.
@@ -267,38 +268,38 @@ impl Fixture {
 
     /// Works like [`Self::deliver_all`], but holds back the messages for which `is_held` is true, and returns them.
     pub(super) fn deliver_all_except(&mut self, is_held: impl Fn(&Packet) -> bool) -> Vec<Packet> {
-        let mut held = Vec::new();
+        let mut held_packets = Vec::new();
         while !self.world.wire.is_empty() {
             let packet = self.world.wire.remove(0).into_inner();
             if is_held(&packet) {
-                held.push(packet);
+                held_packets.push(packet);
             } else if self.is_deliverable(&packet) {
                 self.deliver([packet]);
             }
         }
-        held
+        held_packets
     }
 
     fn is_deliverable(&self, packet: &Packet) -> bool {
-        let node = |host_index: usize| self.world.hosts[host_index].node.value();
+        let node_of = |host_index: usize| self.world.hosts[host_index].node.value();
         match packet {
-            Packet::Fetch { from, to, .. } => !self.cut.contains(&(node(*from), node(*to))),
+            Packet::Fetch { from, to, .. } => !self.cut.contains(&(node_of(*from), node_of(*to))),
             Packet::Fetched { to, fetched, .. } => {
                 // The answer comes from the leader of that epoch.
                 let leader = self.world.leaders.get(&fetched.fetch.leader_epoch);
-                leader.is_none_or(|leader| !self.cut.contains(&(leader.value(), node(*to))))
+                leader.is_none_or(|leader| !self.cut.contains(&(leader.value(), node_of(*to))))
             }
             Packet::Alter(alteration) => !self.without_metadata.contains(&alteration.leader.value()),
-            Packet::Refused { to, .. } => !self.without_metadata.contains(&node(*to)),
+            Packet::Refused { to, .. } => !self.without_metadata.contains(&node_of(*to)),
         }
     }
 
-    /// Runs rounds in which all nodes except the `idle` ones apply metadata, sync and fetch, until nothing changes.
-    pub(super) fn run_rounds_without(&mut self, idle: &[u64]) {
+    /// Runs rounds in which all nodes except the `idle_nodes` ones apply metadata, sync and fetch, until nothing changes.
+    pub(super) fn run_rounds_without(&mut self, idle_nodes: &[u64]) {
         for _ in 0..ROUNDS {
             let nodes = self.world.hosts.iter().map(|host| host.node.value());
-            let busy: Vec<u64> = nodes.filter(|node| !idle.contains(node)).collect();
-            for node in busy {
+            let working_nodes: Vec<u64> = nodes.filter(|node| !idle_nodes.contains(node)).collect();
+            for node in working_nodes {
                 if !self.without_metadata.contains(&node) {
                     self.apply_metadata(node);
                 }
@@ -313,24 +314,24 @@ impl Fixture {
         self.run_rounds_without(&[]);
     }
 
-    /// Lets time pass, in which all nodes except the `idle` ones do their work.
-    pub(super) fn run_for_without(&mut self, time: Duration, idle: &[u64]) {
+    /// Lets time pass, in which all nodes except the `idle_nodes` ones do their work.
+    pub(super) fn run_for_without(&mut self, duration: Duration, idle_nodes: &[u64]) {
         const STEP: Duration = Duration::from_millis(50);
-        let mut left = time;
-        while !left.is_zero() {
+        let mut remaining = duration;
+        while !remaining.is_zero() {
             self.world.advance_clock(STEP);
-            self.run_rounds_without(idle);
-            left = left.saturating_sub(STEP);
+            self.run_rounds_without(idle_nodes);
+            remaining = remaining.saturating_sub(STEP);
         }
     }
 
-    pub(super) fn run_for(&mut self, time: Duration) {
-        self.run_for_without(time, &[]);
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        self.run_for_without(duration, &[]);
     }
 
     /// Advances the clock at once.
-    pub(super) fn jump(&mut self, time: Duration) {
-        self.world.advance_clock(time);
+    pub(super) fn advance_clock(&mut self, duration: Duration) {
+        self.world.advance_clock(duration);
         self.world.check();
     }
 
@@ -341,7 +342,7 @@ impl Fixture {
     }
 
     /// Returns the start of a node's log.
-    pub(super) fn start_of(&self, node: u64) -> u64 {
+    pub(super) fn log_start(&self, node: u64) -> u64 {
         self.world.hosts[host_index(node)].log.start
     }
 
@@ -349,7 +350,7 @@ impl Fixture {
         matches!(packet, Packet::Alter(_))
     }
 
-    pub(super) fn is_response(packet: &Packet) -> bool {
+    pub(super) fn is_fetch_response(packet: &Packet) -> bool {
         matches!(packet, Packet::Fetched { .. })
     }
 

@@ -4,12 +4,12 @@ use core::time::Duration;
 
 use rivven_cluster::partition::replica::io::Acks;
 
-use super::fixture::{Fixture, LAG, WriteOutcome};
+use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
 
 /// Lets node 3 lag until it is removed from the ISR.
 fn drop_3_from_isr(fixture: &mut Fixture) {
     fixture.write(1);
-    fixture.run_for_without(LAG * 2, &[3]);
+    fixture.run_for_without(LAG_MAX * 2, &[3]);
     assert_eq!(fixture.in_sync(), [1, 2]);
 }
 
@@ -19,9 +19,9 @@ fn propose_3_for_isr(fixture: &mut Fixture) -> Vec<super::fixture::Packet> {
         fixture.apply_metadata(3);
         fixture.sync(3);
         fixture.fetch(3);
-        let held = fixture.deliver_all_except(Fixture::is_proposal);
-        if !held.is_empty() {
-            return held;
+        let held_packets = fixture.deliver_all_except(Fixture::is_proposal);
+        if !held_packets.is_empty() {
+            return held_packets;
         }
     }
     panic!("it is not admitted");
@@ -32,12 +32,12 @@ fn propose_3_for_isr(fixture: &mut Fixture) -> Vec<super::fixture::Packet> {
 pub(super) fn expansion_in_flight(fixture: &mut Fixture) {
     drop_3_from_isr(fixture);
     let proposal = propose_3_for_isr(fixture);
-    let before = fixture.committed(1);
-    let written = fixture.write(1);
+    let high_watermark_before = fixture.high_watermark(1);
+    let value = fixture.write(1);
     fixture.run_rounds_without(&[3]);
     assert_eq!(
-        (fixture.outcome(written), fixture.committed(1)),
-        (WriteOutcome::Open, before),
+        (fixture.outcome(value), fixture.high_watermark(1)),
+        (WriteOutcome::Pending, high_watermark_before),
         "it waits for node 3"
     );
     fixture.deliver(proposal);
@@ -53,97 +53,98 @@ pub(super) fn expansion_in_flight(fixture: &mut Fixture) {
 /// The leader's proposal to remove node 3 from the ISR is lost. Nothing is acknowledged until the leader has repeated
 /// it and it was accepted.
 pub(super) fn shrink_lost(fixture: &mut Fixture) {
-    let written = fixture.write(1);
+    let value = fixture.write(1);
     fixture.run_rounds_without(&[3]);
-    fixture.jump(LAG * 2);
+    fixture.advance_clock(LAG_MAX * 2);
     assert!(!fixture.intercept(Fixture::is_proposal).is_empty(), "it asks");
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.outcome(written), fixture.in_sync()), (WriteOutcome::Open, vec![1, 2, 3]));
-    fixture.jump(LAG * 2);
+    assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Pending, vec![1, 2, 3]));
+    fixture.advance_clock(LAG_MAX * 2);
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.outcome(written), fixture.in_sync()), (WriteOutcome::Written, vec![1, 2]));
+    assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Acknowledged, vec![1, 2]));
 }
 
 /// Node 3 is fenced while the proposal to add it is in flight, so the proposal is rejected. A second copy of it
 /// arrives when node 3 is unfenced again. The leader waits for node 3 as long as that copy may be accepted. The
 /// proposal that voids the copy arrives before or after the copy.
 pub(super) fn refused_expansion_twice(fixture: &mut Fixture) {
-    for is_void_first in [false, true] {
+    for is_voided_first in [false, true] {
         drop_3_from_isr(fixture);
         let proposal = propose_3_for_isr(fixture);
         fixture.fence(3);
         fixture.deliver(proposal.iter().cloned());
-        let void = fixture.deliver_all_except(Fixture::is_proposal);
-        assert!(!void.is_empty(), "what was refused is made void");
+        let voiding_proposal = fixture.deliver_all_except(Fixture::is_proposal);
+        assert!(!voiding_proposal.is_empty(), "what was refused is made void");
         fixture.unfence(3);
-        let written = fixture.write(1);
+        let value = fixture.write(1);
         for node in [2, 1, 2] {
             fixture.sync(node);
             fixture.fetch(node);
             fixture.deliver_all();
         }
-        assert_eq!(fixture.outcome(written), WriteOutcome::Open, "node 3 may still be admitted");
-        let (first, second) = if is_void_first { (void, proposal) } else { (proposal, void) };
+        assert_eq!(fixture.outcome(value), WriteOutcome::Pending, "node 3 may still be admitted");
+        let (first, second) =
+            if is_voided_first { (voiding_proposal, proposal) } else { (proposal, voiding_proposal) };
         fixture.deliver(first.into_iter().chain(second));
-        assert_eq!(fixture.in_sync().contains(&3), !is_void_first);
-        fixture.run_for(LAG);
-        assert_eq!((fixture.outcome(written), fixture.in_sync()), (WriteOutcome::Written, vec![1, 2, 3]));
+        assert_eq!(fixture.in_sync().contains(&3), !is_voided_first);
+        fixture.run_for(LAG_MAX);
+        assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Acknowledged, vec![1, 2, 3]));
     }
 }
 
 /// A leader that does not learn that it was replaced commits nothing, and the records that it appends are truncated.
 pub(super) fn leader_cut_off(fixture: &mut Fixture) {
-    let kept = fixture.write(1);
+    let committed_value = fixture.write(1);
     fixture.run_rounds();
     fixture.cut_off_metadata(1);
     fixture.fence(1);
     fixture.run_rounds();
-    let uncommitted = fixture.write(1);
-    let written = fixture.write(2);
-    fixture.run_for(LAG * 3);
+    let uncommitted_value = fixture.write(1);
+    let value = fixture.write(2);
+    fixture.run_for(LAG_MAX * 3);
     assert_eq!(
-        (fixture.outcome(uncommitted), fixture.outcome(written)),
-        (WriteOutcome::Open, WriteOutcome::Written)
+        (fixture.outcome(uncommitted_value), fixture.outcome(value)),
+        (WriteOutcome::Pending, WriteOutcome::Acknowledged)
     );
     assert_eq!((fixture.leader(), fixture.in_sync()), (Some(2), vec![2, 3]));
     fixture.restore_metadata(1);
     fixture.unfence(1);
     fixture.run_rounds();
-    assert_eq!(fixture.outcome(uncommitted), WriteOutcome::Ambiguous);
-    assert_eq!((fixture.values(1), fixture.stats(1).cut), (vec![kept, written], 1));
+    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
+    assert_eq!((fixture.values(1), fixture.stats(1).cut), (vec![committed_value, value], 1));
 }
 
 /// A leader that cannot reach one follower continues without it after the lag timeout.
 pub(super) fn follower_cut_off(fixture: &mut Fixture) {
     fixture.cut(1, 3);
-    let written = fixture.write(1);
+    let value = fixture.write(1);
     fixture.run_rounds();
-    assert_eq!(fixture.outcome(written), WriteOutcome::Open);
-    fixture.run_for(LAG * 2);
-    assert_eq!((fixture.outcome(written), fixture.in_sync()), (WriteOutcome::Written, vec![1, 2]));
+    assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
+    fixture.run_for(LAG_MAX * 2);
+    assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Acknowledged, vec![1, 2]));
     fixture.restore_links();
-    fixture.run_for(LAG);
+    fixture.run_for(LAG_MAX);
     assert_eq!(fixture.in_sync(), [1, 2, 3]);
 }
 
 /// Some leader epochs have no record. The logs can still be compared, and are truncated once.
 pub(super) fn elections_without_writes(fixture: &mut Fixture) {
-    let kept = fixture.write(1);
+    let committed_value = fixture.write(1);
     fixture.run_rounds();
-    let uncommitted = fixture.write_with(1, Acks::Leader);
+    let uncommitted_value = fixture.write_with(1, Acks::Leader);
     fixture.sync(1);
-    assert_eq!(fixture.outcome(uncommitted), WriteOutcome::Written, "the leader alone was enough");
+    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Acknowledged, "the leader alone was enough");
     for node in [2, 3, 2] {
         fixture.elect(node);
         fixture.apply_metadata(2);
         fixture.apply_metadata(3);
     }
-    let written = fixture.write(2);
+    let value = fixture.write(2);
     fixture.run_rounds();
-    assert_eq!(fixture.outcome(written), WriteOutcome::Written);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     for node in [1, 2, 3] {
         let expected_truncations = if node == 1 { 1 } else { 0 };
-        assert_eq!(fixture.values(node), [kept, written]);
+        assert_eq!(fixture.values(node), [committed_value, value]);
         assert_eq!(
             (fixture.stats(node).cut, fixture.stats(node).answers_malformed),
             (expected_truncations, 0)
@@ -158,34 +159,34 @@ pub(super) fn old_watermark(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.fence(3);
     fixture.run_rounds();
-    let second = fixture.write(1);
+    let second_value = fixture.write(1);
     fixture.run_rounds();
-    assert_eq!((fixture.outcome(second), fixture.end_of(3)), (WriteOutcome::Written, 2));
+    assert_eq!((fixture.outcome(second_value), fixture.log_end(3)), (WriteOutcome::Acknowledged, 2));
     // Node 2 has the third record, and reports it. The answer to that fetch does not arrive.
-    let third = fixture.write(1);
+    let third_value = fixture.write(1);
     fixture.sync(1);
     fixture.fetch(2);
     fixture.deliver_all();
     fixture.sync(2);
     fixture.fetch(2);
-    fixture.deliver_all_except(Fixture::is_response);
+    fixture.deliver_all_except(Fixture::is_fetch_response);
     assert_eq!(
-        (fixture.outcome(third), fixture.committed(1), fixture.committed(2)),
-        (WriteOutcome::Written, 3, 2)
+        (fixture.outcome(third_value), fixture.high_watermark(1), fixture.high_watermark(2)),
+        (WriteOutcome::Acknowledged, 3, 2)
     );
     fixture.unfence(3);
     fixture.crash(1);
     fixture.fence(1);
     fixture.apply_metadata(2);
     fixture.apply_metadata(3);
-    assert_eq!((fixture.leader(), fixture.end_of(3)), (Some(2), fixture.committed(2)));
+    assert_eq!((fixture.leader(), fixture.log_end(3)), (Some(2), fixture.high_watermark(2)));
     fixture.fetch(3);
-    let held =
-        fixture.deliver_all_except(|packet| Fixture::is_response(packet) || Fixture::is_proposal(packet));
-    assert!(!held.iter().any(Fixture::is_proposal), "node 3 lacks what node 1 has committed");
-    fixture.deliver(held);
+    let held_packets = fixture
+        .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_proposal(packet));
+    assert!(!held_packets.iter().any(Fixture::is_proposal), "node 3 lacks what node 1 has committed");
+    fixture.deliver(held_packets);
     fixture.run_rounds_without(&[1]);
-    assert_eq!((fixture.in_sync(), fixture.committed(2)), (vec![2, 3], 3));
+    assert_eq!((fixture.in_sync(), fixture.high_watermark(2)), (vec![2, 3], 3));
 }
 
 /// Nothing is written while too few replicas are in sync. A record that was appended just before is committed once,
@@ -194,35 +195,35 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
-    let refused = fixture.write(1);
-    assert_eq!((fixture.outcome(refused), fixture.end_of(1)), (WriteOutcome::Refused, 0));
+    let rejected_value = fixture.write(1);
+    assert_eq!((fixture.outcome(rejected_value), fixture.log_end(1)), (WriteOutcome::Rejected, 0));
     fixture.unfence(2);
     fixture.unfence(3);
-    fixture.run_for(LAG);
-    let open = fixture.write(1);
+    fixture.run_for(LAG_MAX);
+    let ambiguous_value = fixture.write(1);
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
-    assert_eq!((fixture.outcome(open), fixture.end_of(1)), (WriteOutcome::Ambiguous, 1));
+    assert_eq!((fixture.outcome(ambiguous_value), fixture.log_end(1)), (WriteOutcome::Ambiguous, 1));
     fixture.unfence(2);
     fixture.unfence(3);
-    fixture.run_for(LAG);
-    assert_eq!((fixture.values(1), fixture.committed(1)), (vec![open], 1));
+    fixture.run_for(LAG_MAX);
+    assert_eq!((fixture.values(1), fixture.high_watermark(1)), (vec![ambiguous_value], 1));
 }
 
 /// A record that only the leader acknowledged is lost with the leader. No consumer has read it.
 pub(super) fn leader_only_write(fixture: &mut Fixture) {
-    let lost = fixture.write_with(1, Acks::Leader);
+    let lost_value = fixture.write_with(1, Acks::Leader);
     fixture.sync(1);
-    assert_eq!((fixture.outcome(lost), fixture.committed(1)), (WriteOutcome::Written, 0));
+    assert_eq!((fixture.outcome(lost_value), fixture.high_watermark(1)), (WriteOutcome::Acknowledged, 0));
     fixture.crash(1);
     fixture.fence(1);
     fixture.run_rounds_without(&[1]);
-    let written = fixture.write(2);
+    let value = fixture.write(2);
     fixture.run_rounds_without(&[1]);
     fixture.restart(1);
-    fixture.run_for(LAG);
-    assert_eq!((fixture.values(1), fixture.outcome(written)), (vec![written], WriteOutcome::Written));
+    fixture.run_for(LAG_MAX);
+    assert_eq!((fixture.values(1), fixture.outcome(value)), (vec![value], WriteOutcome::Acknowledged));
 }
 
 /// While nothing can be committed, every replica has all committed records. A replica that does not keep up must not
@@ -236,13 +237,13 @@ pub(super) fn frozen_watermark(fixture: &mut Fixture) {
     fixture.unfence(2);
     fixture.apply_metadata(1);
     fixture.apply_metadata(2);
-    fixture.jump(LAG * 2);
+    fixture.advance_clock(LAG_MAX * 2);
     for _ in 0..20 {
-        fixture.jump(LAG / 2);
+        fixture.advance_clock(LAG_MAX / 2);
         fixture.fetch(2);
-        let held =
-            fixture.deliver_all_except(|packet| Fixture::is_response(packet) || Fixture::is_proposal(packet));
-        assert!(!held.iter().any(Fixture::is_proposal), "it is not admitted");
+        let held_packets = fixture
+            .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_proposal(packet));
+        assert!(!held_packets.iter().any(Fixture::is_proposal), "it is not admitted");
     }
     fixture.run_rounds();
     assert_eq!(fixture.in_sync(), [1, 2]);
@@ -257,9 +258,9 @@ pub(super) fn log_begins_behind_follower(fixture: &mut Fixture) {
     fixture.run_rounds_without(&[3]);
     fixture.trim(1, 2);
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.start_of(1), fixture.start_of(2), fixture.end_of(3)), (2, 2, 0));
-    fixture.run_for(LAG);
-    assert_eq!((fixture.start_of(3), fixture.committed(3), fixture.stats(3).restarted), (2, 3, 1));
+    assert_eq!((fixture.log_start(1), fixture.log_start(2), fixture.log_end(3)), (2, 2, 0));
+    fixture.run_for(LAG_MAX);
+    assert_eq!((fixture.log_start(3), fixture.high_watermark(3), fixture.stats(3).restarted), (2, 3, 1));
     assert_eq!(fixture.in_sync(), [1, 2, 3]);
 }
 
@@ -267,7 +268,7 @@ pub(super) fn log_begins_behind_follower(fixture: &mut Fixture) {
 pub(super) fn clock_jumps(fixture: &mut Fixture) {
     fixture.write(1);
     fixture.run_rounds();
-    fixture.jump(Duration::from_secs(3600));
+    fixture.advance_clock(Duration::from_secs(3600));
     fixture.run_rounds();
     assert_eq!((fixture.in_sync(), fixture.stats(1).put_out), (vec![1, 2, 3], 0));
 }
@@ -276,14 +277,14 @@ pub(super) fn clock_jumps(fixture: &mut Fixture) {
 pub(super) fn first_write(fixture: &mut Fixture) {
     fixture.write(1);
     fixture.run_rounds();
-    fixture.jump(LAG * 10);
+    fixture.advance_clock(LAG_MAX * 10);
     fixture.elect(2);
     fixture.apply_metadata(2);
-    let written = fixture.write(2);
-    fixture.jump(LAG / 2 - Duration::from_millis(50));
+    let value = fixture.write(2);
+    fixture.advance_clock(LAG_MAX / 2 - Duration::from_millis(50));
     assert!(fixture.intercept(Fixture::is_proposal).is_empty(), "no replica is dropped from the ISR");
     fixture.run_rounds();
-    assert_eq!((fixture.outcome(written), fixture.stats(2).put_out), (WriteOutcome::Written, 0));
+    assert_eq!((fixture.outcome(value), fixture.stats(2).put_out), (WriteOutcome::Acknowledged, 0));
 }
 
 /// A follower never fetches from a new leader. It leaves the ISR before a call with the default timeout fails.
@@ -292,7 +293,7 @@ pub(super) fn silent_after_election(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.elect(2);
     fixture.apply_metadata(2);
-    let written = fixture.write(2);
-    fixture.run_for_without(LAG * 3 / 4, &[3]);
-    assert_eq!((fixture.in_sync(), fixture.outcome(written)), (vec![1, 2], WriteOutcome::Written));
+    let value = fixture.write(2);
+    fixture.run_for_without(LAG_MAX * 3 / 4, &[3]);
+    assert_eq!((fixture.in_sync(), fixture.outcome(value)), (vec![1, 2], WriteOutcome::Acknowledged));
 }

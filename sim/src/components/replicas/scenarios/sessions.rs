@@ -1,6 +1,6 @@
 //! Scenarios about processes, disks and nodes that are lost and return.
 
-use super::fixture::{Fixture, LAG, WriteOutcome};
+use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
 /// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored (KIP-903).
@@ -8,62 +8,62 @@ pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     fixture.write(1);
     fixture.run_rounds();
     fixture.fetch(3);
-    let late = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 3));
-    assert_eq!(late.len(), 1);
+    let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 3));
+    assert_eq!(late_fetches.len(), 1);
     fixture.crash(3);
     fixture.lose_disk(3, 0);
     fixture.restart(3);
     fixture.apply_metadata(1);
     assert_eq!(fixture.in_sync(), [1, 2]);
-    fixture.deliver(late);
+    fixture.deliver(late_fetches);
     assert!(fixture.intercept(Fixture::is_proposal).is_empty(), "another process said that");
-    fixture.run_for(LAG);
-    assert_eq!((fixture.in_sync(), fixture.end_of(3)), (vec![1, 2, 3], 1));
+    fixture.run_for(LAG_MAX);
+    assert_eq!((fixture.in_sync(), fixture.log_end(3)), (vec![1, 2, 3], 1));
 }
 
 /// A node crashes and loses its disk while the proposal to add it to the ISR is in flight.
 pub(super) fn session_ends_in_flight(fixture: &mut Fixture) {
     fixture.write(1);
-    fixture.run_for_without(LAG * 2, &[3]);
+    fixture.run_for_without(LAG_MAX * 2, &[3]);
     fixture.apply_metadata(3);
-    let mut held = Vec::new();
-    while held.is_empty() {
+    let mut held_proposals = Vec::new();
+    while held_proposals.is_empty() {
         fixture.sync(3);
         fixture.fetch(3);
-        held = fixture.deliver_all_except(Fixture::is_proposal);
+        held_proposals = fixture.deliver_all_except(Fixture::is_proposal);
     }
-    let before = fixture.session(3);
+    let old_session = fixture.session(3);
     fixture.crash(3);
     fixture.lose_disk(3, 0);
     fixture.restart(3);
-    assert!(fixture.session(3) > before);
-    fixture.deliver(held);
+    assert!(fixture.session(3) > old_session);
+    fixture.deliver(held_proposals);
     assert_eq!(fixture.in_sync(), [1, 2], "that was said of another process");
-    fixture.run_for(LAG * 2);
-    assert_eq!((fixture.in_sync(), fixture.end_of(3)), (vec![1, 2, 3], 1));
+    fixture.run_for(LAG_MAX * 2);
+    assert_eq!((fixture.in_sync(), fixture.log_end(3)), (vec![1, 2, 3], 1));
 }
 
 /// Only the leader is left in sync, and loses its disk. An eligible replica, which was in sync before, has all
 /// acknowledged records.
 pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
-    let kept = fixture.write(1);
+    let committed_value = fixture.write(1);
     fixture.run_rounds();
-    let open = fixture.write(1);
-    fixture.run_for_without(LAG * 2, &[2, 3]);
-    assert_eq!((fixture.in_sync(), fixture.outcome(open)), (vec![1], WriteOutcome::Ambiguous));
+    let ambiguous_value = fixture.write(1);
+    fixture.run_for_without(LAG_MAX * 2, &[2, 3]);
+    assert_eq!((fixture.in_sync(), fixture.outcome(ambiguous_value)), (vec![1], WriteOutcome::Ambiguous));
     fixture.crash(1);
     fixture.lose_disk(1, 0);
     fixture.fence(1);
     assert!(matches!(fixture.leader(), Some(2 | 3)), "who was eligible leads");
     fixture.restart(1);
-    fixture.run_for(LAG);
-    assert_eq!((fixture.values(1), fixture.in_sync()), (vec![kept], vec![1, 2, 3]));
+    fixture.run_for(LAG_MAX);
+    assert_eq!((fixture.values(1), fixture.in_sync()), (vec![committed_value], vec![1, 2, 3]));
 }
 
 /// All replicas lose power, and the last one in sync also loses its disk. There is no leader until a replica returns
 /// that has all acknowledged records.
 pub(super) fn all_lose_power(fixture: &mut Fixture) {
-    let kept = fixture.write(1);
+    let committed_value = fixture.write(1);
     fixture.run_rounds();
     for node in [2, 3, 1] {
         fixture.crash(node);
@@ -75,8 +75,8 @@ pub(super) fn all_lose_power(fixture: &mut Fixture) {
     fixture.restart(3);
     assert_eq!(fixture.leader(), Some(3));
     fixture.restart(2);
-    fixture.run_for(LAG);
-    assert_eq!(fixture.values(1), [kept]);
+    fixture.run_for(LAG_MAX);
+    assert_eq!(fixture.values(1), [committed_value]);
 }
 
 /// No replica is left that has all records. There is no leader until an operator elects one, whatever records it
@@ -90,12 +90,12 @@ pub(super) fn no_complete_replica_is_left(fixture: &mut Fixture) {
     for node in [1, 2, 3] {
         fixture.restart(node);
     }
-    let record = fixture.record();
+    let record = fixture.partition_record();
     assert_eq!((record.leader, record.in_sync.len(), record.eligible.len()), (None, 0, 0));
     fixture.elect_uncleanly(2);
-    assert!(fixture.leader() == Some(2) && fixture.record().is_recovering);
-    fixture.run_for(LAG);
-    assert!(!fixture.record().is_recovering);
+    assert!(fixture.leader() == Some(2) && fixture.partition_record().is_recovering);
+    fixture.run_for(LAG_MAX);
+    assert!(!fixture.partition_record().is_recovering);
     assert_eq!(fixture.in_sync(), [1, 2, 3]);
 }
 
@@ -106,13 +106,13 @@ pub(super) fn fewer_in_sync_needed(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.fence(2);
     fixture.fence(3);
-    assert_eq!(fixture.record().eligible, [node_id(3)]);
+    assert_eq!(fixture.partition_record().eligible, [node_id(3)]);
     fixture.set_min_in_sync(1);
-    assert_eq!(fixture.record().eligible.len(), 0);
+    assert_eq!(fixture.partition_record().eligible.len(), 0);
     fixture.apply_metadata(1);
-    let written = fixture.write(1);
+    let value = fixture.write(1);
     fixture.run_rounds_without(&[2, 3]);
-    assert_eq!(fixture.outcome(written), WriteOutcome::Written);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     fixture.crash(1);
     fixture.fence(1);
     fixture.unfence(2);
@@ -121,7 +121,7 @@ pub(super) fn fewer_in_sync_needed(fixture: &mut Fixture) {
     fixture.restart(1);
     assert_eq!(fixture.leader(), Some(1));
     fixture.set_min_in_sync(2);
-    fixture.run_for(LAG);
+    fixture.run_for(LAG_MAX);
 }
 
 /// A node is removed from the replicas and added again while it receives no metadata. It is in sync only after it has
@@ -131,7 +131,7 @@ pub(super) fn removed_and_added(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.cut_off_metadata(3);
     fixture.reassign_to(&[1, 2, 4]);
-    fixture.run_for(LAG);
+    fixture.run_for(LAG_MAX);
     assert_eq!(fixture.replicas(), [1, 2, 4]);
     fixture.write(1);
     fixture.run_rounds();
@@ -139,7 +139,7 @@ pub(super) fn removed_and_added(fixture: &mut Fixture) {
     fixture.run_rounds_without(&[3]);
     assert!(!fixture.in_sync().contains(&3));
     fixture.restore_metadata(3);
-    fixture.run_for(LAG);
+    fixture.run_for(LAG_MAX);
     assert_eq!((fixture.replicas(), fixture.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
     assert_eq!(fixture.values(3), fixture.values(1));
 }
@@ -147,20 +147,20 @@ pub(super) fn removed_and_added(fixture: &mut Fixture) {
 /// The leader crashes during a reassignment. The reassignment continues, and the old logs are deleted when it is
 /// done.
 pub(super) fn leader_dies_while_moving(fixture: &mut Fixture) {
-    let kept = fixture.write(1);
+    let committed_value = fixture.write(1);
     fixture.run_rounds();
     fixture.reassign_to(&[3, 4, 5]);
     fixture.run_rounds_without(&[4, 5]);
     assert!(fixture.has_replica(2));
     fixture.crash(1);
     fixture.fence(1);
-    fixture.run_for(LAG * 2);
+    fixture.run_for(LAG_MAX * 2);
     assert_eq!((fixture.replicas(), fixture.in_sync()), (vec![3, 4, 5], vec![3, 4, 5]));
     assert!(!fixture.has_replica(2), "its log is deleted");
     fixture.restart(1);
     fixture.run_rounds();
     assert!(!fixture.has_replica(1));
-    assert_eq!(fixture.values(5), [kept]);
+    assert_eq!(fixture.values(5), [committed_value]);
 }
 
 /// The target of a reassignment crashes, and the reassignment is cancelled. The replicas are the same as before.
@@ -171,9 +171,9 @@ pub(super) fn target_dies(fixture: &mut Fixture) {
     fixture.run_rounds_without(&[4]);
     fixture.crash(4);
     fixture.fence(4);
-    let written = fixture.write(1);
+    let value = fixture.write(1);
     fixture.run_rounds();
-    assert_eq!(fixture.outcome(written), WriteOutcome::Written);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     fixture.cancel_reassignment();
     fixture.run_rounds();
     assert_eq!((fixture.replicas(), fixture.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
@@ -182,31 +182,31 @@ pub(super) fn target_dies(fixture: &mut Fixture) {
 /// A reassignment removes the leader. Another replica leads in a later epoch, and what the old leader still appends
 /// is not committed.
 pub(super) fn move_drops_leader(fixture: &mut Fixture) {
-    let kept = fixture.write(1);
+    let committed_value = fixture.write(1);
     fixture.run_rounds();
-    let before = fixture.record().leader_epoch;
+    let old_leader_epoch = fixture.partition_record().leader_epoch;
     fixture.reassign_to(&[2, 3, 4]);
     fixture.apply_metadata(1);
     fixture.run_rounds_without(&[1]);
     fixture.sync(1);
     fixture.deliver_all();
     fixture.cut_off_metadata(1);
-    fixture.run_for(LAG);
+    fixture.run_for(LAG_MAX);
     assert_eq!(fixture.replicas(), [2, 3, 4]);
-    assert!(fixture.record().leader_epoch > before && fixture.leader() != Some(1));
-    let uncommitted = fixture.write(1);
-    fixture.run_for(LAG);
-    assert_eq!(fixture.outcome(uncommitted), WriteOutcome::Open);
+    assert!(fixture.partition_record().leader_epoch > old_leader_epoch && fixture.leader() != Some(1));
+    let uncommitted_value = fixture.write(1);
+    fixture.run_for(LAG_MAX);
+    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Pending);
     fixture.restore_metadata(1);
     fixture.run_rounds();
-    assert_eq!(fixture.outcome(uncommitted), WriteOutcome::Ambiguous);
+    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
     assert!(!fixture.has_replica(1));
-    assert_eq!(fixture.values(4), [kept]);
+    assert_eq!(fixture.values(4), [committed_value]);
 }
 
 /// Each node shuts down and returns in turn, with a write each time. All writes are acknowledged.
 pub(super) fn shut_down_in_turn(fixture: &mut Fixture) {
-    let mut written = Vec::new();
+    let mut values = Vec::new();
     for node in [1, 2, 3] {
         fixture.shut_down(node);
         fixture.run_rounds();
@@ -214,35 +214,35 @@ pub(super) fn shut_down_in_turn(fixture: &mut Fixture) {
         assert!(leader != node && fixture.in_sync().len() == 2);
         let value = fixture.write(leader);
         fixture.run_rounds();
-        assert_eq!(fixture.outcome(value), WriteOutcome::Written);
-        written.push(value);
+        assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+        values.push(value);
         fixture.crash(node);
         fixture.fence(node);
         fixture.restart(node);
-        fixture.run_for(LAG);
+        fixture.run_for(LAG_MAX);
         assert_eq!(fixture.in_sync(), [1, 2, 3]);
     }
-    assert_eq!(fixture.values(2), written);
+    assert_eq!(fixture.values(2), values);
 }
 
 /// A leader learns late that another node was leader in between. Fetches that followers sent before that no longer
 /// count.
 pub(super) fn skipped_views(fixture: &mut Fixture) {
-    let first = fixture.write(1);
+    let value = fixture.write(1);
     fixture.sync(1);
     fixture.fetch(2);
-    let late = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 2));
+    let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 2));
     fixture.elect(2);
     fixture.elect(1);
     for node in [1, 2, 3] {
         fixture.apply_metadata(node);
     }
-    fixture.deliver(late);
-    assert_eq!((fixture.committed(1), fixture.outcome(first)), (0, WriteOutcome::Open));
+    fixture.deliver(late_fetches);
+    assert_eq!((fixture.high_watermark(1), fixture.outcome(value)), (0, WriteOutcome::Pending));
     fixture.run_rounds();
     assert_eq!(
-        (fixture.committed(1), fixture.outcome(first)),
-        (1, WriteOutcome::Written),
+        (fixture.high_watermark(1), fixture.outcome(value)),
+        (1, WriteOutcome::Acknowledged),
         "its producers wait on"
     );
 }

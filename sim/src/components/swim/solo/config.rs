@@ -45,17 +45,18 @@ pub(super) fn random(rng: &mut Stream) -> Config {
 fn random_timing(rng: &mut Stream) -> Timing {
     let period = Duration::from_millis(*pick(rng, &[9, 10, 1000, 1000]));
     // An application writes `Duration::MAX` for "never" or "forever".
-    let mut periods =
-        |counts: &[u32]| if rng.chance(1, 32) { Duration::MAX } else { period * *pick(rng, counts) };
+    let mut random_periods = |period_counts: &[u32]| {
+        if rng.chance(1, 32) { Duration::MAX } else { period * *pick(rng, period_counts) }
+    };
     Timing {
         period,
-        gossip_interval: periods(&[1, 10]) / 5,
-        recently_dead: periods(&[0, 30]),
-        sync_interval: periods(&[1, 30]),
-        heal_interval: periods(&[1, 5]),
-        retention: periods(&[0, 1, 20]),
+        gossip_interval: random_periods(&[1, 10]) / 5,
+        recently_dead: random_periods(&[0, 30]),
+        sync_interval: random_periods(&[1, 30]),
+        heal_interval: random_periods(&[1, 5]),
+        retention: random_periods(&[0, 1, 20]),
         suspicion_min: {
-            let timeout = periods(&[0, 3]);
+            let timeout = random_periods(&[0, 3]);
             rng.chance(1, 3).then_some(timeout)
         },
         probe_timeout: period * *pick(rng, &[0, 1, 3, 4]) / 4,

@@ -13,12 +13,12 @@ use rivven_cluster::swim::{
 use rivven_cluster::time::Instant;
 
 use super::config;
-use super::peers::{Peers, WALL, first_record};
+use super::peers::{Peers, WALL_START_SECONDS, first_record};
 use crate::components::swim::world::{NARRATES, id_of};
 use crate::kit::runtime::choice::pick;
 
 /// Position of the sequence number in a datagram.
-const SEQUENCE_BYTES: core::ops::Range<usize> = 38..42;
+const SEQUENCE_RANGE: core::ops::Range<usize> = 38..42;
 
 /// A request of the member that has no response yet.
 pub(super) struct Call {
@@ -33,33 +33,38 @@ pub(super) struct Driver {
     pub(super) peers: Peers,
     pub(super) now: Instant,
     /// The open requests of the member, oldest first.
-    pub(super) calls: Vec<Call>,
+    pub(super) open_requests: Vec<Call>,
     /// A member of another cluster, which parses the datagrams and then drops them.
     parser: Swim,
     /// The live members according to the events.
-    live: BTreeSet<NodeId>,
+    live_members: BTreeSet<NodeId>,
 }
 
 impl Driver {
     pub(super) fn start(seed: Seed) -> Driver {
         let mut rng = seed.stream("solo", 0);
         let config = config::random(&mut rng);
-        let start = |config| {
-            let initial_state = Start { wall: WallSeconds(WALL), remembered: None, seed };
+        let start_member = |config| {
+            let initial_state = Start { wall: WallSeconds(WALL_START_SECONDS), remembered: None, seed };
             Swim::start(config, initial_state, Instant::ORIGIN).expect("a valid configuration")
         };
         Driver {
-            swim: start(config.clone()),
-            parser: start(Config { cluster: "other".parse().expect("a name"), ..config.clone() }),
+            swim: start_member(config.clone()),
+            parser: start_member(Config { cluster: "other".parse().expect("a name"), ..config.clone() }),
             config,
-            peers: Peers { slots: *pick(&mut rng, &[2, 4, 8, 40]), rng, pinged: id_of(1), sequence: [0; 4] },
+            peers: Peers {
+                slot_count: *pick(&mut rng, &[2, 4, 8, 40]),
+                rng,
+                last_ping_target: id_of(1),
+                last_ping_sequence: [0; 4],
+            },
             now: Instant::ORIGIN,
-            calls: Vec::new(),
-            live: BTreeSet::from([id_of(0)]),
+            open_requests: Vec::new(),
+            live_members: BTreeSet::from([id_of(0)]),
         }
     }
 
-    pub(super) fn is_silent(&self) -> bool {
+    pub(super) fn has_stopped(&self) -> bool {
         matches!(self.swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced)
     }
 
@@ -68,10 +73,10 @@ impl Driver {
         if NARRATES.get() {
             println!("{} <- {:.600}", self.now, format!("{input:?}"));
         }
-        let is_request = matches!(input, Input::Asked { .. }) && !self.is_silent();
+        let expects_response = matches!(input, Input::Asked { .. }) && !self.has_stopped();
         self.swim.handle(self.now, input);
         let mut answers = self.poll(usize::MAX);
-        let expected_count = if is_request { 1 } else { 0 };
+        let expected_count = if expects_response { 1 } else { 0 };
         assert_eq!(answers.len(), expected_count, "each request has one response");
         answers.pop()
     }
@@ -85,14 +90,14 @@ impl Driver {
         let Some(due) = self.swim.deadline() else { return };
         self.now = self.now.max(due) + delay;
         self.swim.handle_timeout(self.now);
-        let limit = *pick(&mut self.peers.rng, &[1, usize::MAX]);
-        assert_eq!(self.poll(limit), [], "a response without a request");
+        let outputs_max = *pick(&mut self.peers.rng, &[1, usize::MAX]);
+        assert_eq!(self.poll(outputs_max), [], "a response without a request");
     }
 
-    /// Takes up to `limit` outputs, and returns the responses among them.
-    fn poll(&mut self, limit: usize) -> Vec<Answer> {
+    /// Takes up to `outputs_max` outputs, and returns the responses among them.
+    fn poll(&mut self, outputs_max: usize) -> Vec<Answer> {
         let mut answers = Vec::new();
-        for _ in 0..limit {
+        for _ in 0..outputs_max {
             match self.swim.poll() {
                 None => break,
                 Some(Output::Datagram { to, bytes }) => self.send(to, bytes),
@@ -101,7 +106,7 @@ impl Driver {
                         to.id != Some(self.config.id) || question == Question::Ping,
                         "asks itself: {question:?}"
                     );
-                    self.calls.push(Call { id: call, to, question });
+                    self.open_requests.push(Call { id: call, to, question });
                 }
                 Some(Output::Answer { answer, .. }) => answers.push(answer),
                 Some(Output::Event(event)) => self.on_event(event),
@@ -118,8 +123,8 @@ impl Driver {
         if kind == Some(Kind::Ping)
             && let Some(id) = to.id
         {
-            self.peers.pinged = id;
-            self.peers.sequence.copy_from_slice(&bytes[SEQUENCE_BYTES]);
+            self.peers.last_ping_target = id;
+            self.peers.last_ping_sequence.copy_from_slice(&bytes[SEQUENCE_RANGE]);
         }
         self.parser.handle(Instant::ORIGIN, Input::Datagram { from: self.config.id, via: to.address, bytes });
         assert!(self.parser.stats().malformed.is_empty(), "the member sends a malformed datagram");
@@ -130,12 +135,12 @@ impl Driver {
             println!("{} -> {event:?}", self.now);
         }
         if let Event::Joined(id) | Event::Rejoined(id) = event {
-            let is_new = self.live.insert(id);
+            let is_new = self.live_members.insert(id);
             assert!(is_new, "{event:?} for a live member");
         } else if let Event::Dead(id) | Event::Left(id) = event
             && id != self.config.id
         {
-            self.live.remove(&id);
+            self.live_members.remove(&id);
         }
     }
 
@@ -144,8 +149,8 @@ impl Driver {
         assert_eq!(self.poll(usize::MAX), [], "a response without a request");
         self.swim.assert_invariants();
         assert!(self.swim.members().count() <= self.config.members_max.max(1), "the table exceeds its limit");
-        assert_eq!(self.swim.size(), self.live.len(), "the events disagree with the table");
-        for id in &self.live {
+        assert_eq!(self.swim.size(), self.live_members.len(), "the events disagree with the table");
+        for id in &self.live_members {
             let member = self.swim.member(*id).expect("a live member is in the table");
             assert!(member.state.is_live(), "no event has reported {member:?}");
             assert!(member.record.epoch.generation() < u32::MAX, "{member:?} cannot refute a claim");

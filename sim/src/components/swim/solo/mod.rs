@@ -16,7 +16,7 @@ use rivven_cluster::swim::{
 };
 
 use self::driver::Driver;
-use self::peers::{KINDS, STATES, WALL, first_record};
+use self::peers::{KINDS, STATES, WALL_START_SECONDS, first_record};
 use super::world::id_of;
 use crate::kit::runtime::choice::{below, pick};
 
@@ -76,7 +76,7 @@ pub(super) fn play(seed: u64) -> u64 {
     let mut driver = Driver::start(Seed::new(seed));
     let has_floods = driver.peers.rng.chance(1, 2);
     for step in 0..STEPS_MAX {
-        if has_floods && step % 128 == 64 && !driver.is_silent() {
+        if has_floods && step % 128 == 64 && !driver.has_stopped() {
             driver.flood();
         }
         if driver.swim.size() > TABLE_SIZE_MAX {
@@ -105,8 +105,8 @@ impl Driver {
             35 | 36 => _ = self.handle(Input::Met { id, address: first_record(id).address }),
             37 => self.change_record(),
             38 => {
-                let behind = *pick(&mut self.peers.rng, &[0, 0, 0, 0, 100_000]);
-                self.handle(Input::WallClock(WallSeconds(WALL - behind)));
+                let seconds_behind = *pick(&mut self.peers.rng, &[0, 0, 0, 0, 100_000]);
+                self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS - seconds_behind)));
             }
             39 if self.peers.rng.chance(1, 40) => _ = self.handle(Input::Leave),
             _ => self.datagram(),
@@ -137,14 +137,21 @@ impl Driver {
                 Damage::Truncated | Damage::LastByteMissing | Damage::Oversized | Damage::WrongHeaderField,
             ) => false,
         };
-        let should_accept = is_valid && from != self.config.id && !self.is_silent();
-        let before = self.swim.stats().clone();
-        let hash = self.swim.membership_hash();
+        let should_accept = is_valid && from != self.config.id && !self.has_stopped();
+        let stats_before = self.swim.stats().clone();
+        let hash_before = self.swim.membership_hash();
         self.receive(from, bytes);
-        let is_accepted = self.swim.stats().received != before.received;
-        let is_flood = self.swim.stats().flooding > before.flooding;
-        assert_eq!(is_accepted, should_accept && !is_flood, "acceptance of {kind:?} with damage {damage:?}");
-        assert!(is_accepted || self.swim.membership_hash() == hash, "a dropped datagram changes the table");
+        let is_accepted = self.swim.stats().received != stats_before.received;
+        let is_rate_limited = self.swim.stats().flooding > stats_before.flooding;
+        assert_eq!(
+            is_accepted,
+            should_accept && !is_rate_limited,
+            "acceptance of {kind:?} with damage {damage:?}"
+        );
+        assert!(
+            is_accepted || self.swim.membership_hash() == hash_before,
+            "a dropped datagram changes the table"
+        );
     }
 
     fn request(&mut self) {
@@ -152,18 +159,21 @@ impl Driver {
         let question = self.peers.question(&self.swim);
         let is_forged = from == self.config.id && question != Question::Ping;
         let joins_as_other_member = matches!(&question, Question::Join(card) if card.record.id != from);
-        let is_inert = is_forged || joins_as_other_member;
-        let flooding = self.swim.stats().flooding;
-        let hash = self.swim.membership_hash();
+        let must_have_no_effect = is_forged || joins_as_other_member;
+        let rate_limited_before = self.swim.stats().flooding;
+        let hash_before = self.swim.membership_hash();
         let Some(answer) = self.handle(Input::Asked { call: CallId(0), from, question }) else { return };
-        let is_flood = self.swim.stats().flooding > flooding;
-        assert_eq!(answer == Answer::Refused, is_forged || is_flood, "{from} gets {answer:?}");
-        assert!(!is_inert || self.swim.membership_hash() == hash, "a forged request changes the table");
+        let is_rate_limited = self.swim.stats().flooding > rate_limited_before;
+        assert_eq!(answer == Answer::Refused, is_forged || is_rate_limited, "{from} gets {answer:?}");
+        assert!(
+            !must_have_no_effect || self.swim.membership_hash() == hash_before,
+            "a forged request changes the table"
+        );
     }
 
     /// Responds to the latest open request, sometimes as the wrong member.
     fn respond(&mut self) {
-        let Some(call) = self.calls.pop() else { return };
+        let Some(call) = self.open_requests.pop() else { return };
         let from = match call.to.id {
             Some(id) if self.peers.rng.chance(7, 8) => id,
             _ => self.peers.random_peer(),
@@ -174,18 +184,22 @@ impl Driver {
 
     /// Changes the address or the metadata. The epoch must advance exactly if the change is possible.
     fn change_record(&mut self) {
-        let before = *self.swim.record();
-        let is_staying = !self.is_silent() && self.swim.lifecycle() != Lifecycle::Leaving;
+        let previous_record = *self.swim.record();
+        let is_staying = !self.has_stopped() && self.swim.lifecycle() != Lifecycle::Leaving;
         let is_change = if self.peers.rng.chance(1, 2) {
             let address = first_record(self.peers.random_member()).address;
             self.swim.relocate(self.now, address);
-            address != before.address
+            address != previous_record.address
         } else {
             let length = *pick(&mut self.peers.rng, &[0, 64, 65, METADATA_MAX + 1]);
             self.handle(Input::Describe(vec![3; length]));
             length <= METADATA_MAX
         };
-        assert_eq!(self.swim.record().epoch > before.epoch, is_staying && is_change, "change of {before:?}");
+        assert_eq!(
+            self.swim.record().epoch > previous_record.epoch,
+            is_staying && is_change,
+            "change of {previous_record:?}"
+        );
     }
 
     /// Sends more of one thing at once than the member has capacity for.
@@ -226,12 +240,15 @@ impl Driver {
 
     /// Lets the member meet more unknown peers than it may send requests to.
     fn flood_new_peers(&mut self) {
-        let open_requests_before = self.calls.len();
+        let open_requests_before = self.open_requests.len();
         for id in (1000..1070).map(id_of) {
             self.handle(Input::Met { id, address: first_record(id).address });
         }
-        assert!(self.calls.len() <= open_requests_before + OPEN_REQUESTS_MAX, "too many requests are open");
-        self.calls.truncate(open_requests_before);
+        assert!(
+            self.open_requests.len() <= open_requests_before + OPEN_REQUESTS_MAX,
+            "too many requests are open"
+        );
+        self.open_requests.truncate(open_requests_before);
     }
 
     /// Makes the same claim about many members, with more claims in each datagram than a member reads.
@@ -240,14 +257,17 @@ impl Driver {
         let source = first_record(self.peers.random_peer());
         for chunk in claims.chunks(CLAIMS_MAX + 2) {
             let bytes = self.peers.datagram(&source, Kind::Gossip, chunk);
-            let before = self.swim.size();
+            let size_before = self.swim.size();
             self.receive(source.id, bytes);
-            assert!(self.swim.size() <= before + CLAIMS_MAX, "too many claims of one datagram are applied");
+            assert!(
+                self.swim.size() <= size_before + CLAIMS_MAX,
+                "too many claims of one datagram are applied"
+            );
         }
-        let dead = self.swim.members().count() - self.swim.size();
+        let dead_count = self.swim.members().count() - self.swim.size();
         assert!(
-            dead <= DEAD_MEMBERS_ALLOWED.max(4 * self.swim.size()),
-            "the table holds {dead} dead members"
+            dead_count <= DEAD_MEMBERS_ALLOWED.max(4 * self.swim.size()),
+            "the table holds {dead_count} dead members"
         );
     }
 
@@ -257,10 +277,10 @@ impl Driver {
         let cards = (1..21_000).map(|slot| Card { record: first_record(id_of(slot)), metadata: Vec::new() });
         let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
         for question in [exchange, Question::Digest(vec![0; 256])] {
-            if let Some(Answer::Differences { known, .. }) =
+            if let Some(Answer::Differences { known: listed_members, .. }) =
                 self.handle(Input::Asked { call: CallId(0), from, question })
             {
-                assert!(known.len() < 20_500, "a response lists {} members", known.len());
+                assert!(listed_members.len() < 20_500, "a response lists {} members", listed_members.len());
             }
         }
         for _ in 0..8 {
@@ -274,9 +294,9 @@ impl Driver {
         if timing.retention == Duration::MAX || timing.suspicion_min == Some(Duration::MAX) {
             return;
         }
-        self.handle(Input::WallClock(WallSeconds(WALL)));
+        self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS)));
         for _ in 0..20_000 {
-            if self.is_silent() || self.swim.members().count() == 1 {
+            if self.has_stopped() || self.swim.members().count() == 1 {
                 return;
             }
             self.fire_timer(Duration::ZERO);

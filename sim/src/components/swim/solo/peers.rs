@@ -11,7 +11,7 @@ use crate::components::swim::world::{address_of, id_of, slot_of};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Wall clock at the start, in seconds.
-pub(super) const WALL: u32 = 200_000_000;
+pub(super) const WALL_START_SECONDS: u32 = 200_000_000;
 /// The upper half of an epoch is its generation, and the lower half its incarnation.
 const GENERATION_SHIFT: u32 = 32;
 /// The kinds of datagrams, in the order of their numbers.
@@ -34,11 +34,11 @@ pub(super) const STATES: [State; 5] = [State::Alive, State::Alive, State::Suspec
 pub(super) struct Peers {
     pub(super) rng: Stream,
     /// Number of slots that most messages are about. The member itself has the first.
-    pub(super) slots: usize,
+    pub(super) slot_count: usize,
     /// Receiver of the member's last ping.
-    pub(super) pinged: NodeId,
+    pub(super) last_ping_target: NodeId,
     /// Sequence number of that ping.
-    pub(super) sequence: [u8; 4],
+    pub(super) last_ping_sequence: [u8; 4],
 }
 
 /// Returns the first record of a member. Members with even IDs use IPv6, and the first few share a failure domain.
@@ -47,32 +47,32 @@ pub(super) fn first_record(id: NodeId) -> Record {
     if id.value().is_multiple_of(2) {
         address = SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(id.value())), 7946));
     }
-    let epoch = Epoch::new(u64::from(WALL) << GENERATION_SHIFT);
+    let epoch = Epoch::new(u64::from(WALL_START_SECONDS) << GENERATION_SHIFT);
     let zone = if id.value() < 8 { 1 } else { 0 };
     Record { id, epoch, address, boot: 1, zone, metadata_version: 0, metadata_hash: 0 }
 }
 
 impl Peers {
     pub(super) fn random_member(&mut self) -> NodeId {
-        id_of(below(&mut self.rng, self.slots))
+        id_of(below(&mut self.rng, self.slot_count))
     }
 
     pub(super) fn random_peer(&mut self) -> NodeId {
-        id_of(1 + below(&mut self.rng, self.slots - 1))
+        id_of(1 + below(&mut self.rng, self.slot_count - 1))
     }
 
     /// Draws a record that is mostly close to the one that the member holds.
     pub(super) fn record(&mut self, swim: &Swim, id: NodeId) -> Record {
         let mut record = first_record(id);
-        let held = swim.member(id).map_or(record.epoch, |held| held.record.epoch);
-        let previous_epoch = held.value() - 1;
+        let known_epoch = swim.member(id).map_or(record.epoch, |known_epoch| known_epoch.record.epoch);
+        let previous_epoch = known_epoch.value() - 1;
         // The result is the previous, the same or the next incarnation, or is in the next generation.
         let increment = *pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 1 + (1 << GENERATION_SHIFT)]);
         record.epoch = Epoch::new(previous_epoch + increment);
         match self.rng.below(24) {
             0 => record.epoch = Epoch::new(u64::MAX),
             // An implausible jump of the incarnation.
-            1 => record.epoch = Epoch::new(held.value() + (1 << 21)),
+            1 => record.epoch = Epoch::new(known_epoch.value() + (1 << 21)),
             2 => record.address.set_port(0),
             3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
             8..=15 => record.metadata_version = 1,
@@ -81,17 +81,17 @@ impl Peers {
         record
     }
 
-    fn records(&mut self, swim: &Swim) -> Vec<Record> {
+    fn random_records(&mut self, swim: &Swim) -> Vec<Record> {
         let ids: Vec<NodeId> = (0..self.rng.below(4)).map(|_| self.random_member()).collect();
         ids.into_iter().map(|id| self.record(swim, id)).collect()
     }
 
-    fn cards(&mut self, swim: &Swim) -> Vec<Card> {
-        self.records(swim).into_iter().map(|record| Card { record, metadata: Vec::new() }).collect()
+    fn random_cards(&mut self, swim: &Swim) -> Vec<Card> {
+        self.random_records(swim).into_iter().map(|record| Card { record, metadata: Vec::new() }).collect()
     }
 
-    fn accused(&mut self, swim: &Swim) -> Vec<(NodeId, Epoch)> {
-        self.records(swim).iter().map(|record| (record.id, record.epoch)).collect()
+    fn random_accusations(&mut self, swim: &Swim) -> Vec<(NodeId, Epoch)> {
+        self.random_records(swim).iter().map(|record| (record.id, record.epoch)).collect()
     }
 
     pub(super) fn question(&mut self, swim: &Swim) -> Question {
@@ -101,9 +101,11 @@ impl Peers {
             1 => Question::Ping,
             2 => Question::Metadata,
             3 => Question::Digest(vec![0; *pick(&mut self.rng, &[0, 255, 256, 256])]),
-            _ => {
-                Question::Exchange { wanted: vec![id], cards: self.cards(swim), accused: self.accused(swim) }
-            }
+            _ => Question::Exchange {
+                wanted: vec![id],
+                cards: self.random_cards(swim),
+                accused: self.random_accusations(swim),
+            },
         }
     }
 
@@ -111,8 +113,11 @@ impl Peers {
         match question {
             _ if self.rng.chance(1, 8) => Answer::Refused,
             Question::Join(_) => {
-                let own = self.record(swim, swim.id());
-                Answer::Welcome { cards: self.cards(swim), known: Some((own.epoch, own.boot)) }
+                let own_record = self.record(swim, swim.id());
+                Answer::Welcome {
+                    cards: self.random_cards(swim),
+                    known: Some((own_record.epoch, own_record.boot)),
+                }
             }
             Question::Ping => Answer::Pong,
             Question::Metadata => {
@@ -120,12 +125,16 @@ impl Peers {
             }
             Question::Digest(_) => {
                 let state = *pick(&mut self.rng, &STATES);
-                let known =
-                    self.accused(swim).into_iter().map(|(id, epoch)| Known { id, epoch, state, word: 0 });
+                let known = self.random_accusations(swim).into_iter().map(|(id, epoch)| Known {
+                    id,
+                    epoch,
+                    state,
+                    word: 0,
+                });
                 Answer::Differences { buckets: (0..=255).collect(), known: known.collect() }
             }
             Question::Exchange { .. } => {
-                Answer::Exchanged { cards: self.cards(swim), accused: self.accused(swim) }
+                Answer::Exchanged { cards: self.random_cards(swim), accused: self.random_accusations(swim) }
             }
         }
     }
@@ -146,13 +155,13 @@ impl Peers {
         bytes.extend(source.epoch.value().to_le_bytes());
         bytes.extend(source.boot.to_le_bytes());
         bytes.extend(any_destination);
-        bytes.extend(self.sequence);
+        bytes.extend(self.last_ping_sequence);
         bytes.extend(membership_hash);
         // The body of a ping-req fits every kind, because a reader skips the fields that it does not know.
         let body_length = 10;
         let nack_after_ms = 400_u16;
         bytes.push(body_length);
-        bytes.extend(self.pinged.value().to_le_bytes());
+        bytes.extend(self.last_ping_target.value().to_le_bytes());
         bytes.extend(nack_after_ms.to_le_bytes());
         for (state, record) in claims {
             bytes.extend(encode_claim(source, *state, record));

@@ -10,22 +10,25 @@ impl World {
     pub(super) fn check(&mut self, member: usize) {
         let Some(swim) = &self.slots[member].swim else { return };
         swim.assert_invariants();
-        for known in swim.members() {
-            let id = known.record.id;
-            let epoch = known.record.epoch.value();
-            let now = (epoch, known.state);
-            if let Some(before) = self.last_known.insert((member, id), now) {
-                assert!(now >= before, "member {member} held {id} as {before:?}, then as {now:?}");
-                let (old_epoch, old_state) = before;
-                let has_returned = !old_state.is_live() && known.state.is_live();
+        for subject in swim.members() {
+            let id = subject.record.id;
+            let epoch = subject.record.epoch.value();
+            let claim = (epoch, subject.state);
+            if let Some(previous_claim) = self.last_claims.insert((member, id), claim) {
+                assert!(
+                    claim >= previous_claim,
+                    "member {member} held {id} as {previous_claim:?}, then as {claim:?}"
+                );
+                let (old_epoch, old_state) = previous_claim;
+                let has_returned = !old_state.is_live() && subject.state.is_live();
                 assert!(!has_returned || epoch > old_epoch, "{id} came back without a word of its own");
-                let has_rejoined = old_state == State::Left && known.state.is_live();
+                let has_rejoined = old_state == State::Left && subject.state.is_live();
                 let is_new_generation = Epoch::new(epoch).generation() > Epoch::new(old_epoch).generation();
                 assert!(!has_rejoined || is_new_generation, "{id} came back in the life that it left");
             }
             if let Some(highest) = self.highest_epoch(id) {
                 assert!(
-                    epoch <= highest || self.has_forged,
+                    epoch <= highest || self.has_corrupted,
                     "member {member} holds an epoch that {id} never minted"
                 );
             }
@@ -41,10 +44,10 @@ impl World {
             return None;
         }
         // A process that lost its memory may begin below the epoch of the process before it.
-        let highest = slots.map(|slot| {
-            let now = slot.swim.as_ref().map_or(0, |swim| swim.record().epoch.value());
-            now.max(slot.highest_earlier_epoch)
+        let highest_epochs = slots.map(|slot| {
+            let current_epoch = slot.swim.as_ref().map_or(0, |swim| swim.record().epoch.value());
+            current_epoch.max(slot.highest_earlier_epoch)
         });
-        highest.max()
+        highest_epochs.max()
     }
 }

@@ -39,9 +39,9 @@ thread_local! {
 /// Number of members whose addresses are the default seeds. They have the first slots.
 pub(super) const SEED_MEMBERS: usize = 3;
 /// Maximum number of events that wait in the socket of a paused member. Further ones are lost.
-const SOCKET_MAX: usize = 4096;
+const SOCKET_EVENTS_MAX: usize = 4096;
 /// Wall clock at the start of the simulation, in seconds.
-const WALL: u32 = 200_000_000;
+const WALL_START_SECONDS: u32 = 200_000_000;
 
 /// An event at a member.
 enum MemberEvent {
@@ -70,11 +70,11 @@ struct Slot {
     address: SocketAddr,
     boot: u32,
     /// Seconds by which the wall clock of the member is behind when it starts.
-    clock_behind: u32,
+    clock_lag_seconds: u32,
     /// Metadata with which the member starts.
     metadata: Vec<u8>,
     /// Addresses that its name server returns for each name.
-    names: SortedMap<PeerName, Vec<SocketAddr>>,
+    dns_records: SortedMap<PeerName, Vec<SocketAddr>>,
     /// Highest epoch of its earlier processes.
     highest_earlier_epoch: u64,
     paused_until: Option<Instant>,
@@ -84,7 +84,7 @@ struct Slot {
     events_per_resume: usize,
     /// Requests of other members that it has not answered yet.
     incoming_calls: SortedMap<CallId, RemoteCall>,
-    next_call: u64,
+    next_call_id: u64,
 }
 
 /// A request as its requester knows it.
@@ -116,7 +116,7 @@ pub struct World {
     /// Future events, each with the slot of its member.
     queue: Queue<(usize, MemberEvent)>,
     timers: Timers,
-    network: Stream,
+    network_rng: Stream,
     seed: Seed,
     /// Side of each member in a partition. Only members on the same side reach each other.
     sides: Vec<u8>,
@@ -125,8 +125,8 @@ pub struct World {
     /// Datagrams per million that a member loses on receipt, in addition to the loss of the network.
     pub ingress_loss_ppm: BTreeMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
-    pub forges_ppm: u64,
-    has_forged: bool,
+    pub corruption_ppm: u64,
+    has_corrupted: bool,
     /// Events reported by members, as far as the filter below selects them.
     pub reported_events: Vec<ReportedEvent>,
     /// Selects the reported events to keep; none by default. After a partition, ten thousand members report fifty
@@ -137,7 +137,7 @@ pub struct World {
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
     /// The epoch and the state that each observer last held about each member.
-    last_known: SortedMap<(usize, NodeId), (u64, State)>,
+    last_claims: SortedMap<(usize, NodeId), (u64, State)>,
     /// Number of events so far.
     pub events: u64,
     /// Number of datagrams sent.
@@ -197,18 +197,18 @@ impl World {
             clones: Vec::new(),
             queue: Queue::default(),
             timers: Timers::default(),
-            network: seed.stream("swim network", 0),
+            network_rng: seed.stream("swim network", 0),
             seed,
             sides: Vec::new(),
             cut: BTreeSet::new(),
             ingress_loss_ppm: BTreeMap::new(),
-            forges_ppm: 0,
-            has_forged: false,
+            corruption_ppm: 0,
+            has_corrupted: false,
             reported_events: Vec::new(),
             event_filter: |_| false,
             pings_to_crashed: BTreeMap::new(),
             is_checked: false,
-            last_known: SortedMap::new(),
+            last_claims: SortedMap::new(),
             events: 0,
             datagrams: 0,
             trace: 0,
@@ -231,15 +231,15 @@ impl World {
             id: id_of(slot),
             address: address_of(slot),
             boot: 0,
-            clock_behind: 0,
+            clock_lag_seconds: 0,
             metadata: Vec::new(),
-            names: SortedMap::new(),
+            dns_records: SortedMap::new(),
             highest_earlier_epoch: 0,
             paused_until: None,
             socket: VecDeque::new(),
             events_per_resume: usize::MAX,
             incoming_calls: SortedMap::new(),
-            next_call: 0,
+            next_call_id: 0,
         });
         self.address_owners.push(slot);
         self.sides.push(0);
@@ -279,9 +279,9 @@ impl World {
         } else {
             (0..SEED_MEMBERS.min(self.setting.members)).map(name_of).collect()
         };
-        let seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
+        let elapsed_seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
         let start = Start {
-            wall: WallSeconds(WALL + seconds - slot.clock_behind),
+            wall: WallSeconds(WALL_START_SECONDS + elapsed_seconds - slot.clock_lag_seconds),
             remembered: None,
             seed: self.seed.child("member", to_u64(member) << 16 | u64::from(slot.boot)),
         };
@@ -290,19 +290,19 @@ impl World {
         slot.paused_until = None;
         // Events that arrived while the member was down were for its earlier process.
         slot.socket.clear();
-        self.last_known.retain(|(observer, _), _| *observer != member);
+        self.last_claims.retain(|(observer, _), _| *observer != member);
         self.drain(member);
     }
 
     /// Returns whether any datagram was corrupted.
     #[must_use]
-    pub fn has_forged(&self) -> bool {
-        self.has_forged
+    pub fn has_corrupted(&self) -> bool {
+        self.has_corrupted
     }
 
     /// Returns the number of slots, including empty ones.
     #[must_use]
-    pub fn slots(&self) -> usize {
+    pub fn slot_count(&self) -> usize {
         self.slots.len()
     }
 
@@ -314,7 +314,10 @@ impl World {
 
     /// Returns the running members with their slots.
     pub fn running(&self) -> impl Iterator<Item = (usize, &Swim)> {
-        self.slots.iter().enumerate().filter_map(|(slot, it)| it.swim.as_deref().map(|swim| (slot, swim)))
+        self.slots
+            .iter()
+            .enumerate()
+            .filter_map(|(slot, state)| state.swim.as_deref().map(|swim| (slot, swim)))
     }
 
     /// Returns a member, if it runs.
@@ -327,7 +330,7 @@ impl World {
     pub fn deaths(&self, slots: impl RangeBounds<usize>) -> impl Iterator<Item = &ReportedEvent> {
         self.reported_events
             .iter()
-            .filter(move |it| matches!(it.event, Event::Dead(id) if slots.contains(&slot_of(id))))
+            .filter(move |report| matches!(report.event, Event::Dead(id) if slots.contains(&slot_of(id))))
     }
 
     /// Returns a hash of all events so far.
@@ -349,8 +352,8 @@ impl World {
         for RemoteCall { requester, call } in incoming_calls.into_values() {
             self.fail_request(requester, call);
         }
-        let last = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
-        self.slots[member].highest_earlier_epoch = self.slots[member].highest_earlier_epoch.max(last);
+        let last_epoch = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
+        self.slots[member].highest_earlier_epoch = self.slots[member].highest_earlier_epoch.max(last_epoch);
         self.slots[member].socket.clear();
         self.timers.clear(member);
     }
@@ -366,16 +369,16 @@ impl World {
     }
 
     /// Pauses a member for a while.
-    pub fn pause(&mut self, member: usize, time: Duration) {
-        self.starve(member, time, usize::MAX);
+    pub fn pause(&mut self, member: usize, duration: Duration) {
+        self.starve(member, duration, usize::MAX);
     }
 
     /// Pauses a member for a while. After the pause it handles its timers and the given number of waiting events. It
     /// handles the rest only if it is not paused again at once.
-    pub fn starve(&mut self, member: usize, time: Duration, datagrams: usize) {
-        let until = self.now + time;
+    pub fn starve(&mut self, member: usize, duration: Duration, events_per_resume: usize) {
+        let until = self.now + duration;
         self.slots[member].paused_until = Some(until);
-        self.slots[member].events_per_resume = datagrams;
+        self.slots[member].events_per_resume = events_per_resume;
         self.push(until, member, MemberEvent::Resume);
     }
 
@@ -416,7 +419,7 @@ impl World {
                     break;
                 }
                 self.begin_event(due_ns);
-                self.wake(member);
+                self.fire_timer(member);
             } else if let Some(event_ns) = next_event_ns
                 && event_ns <= end.as_nanos()
             {
@@ -437,20 +440,20 @@ impl World {
     }
 
     /// Runs for some time.
-    pub fn run_for(&mut self, time: Duration) {
-        self.run_until(self.now + time);
+    pub fn run_for(&mut self, duration: Duration) {
+        self.run_until(self.now + duration);
     }
 
-    /// Runs until `done` returns true, or at most for `timeout`. Returns how long it took.
+    /// Runs until `is_done` returns true, or at most for `timeout`. Returns how long it took.
     pub fn run_until_done(
         &mut self,
         step: Duration,
         timeout: Duration,
-        mut done: impl FnMut(&World) -> bool,
+        mut is_done: impl FnMut(&World) -> bool,
     ) -> Option<Duration> {
         let started_at = self.now;
         loop {
-            if done(self) {
+            if is_done(self) {
                 return Some(self.now.saturating_since(started_at));
             }
             if self.now.saturating_since(started_at) >= timeout {
@@ -465,7 +468,7 @@ impl World {
     }
 
     /// Handles the due timer of a member. A paused member does not notice it.
-    fn wake(&mut self, member: usize) {
+    fn fire_timer(&mut self, member: usize) {
         let slot = &mut self.slots[member];
         if slot.paused_until.is_some_and(|until| self.now < until) {
             return self.timers.clear(member);
@@ -484,7 +487,7 @@ impl World {
         let slot = &mut self.slots[member];
         if let Some(until) = slot.paused_until {
             if self.now < until {
-                if slot.socket.len() < SOCKET_MAX {
+                if slot.socket.len() < SOCKET_EVENTS_MAX {
                     slot.socket.push_back(member_event);
                 }
                 return;
@@ -503,7 +506,7 @@ impl World {
     fn resume(&mut self, member: usize) {
         self.slots[member].paused_until = None;
         // After a pause, a process may handle its timers first or the waiting events.
-        if self.network.chance(1, 2)
+        if self.network_rng.chance(1, 2)
             && let Some(swim) = &mut self.slots[member].swim
         {
             swim.handle_timeout(self.now);
@@ -537,11 +540,11 @@ impl World {
             }
             MemberEvent::Asked { requester, call, mut input } => {
                 // The member gets an ID of its own for the request, because the IDs of different requesters collide.
-                let own = CallId(slot.next_call);
-                slot.next_call += 1;
-                slot.incoming_calls.insert(own, RemoteCall { requester, call });
+                let local_call = CallId(slot.next_call_id);
+                slot.next_call_id += 1;
+                slot.incoming_calls.insert(local_call, RemoteCall { requester, call });
                 if let Input::Asked { call, .. } = &mut *input {
-                    *call = own;
+                    *call = local_call;
                 }
                 swim.handle(now, *input);
             }
@@ -573,11 +576,13 @@ impl World {
             Output::Ask { call, to, question } => {
                 let from = self.slots[member].id;
                 let input = Box::new(Input::Asked { call, from, question });
-                match self.path(member, to) {
-                    Some(other) if self.slots[other].id == from => self.answer_own_id_probe(member, call, to),
-                    Some(other) => {
+                match self.reachable_slot(member, to) {
+                    Some(recipient) if self.slots[recipient].id == from => {
+                        self.answer_own_id_probe(member, call, to)
+                    }
+                    Some(recipient) => {
                         let at = self.now + self.latency() * 2;
-                        self.push(at, other, MemberEvent::Asked { requester: member, call, input });
+                        self.push(at, recipient, MemberEvent::Asked { requester: member, call, input });
                     }
                     None => self.fail_request(member, call),
                 }
@@ -596,16 +601,16 @@ impl World {
                 }
             }
             Output::Resolve(name) => {
-                let listed = self.slots[member].names.get(&name).cloned();
+                let dns_record = self.slots[member].dns_records.get(&name).cloned();
                 // A name without a record resolves only if it is an address.
-                let addresses = listed.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
+                let addresses = dns_record.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
                 let at = self.now + self.latency();
                 let input = Box::new(Input::Resolved { name, addresses });
                 self.push(at, member, MemberEvent::Input(input));
             }
             Output::Event(event) => {
                 // The low byte marks a reported event in the trace.
-                self.mix(to_u64(member) << 8 ^ 0xee);
+                self.mix_into_trace(to_u64(member) << 8 ^ 0xee);
                 if NARRATES.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
                 }
@@ -622,56 +627,57 @@ impl World {
     }
 
     /// Returns the slot that is reached at an address, if there is a path.
-    fn path(&self, from: usize, to: Target) -> Option<usize> {
-        let other = *self.address_owners.get(slot_at(to.address)?)?;
-        let is_reachable = self.sides[from] == self.sides[other] && !self.cut.contains(&(from, other));
-        is_reachable.then_some(other)
+    fn reachable_slot(&self, from: usize, to: Target) -> Option<usize> {
+        let recipient = *self.address_owners.get(slot_at(to.address)?)?;
+        let is_reachable =
+            self.sides[from] == self.sides[recipient] && !self.cut.contains(&(from, recipient));
+        is_reachable.then_some(recipient)
     }
 
     fn send(&mut self, member: usize, to: Target, mut bytes: Vec<u8>) {
         self.datagrams += 1;
-        self.mix(self.now.as_nanos() ^ to_u64(member) << 40 ^ to_u64(bytes.len()));
-        let other = self.path(member, to);
-        let is_lost = self.setting.loss_ppm > 0 && self.network.chance(self.setting.loss_ppm, 1_000_000);
+        self.mix_into_trace(self.now.as_nanos() ^ to_u64(member) << 40 ^ to_u64(bytes.len()));
+        let recipient = self.reachable_slot(member, to);
+        let is_lost = self.setting.loss_ppm > 0 && self.network_rng.chance(self.setting.loss_ppm, 1_000_000);
         let latency = self.latency();
-        let fits = bytes.len() <= self.setting.datagram_bytes_max;
+        let fits_mtu = bytes.len() <= self.setting.datagram_bytes_max;
         let from = self.slots[member].id;
-        let Some(other) = other else { return };
+        let Some(recipient) = recipient else { return };
         // Members reject a connection with their own certificate.
-        let is_refused = self.slots[other].id == from;
-        if is_lost || !fits || is_refused {
+        let is_refused = self.slots[recipient].id == from;
+        if is_lost || !fits_mtu || is_refused {
             return;
         }
-        if let Some(ppm) = self.ingress_loss_ppm.get(&other)
-            && self.network.chance(*ppm, 1_000_000)
+        if let Some(ppm) = self.ingress_loss_ppm.get(&recipient)
+            && self.network_rng.chance(*ppm, 1_000_000)
         {
             return;
         }
-        if self.slots[other].swim.is_none() {
+        if self.slots[recipient].swim.is_none() {
             if Kind::of_datagram(&bytes) == Some(Kind::Ping) {
-                self.pings_to_crashed.entry((other, member)).or_insert(self.now);
+                self.pings_to_crashed.entry((recipient, member)).or_insert(self.now);
             }
             return;
         }
-        if self.forges_ppm > 0 && self.network.chance(self.forges_ppm, 1_000_000) {
+        if self.corruption_ppm > 0 && self.network_rng.chance(self.corruption_ppm, 1_000_000) {
             // A malicious member can corrupt only its own messages, because of its certificate.
-            let at = below(&mut self.network, bytes.len());
-            if let Some(byte) = bytes.get_mut(at) {
-                *byte ^= 1 << self.network.below(8);
-                self.has_forged = true;
+            let position = below(&mut self.network_rng, bytes.len());
+            if let Some(byte) = bytes.get_mut(position) {
+                *byte ^= 1 << self.network_rng.below(8);
+                self.has_corrupted = true;
             }
         }
         let via = self.slots[member].address;
-        self.push(self.now + latency, other, MemberEvent::Datagram { from, via, bytes });
+        self.push(self.now + latency, recipient, MemberEvent::Datagram { from, via, bytes });
     }
 
     fn latency(&mut self) -> Duration {
         let (low, high) = self.setting.latency;
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).expect("a short time");
-        Duration::from_nanos(self.network.between(nanos(low), nanos(high)))
+        let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).expect("a short time");
+        Duration::from_nanos(self.network_rng.between(nanos(low), nanos(high)))
     }
 
-    fn mix(&mut self, value: u64) {
+    fn mix_into_trace(&mut self, value: u64) {
         self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 }

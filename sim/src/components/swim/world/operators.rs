@@ -12,10 +12,10 @@ impl World {
     pub fn swap(&mut self, one: usize, other: usize) {
         self.crash(one);
         self.crash(other);
-        let first = self.slots[one].address;
-        let second = self.slots[other].address;
-        self.slots[other].address = first;
-        self.slots[one].address = second;
+        let address_of_one = self.slots[one].address;
+        let address_of_other = self.slots[other].address;
+        self.slots[other].address = address_of_one;
+        self.slots[one].address = address_of_other;
         for slot in [one, other] {
             let position = slot_at(self.slots[slot].address).expect("one of ours");
             self.address_owners[position] = slot;
@@ -25,7 +25,7 @@ impl World {
 
     /// Restarts a stopped member with a wall clock that is behind by `seconds`.
     pub fn restart_behind(&mut self, member: usize, seconds: u32) {
-        self.slots[member].clock_behind = seconds;
+        self.slots[member].clock_lag_seconds = seconds;
         self.restart(member);
     }
 
@@ -38,7 +38,7 @@ impl World {
 
     /// Sets the addresses that the name server of a member returns for a name.
     pub fn set_addresses(&mut self, member: usize, name: &PeerName, addresses: Vec<SocketAddr>) {
-        self.slots[member].names.insert(name.clone(), addresses);
+        self.slots[member].dns_records.insert(name.clone(), addresses);
     }
 
     /// Starts a copy of the host of a stopped member at its own address, and returns its slot. When the original
@@ -55,12 +55,12 @@ impl World {
     /// Handles a request that reached a process with the member's own ID. It is answered only if the member addressed
     /// its own ID, to search for a second process.
     pub(super) fn answer_own_id_probe(&mut self, member: usize, call: CallId, to: Target) {
-        let own = self.slots[member].id;
-        if to.id != Some(own) {
+        let own_id = self.slots[member].id;
+        if to.id != Some(own_id) {
             return self.fail_request(member, call);
         }
         let at = self.now + self.latency() * 2;
-        let input = Box::new(Input::Answered { call, from: own, answer: Answer::Pong });
+        let input = Box::new(Input::Answered { call, from: own_id, answer: Answer::Pong });
         self.push(at, member, MemberEvent::Input(input));
     }
 }

@@ -8,11 +8,11 @@
 /// Position of a member that has no timer.
 const NO_POSITION: usize = usize::MAX;
 /// Number of children of a node in the heap.
-const BRANCHES: usize = 4;
+const ARITY: usize = 4;
 
 #[derive(Clone, Copy)]
 struct Timer {
-    at: u64,
+    due_ns: u64,
     member: usize,
 }
 
@@ -27,12 +27,12 @@ pub(super) struct Timers {
 impl Timers {
     /// Returns the time and the member of the next timer. The timer remains until it is reset or cleared.
     pub(super) fn first(&self) -> Option<(u64, usize)> {
-        self.heap.first().map(|timer| (timer.at, timer.member))
+        self.heap.first().map(|timer| (timer.due_ns, timer.member))
     }
 
     /// Returns the time of a member's timer.
     pub(super) fn of(&self, member: usize) -> Option<u64> {
-        self.position_of(member).map(|position| self.heap[position].at)
+        self.position_of(member).map(|position| self.heap[position].due_ns)
     }
 
     /// Returns the position of a member's timer in the heap, if it has a timer.
@@ -42,15 +42,15 @@ impl Timers {
     }
 
     /// Sets or resets the timer of a member.
-    pub(super) fn set(&mut self, member: usize, at: u64) {
+    pub(super) fn set(&mut self, member: usize, due_ns: u64) {
         if self.positions.len() <= member {
             self.positions.resize(member + 1, NO_POSITION);
         }
         if self.positions[member] == NO_POSITION {
             self.positions[member] = self.heap.len();
-            self.heap.push(Timer { at, member });
+            self.heap.push(Timer { due_ns, member });
         }
-        self.heap[self.positions[member]].at = at;
+        self.heap[self.positions[member]].due_ns = due_ns;
         self.sift(self.positions[member]);
     }
 
@@ -67,27 +67,28 @@ impl Timers {
     /// Moves the timer at a position up or down until the heap is in order again.
     fn sift(&mut self, mut position: usize) {
         let timer = self.heap[position];
-        while position > 0 && timer.at < self.heap[(position - 1) / BRANCHES].at {
-            let parent = (position - 1) / BRANCHES;
-            self.put(position, self.heap[parent]);
+        while position > 0 && timer.due_ns < self.heap[(position - 1) / ARITY].due_ns {
+            let parent = (position - 1) / ARITY;
+            self.place_at(position, self.heap[parent]);
             position = parent;
         }
         loop {
-            let first = position * BRANCHES + 1;
-            let end = (first + BRANCHES).min(self.heap.len());
-            let Some(earliest_child) = (first..end).min_by_key(|position| self.heap[*position].at) else {
+            let first_child = position * ARITY + 1;
+            let end = (first_child + ARITY).min(self.heap.len());
+            let Some(earliest_child) = (first_child..end).min_by_key(|position| self.heap[*position].due_ns)
+            else {
                 break;
             };
-            if timer.at <= self.heap[earliest_child].at {
+            if timer.due_ns <= self.heap[earliest_child].due_ns {
                 break;
             }
-            self.put(position, self.heap[earliest_child]);
+            self.place_at(position, self.heap[earliest_child]);
             position = earliest_child;
         }
-        self.put(position, timer);
+        self.place_at(position, timer);
     }
 
-    fn put(&mut self, position: usize, timer: Timer) {
+    fn place_at(&mut self, position: usize, timer: Timer) {
         self.heap[position] = timer;
         self.positions[timer.member] = position;
     }
@@ -113,12 +114,12 @@ mod tests {
                 timers.clear(member);
                 model.remove(&member);
             } else {
-                let at = rng.below(1000);
-                timers.set(member, at);
-                model.insert(member, at);
+                let due_ns = rng.below(1000);
+                timers.set(member, due_ns);
+                model.insert(member, due_ns);
             }
-            assert_eq!(timers.first().map(|(at, _)| at), model.values().min().copied());
-            assert!(timers.first().is_none_or(|(at, member)| model[&member] == at));
+            assert_eq!(timers.first().map(|(due_ns, _)| due_ns), model.values().min().copied());
+            assert!(timers.first().is_none_or(|(due_ns, member)| model[&member] == due_ns));
             assert_eq!(timers.of(member), model.get(&member).copied());
         }
     }
