@@ -80,27 +80,27 @@ pub enum BranchError {
 ///
 /// [`BranchError`] if there is no such input, or the flight does not replay up to there.
 pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
-    let (lost_index, at, lost) = find_input(flight, turn.input)?;
+    let (lost_index, at, lost_input) = find_input(flight, turn.input)?;
     let mut tracer = ReplayTrace::new(flight, trace);
-    let begins = tracer.begins;
-    let (_, ends) = flight.times();
+    let start = tracer.start;
+    let (_, end) = flight.times();
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
     let mut disk = Disk::default();
     let mut divergence = None;
-    let kept = flight.steps.iter().enumerate().filter(|(number, _)| *number != lost_index);
-    for (number, step) in kept {
+    let kept_steps = flight.steps.iter().enumerate().filter(|(step_index, _)| *step_index != lost_index);
+    for (step_index, step) in kept_steps {
         tracer.record_step(step);
         match caught(|| player.step(step)) {
-            Ok(Ok(replayed)) => {
-                record_matching_step(flight, number, &mut tracer, &mut disk, replayed.as_ref())
+            Ok(Ok(replayed_output)) => {
+                record_matching_step(flight, step_index, &mut tracer, &mut disk, replayed_output.as_ref())
             }
-            Ok(Err(difference)) if number > lost_index => {
-                divergence = Some((number, difference));
+            Ok(Err(difference)) if step_index > lost_index => {
+                divergence = Some((step_index, difference));
                 break;
             }
             Ok(Err(difference)) => return Err(BranchError::Differs(difference.to_string())),
-            Err(text) => return Err(BranchError::Differs(text)),
+            Err(message) => return Err(BranchError::Differs(message)),
         }
         if *step == Step::Settled {
             tracer.record_state(player.node());
@@ -109,26 +109,29 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
     let final_state = player.node().standing();
     let (_, recorded_state) = replay_unchanged(flight, flight.steps.len());
     let mut branched = Branched {
-        lost: lost.clone(),
-        at: at.saturating_since(begins),
+        lost: lost_input.clone(),
+        at: at.saturating_since(start),
         divergence: None,
         unread: 0,
         broken: None,
         soft_states: [final_state, recorded_state],
     };
-    let Some((number, difference)) = divergence else { return Ok(branched) };
+    let Some((step_index, difference)) = divergence else { return Ok(branched) };
     let now = tracer.now;
-    let replayed = difference.found.map(|found| *found);
-    let (recorded, _) = replay_unchanged(flight, number + 1);
-    branched.divergence =
-        Some(Divergence { at: now.saturating_since(begins), now: replayed.clone(), then: recorded });
-    let external_inputs = flight.steps[number..].iter().filter_map(external_input).collect();
+    let replayed_output = difference.found.map(|found| *found);
+    let (recorded_output, _) = replay_unchanged(flight, step_index + 1);
+    branched.divergence = Some(Divergence {
+        at: now.saturating_since(start),
+        now: replayed_output.clone(),
+        then: recorded_output,
+    });
+    let external_inputs = flight.steps[step_index..].iter().filter_map(external_input).collect();
     let mut world = World { node: player.into_node(), tracer, disk, external_inputs, now };
     let result = caught(|| {
-        if let Some(output) = replayed {
+        if let Some(output) = replayed_output {
             world.carry_out(&output);
         }
-        world.run(ends.min(now + SPAN_MAX) + turn.then)
+        world.run(end.min(now + SPAN_MAX) + turn.then)
     });
     branched.broken = result.flatten().err();
     branched.soft_states = [world.node.standing(), recorded_state];
@@ -137,13 +140,13 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
 }
 
 /// Returns the input with this number, the index of its step, and its time.
-fn find_input(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input), BranchError> {
+fn find_input(flight: &Flight, input_number: usize) -> Result<(usize, Instant, &Input), BranchError> {
     let inputs = flight.steps.iter().enumerate().filter_map(|(index, step)| match step {
         Step::Input(at, input) => Some((index, *at, input)),
         Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
-    if wanted > 0
-        && let Some(input) = inputs.clone().nth(wanted - 1)
+    if input_number > 0
+        && let Some(input) = inputs.clone().nth(input_number - 1)
     {
         return Ok(input);
     }
@@ -153,27 +156,27 @@ fn find_input(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input)
 /// Updates the trace and the disk after a step with the same outputs as in the recording.
 fn record_matching_step(
     flight: &Flight,
-    number: usize,
+    step_index: usize,
     tracer: &mut ReplayTrace<'_>,
     disk: &mut Disk,
     step_output: Option<&Output>,
 ) {
     if let Some(output) = step_output {
         tracer.record_output(output);
-        disk.start_operation(tracer.now, output, || recorded_snapshot(flight, number));
+        disk.start_operation(tracer.now, output, || recorded_snapshot(flight, step_index));
     }
-    if let Step::Input(_, input) = &flight.steps[number] {
+    if let Step::Input(_, input) = &flight.steps[step_index] {
         disk.record_input(input);
     }
 }
 
 /// Returns the snapshot that the recording contains for a request at this step.
 fn recorded_snapshot(flight: &Flight, step: usize) -> Bytes {
-    let built = flight.steps[step..].iter().find_map(|step| match step {
+    let snapshot_state = flight.steps[step..].iter().find_map(|step| match step {
         Step::Input(_, Input::SnapshotBuilt(state)) => Some(state.clone()),
         Step::Input(..) | Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
-    built.unwrap_or_default()
+    snapshot_state.unwrap_or_default()
 }
 
 /// Returns the input of a step with its time, unless it is a result of the recorded disk.
@@ -202,15 +205,15 @@ fn is_disk_result(input: &Input) -> bool {
 }
 
 /// Replays the first steps without changes. Returns the output of the last one, and the role of the node after it.
-fn replay_unchanged(flight: &Flight, steps: usize) -> (Option<Output>, Option<SoftState>) {
+fn replay_unchanged(flight: &Flight, step_count: usize) -> (Option<Output>, Option<SoftState>) {
     let mut player = flight.player();
-    let mut last = None;
-    for step in &flight.steps[..steps] {
+    let mut last_output = None;
+    for step in &flight.steps[..step_count] {
         // The recording ended with this panic.
-        let Ok(Ok(replayed)) = caught(|| player.step(step)) else { break };
-        last = replayed;
+        let Ok(Ok(replayed_output)) = caught(|| player.step(step)) else { break };
+        last_output = replayed_output;
     }
-    (last, player.node().standing())
+    (last_output, player.node().standing())
 }
 
 /// A disk on which every operation succeeds.
@@ -280,12 +283,13 @@ impl World<'_> {
         self.drain()?;
         loop {
             let next_external = self.external_inputs.front().map(|(at, _)| *at);
-            let next = [self.disk.next_at(), next_external, self.node.deadline()].into_iter().flatten().min();
-            let Some(next) = next else { return Ok(()) };
-            if next > until {
+            let next_at =
+                [self.disk.next_at(), next_external, self.node.deadline()].into_iter().flatten().min();
+            let Some(next_at) = next_at else { return Ok(()) };
+            if next_at > until {
                 return Ok(());
             }
-            self.now = self.now.max(next);
+            self.now = self.now.max(next_at);
             let now = self.now;
             if self.disk.next_at().is_some_and(|at| at <= now) {
                 let input = self.disk.take();

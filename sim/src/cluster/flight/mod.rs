@@ -73,8 +73,8 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, missing_results: 0 };
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
-        Err(text) => {
-            played.ending = Ending::Broken(0, format!("no node can be made of its image: {text}"));
+        Err(message) => {
+            played.ending = Ending::Broken(0, format!("no node can be made of its image: {message}"));
             return played;
         }
     };
@@ -91,11 +91,11 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
                 played.ending = Ending::Differs(played.steps, difference);
                 return played;
             }
-            Err(text) => return on_panic(flight, played, text),
+            Err(message) => return on_panic(flight, played, message),
         }
         if *step == Step::Settled {
-            if let Err(text) = caught(|| player.node().assert_invariants()) {
-                played.ending = Ending::Broken(played.steps, text);
+            if let Err(message) = caught(|| player.node().assert_invariants()) {
+                played.ending = Ending::Broken(played.steps, message);
                 return played;
             }
             tracer.record_state(player.node());
@@ -110,13 +110,13 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
 }
 
 /// Handles a panic. It is expected if the recording ended with it.
-fn on_panic(flight: &Flight, mut played: Played, text: String) -> Played {
-    let rest = flight.steps.get(played.steps + 1..).unwrap_or_default();
-    let is_last = rest.iter().all(|step| matches!(step, Step::Said(_)));
+fn on_panic(flight: &Flight, mut played: Played, message: String) -> Played {
+    let later_steps = flight.steps.get(played.steps + 1..).unwrap_or_default();
+    let is_last = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
     played.ending = match &flight.reason {
-        Reason::Panicked(_) if is_last => Ending::PanickedAgain(text),
+        Reason::Panicked(_) if is_last => Ending::PanickedAgain(message),
         Reason::Panicked(_) | Reason::Asked | Reason::Alarm(_) | Reason::Halted(_) => {
-            Ending::Broken(played.steps, text)
+            Ending::Broken(played.steps, message)
         }
     };
     played
@@ -126,12 +126,12 @@ fn on_panic(flight: &Flight, mut played: Played, text: String) -> Played {
 ///
 /// The panic was either in the next output or in the state machine.
 fn ending_after_recorded_panic(flight: &Flight, mut played: Played, mut player: Player<StandIn>) -> Played {
-    if let Err(text) = caught(|| while player.poll().is_some() {}) {
-        return on_panic(flight, played, text);
+    if let Err(message) = caught(|| while player.poll().is_some() {}) {
+        return on_panic(flight, played, message);
     }
-    let missed = player.node().state_machine().missed();
+    let missing_results = player.node().state_machine().missed();
     // The state machine panicked before it could answer these calls.
-    played.ending = if missed > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
+    played.ending = if missing_results > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
     played.missing_results = 0;
     played
 }
@@ -140,19 +140,19 @@ fn ending_after_recorded_panic(flight: &Flight, mut played: Played, mut player: 
 struct ReplayTrace<'a> {
     trace: &'a mut Trace,
     node: NodeId,
-    begins: Instant,
+    start: Instant,
     now: Instant,
 }
 
 impl<'a> ReplayTrace<'a> {
     fn new(flight: &Flight, trace: &'a mut Trace) -> ReplayTrace<'a> {
-        let (begins, _) = flight.times();
-        ReplayTrace { trace, node: flight.node(), begins, now: begins }
+        let (start, _) = flight.times();
+        ReplayTrace { trace, node: flight.node(), start, now: start }
     }
 
     /// Returns the time since the beginning of the flight, in nanoseconds.
-    fn at(&self) -> u64 {
-        self.now.as_nanos().saturating_sub(self.begins.as_nanos())
+    fn elapsed_nanos(&self) -> u64 {
+        self.now.as_nanos().saturating_sub(self.start.as_nanos())
     }
 
     /// Records the input of a step before it is replayed.
@@ -166,34 +166,35 @@ impl<'a> ReplayTrace<'a> {
 
     fn record_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
-        let at = self.at();
+        let at = self.elapsed_nanos();
         let node = self.node.value();
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node), message: message.clone() };
-            let sent = Record::Output { node: from.value(), output: &output };
-            self.trace.draw(|picture| picture.record(at, &sent));
+            let send_record = Record::Output { node: from.value(), output: &output };
+            self.trace.draw(|picture| picture.record(at, &send_record));
         }
         self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
     }
 
     fn record_timeout(&mut self, now: Instant) {
         self.now = now;
-        self.trace.record(self.at(), &Record::Timeout { node: self.node.value(), now: now.as_nanos() });
+        self.trace
+            .record(self.elapsed_nanos(), &Record::Timeout { node: self.node.value(), now: now.as_nanos() });
     }
 
     fn record_output(&mut self, output: &Output) {
-        let at = self.at();
+        let at = self.elapsed_nanos();
         self.trace.record(at, &Record::Output { node: self.node.value(), output });
         if let Output::Send { to: Peer::Node(to), message } = output {
             let input = Input::Message { from: self.node, message: message.clone() };
-            let arrived = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
-            self.trace.draw(|picture| picture.record(at, &arrived));
+            let arrival_record = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
+            self.trace.draw(|picture| picture.record(at, &arrival_record));
         }
     }
 
     fn record_state(&mut self, node: &Node<StandIn>) {
-        let at = self.at();
-        let number = self.node.value();
-        self.trace.draw(|picture| picture.settled(at, number, NodeView::of(node)));
+        let at = self.elapsed_nanos();
+        let node_id = self.node.value();
+        self.trace.draw(|picture| picture.settled(at, node_id, NodeView::of(node)));
     }
 }

@@ -109,20 +109,20 @@ pub struct Turn {
 }
 
 /// Writes a value with its length in front of it.
-pub fn write<T: Serialize>(to: &mut impl Write, value: &T) -> Result<(), Error> {
+pub fn write<T: Serialize>(writer: &mut impl Write, value: &T) -> Result<(), Error> {
     let bytes = codec::encode(value);
     let length = u32::try_from(bytes.len()).map_err(Error::other)?;
-    to.write_all(&length.to_le_bytes())?;
-    to.write_all(&bytes)?;
-    to.flush()
+    writer.write_all(&length.to_le_bytes())?;
+    writer.write_all(&bytes)?;
+    writer.flush()
 }
 
 /// Reads a value that [`write()`] has written.
-pub fn read<T: DeserializeOwned>(from: &mut impl Read) -> Result<T, Error> {
+pub fn read<T: DeserializeOwned>(reader: &mut impl Read) -> Result<T, Error> {
     let mut length = [0; 4];
-    from.read_exact(&mut length)?;
+    reader.read_exact(&mut length)?;
     let length = usize::try_from(u32::from_le_bytes(length)).map_err(Error::other)?;
     let mut bytes = vec![0; length];
-    from.read_exact(&mut bytes)?;
+    reader.read_exact(&mut bytes)?;
     codec::decode_state(&bytes).map_err(Error::other)
 }

@@ -88,9 +88,9 @@ impl Contents for CachedFile {
         }
     }
 
-    fn apply_some(&mut self, command: &Command, random: &mut Stream) {
+    fn apply_some(&mut self, command: &Command, rng: &mut Stream) {
         if let Command::Write(offset, data) = command {
-            self.write_some(*offset, data, random);
+            self.write_some(*offset, data, rng);
         }
     }
 
@@ -105,8 +105,8 @@ impl Contents for CachedFile {
         CachedFile::evict(self);
     }
 
-    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
-        CachedFile::lose_power(self, cut, random)
+    fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
+        CachedFile::lose_power(self, cut, rng)
     }
 }
 
@@ -137,8 +137,8 @@ impl Device {
 
     /// Returns the space that the device takes on its disk.
     fn allocated_bytes(&self) -> usize {
-        let written = lock(&self.disk).now().seen().allocated();
-        written.saturating_sub(lock(&self.reuse).remapped_bytes)
+        let written_bytes = lock(&self.disk).now().seen().allocated_bytes();
+        written_bytes.saturating_sub(lock(&self.reuse).remapped_bytes)
     }
 
     /// Returns the space that the device takes, without the pages that its engine can reuse.
@@ -151,12 +151,13 @@ impl Device {
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
     pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
-        let written = self.lock_disk()?.now().seen().allocated();
-        let used = to_usize(used_bytes).min(written);
-        let before = self.allocated_bytes();
-        let allocated = before.max(used);
-        self.files.allocate_for_device(allocated - before)?;
-        *lock(&self.reuse) = Reuse { spare_bytes: allocated - used, remapped_bytes: written - allocated };
+        let written_bytes = self.lock_disk()?.now().seen().allocated_bytes();
+        let used = to_usize(used_bytes).min(written_bytes);
+        let allocated_before = self.allocated_bytes();
+        let allocated = allocated_before.max(used);
+        self.files.allocate_for_device(allocated - allocated_before)?;
+        *lock(&self.reuse) =
+            Reuse { spare_bytes: allocated - used, remapped_bytes: written_bytes - allocated };
         Ok(to_u64(allocated - used))
     }
 
@@ -191,15 +192,15 @@ impl Device {
     /// Ends the process at a random point of its recent commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
-    pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+    pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
         let file_changes_before = core::mem::take(&mut *lock(&self.file_changes_before));
         // The commands of the device and the changes of the files form one sequence, of which a prefix was carried out.
-        let done = below(random, file_changes_before.len() + self.files.pending() + 1);
+        let done_count = below(rng, file_changes_before.len() + self.files.pending() + 1);
         let positions =
             file_changes_before.iter().enumerate().map(|(index, file_changes)| index + file_changes);
-        let device_done = positions.filter(|position| *position < done).count();
-        let mut loss = lock(&self.disk).cut_after(device_done, cut, random);
-        loss += self.files.cut_after(done - device_done, cut, &mut random.clone());
+        let device_done_count = positions.filter(|position| *position < done_count).count();
+        let mut loss = lock(&self.disk).cut_after(device_done_count, cut, rng);
+        loss += self.files.cut_after(done_count - device_done_count, cut, &mut rng.clone());
         self.update_usage();
         loss
     }
@@ -242,25 +243,25 @@ impl Device {
     }
 
     /// Flips a few stored bits permanently. Returns how many.
-    pub fn rot(&self, random: &mut Stream) -> u64 {
+    pub fn rot(&self, rng: &mut Stream) -> u64 {
         let image = self.image();
         if image.is_empty() {
             return 0;
         }
         // Most of the file is empty. Bytes in use are hit more often than empty ones.
-        let used: Vec<usize> = (0..image.len()).filter(|offset| image[*offset] != 0).collect();
-        let flips = random.between(1, 9);
-        for _ in 0..flips {
-            let anywhere = below(random, image.len());
-            let in_use = below(random, used.len().max(1));
-            let offset = match used.get(in_use) {
-                Some(&offset) if random.chance(3, 4) => offset,
-                _ => anywhere,
+        let used_offsets: Vec<usize> = (0..image.len()).filter(|offset| image[*offset] != 0).collect();
+        let flip_count = rng.between(1, 9);
+        for _ in 0..flip_count {
+            let any_offset = below(rng, image.len());
+            let used_index = below(rng, used_offsets.len().max(1));
+            let offset = match used_offsets.get(used_index) {
+                Some(&offset) if rng.chance(3, 4) => offset,
+                _ => any_offset,
             };
-            let bit = 1 << random.below(8);
+            let bit = 1 << rng.below(8);
             lock(&self.disk).change(|file| file.flip(offset, bit));
         }
-        flips
+        flip_count
     }
 
     /// Locks the disk, unless the process of this handle has ended.
@@ -293,12 +294,12 @@ impl Device {
     /// Returns the offset at which a write ends up. A misdirected write stays inside the file, as on a real disk.
     fn actual_offset(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
-        let pages = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
-        if pages == 0 {
+        let page_count = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
+        if page_count == 0 {
             return offset;
         }
         let Some(shift) = disk.disk_faults.misdirects_by.take() else { return offset };
-        let wrong_page = (offset / PAGE_BYTES + to_usize(shift)) % pages;
+        let wrong_page = (offset / PAGE_BYTES + to_usize(shift)) % page_count;
         wrong_page * PAGE_BYTES
     }
 }

@@ -17,13 +17,13 @@ pub trait Contents: Clone + Default {
     /// Carries out a command.
     fn apply(&mut self, command: &Self::Command);
     /// Carries out a part of a command: its process was killed in the middle of it.
-    fn apply_some(&mut self, command: &Self::Command, random: &mut Stream);
+    fn apply_some(&mut self, command: &Self::Command, rng: &mut Stream);
     /// Returns how many sectors a command writes.
     fn sectors(command: &Self::Command) -> u64;
     /// Drops cached data that the system takes for clean. This may happen after a process was killed.
     fn evict(&mut self);
     /// Drops unsynced data in a power loss, as `cut` describes.
-    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss;
+    fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss;
 }
 
 /// A disk, with the commands that it has not yet reported as done.
@@ -83,26 +83,26 @@ impl<C: Contents> BusyDisk<C> {
     }
 
     /// Ends the process after the first `done_count` of the recent commands. Returns what was lost.
-    pub fn cut_after(&mut self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
+    pub fn cut_after(&mut self, done_count: usize, cut: Cut, rng: &mut Stream) -> Loss {
         self.ended += 1;
         let recent = core::mem::take(&mut self.recent);
-        let (done, not_done) = recent.split_at(after.min(recent.len()));
-        for command in done.iter() {
+        let (done_commands, undone_commands) = recent.split_at(done_count.min(recent.len()));
+        for command in done_commands.iter() {
             self.settled.apply(command);
         }
         let mut loss = Loss::default();
         if cut == Cut::Killed {
-            if let Some(command) = not_done.first() {
-                self.settled.apply_some(command, random);
+            if let Some(command) = undone_commands.first() {
+                self.settled.apply_some(command, rng);
             }
-            if random.chance(1, 2) {
+            if rng.chance(1, 2) {
                 self.settled.evict();
             }
         } else {
-            loss = self.settled.lose_power(cut, random);
+            loss = self.settled.lose_power(cut, rng);
         }
         // The process waits for each sync, so the disk never received the rest.
-        loss.undone = not_done.iter().map(C::sectors).sum::<u64>();
+        loss.undone = undone_commands.iter().map(C::sectors).sum::<u64>();
         self.now = self.settled.clone();
         loss
     }

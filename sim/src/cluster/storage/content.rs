@@ -49,7 +49,7 @@ impl Content {
     }
 
     /// Returns the bytes of the pages that were written. The others are holes, which take no space.
-    pub(crate) fn allocated(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.pages.iter().filter(|page| !is_hole(page)).count() * PAGE_BYTES
     }
 
@@ -78,9 +78,9 @@ impl Content {
             pages[page] = if in_page.len() == PAGE_BYTES {
                 bytes.slice(in_bytes)
             } else {
-                let mut new = BytesMut::from(&pages[page][..]);
-                new[in_page].copy_from_slice(&bytes[in_bytes]);
-                new.freeze()
+                let mut new_page = BytesMut::from(&pages[page][..]);
+                new_page[in_page].copy_from_slice(&bytes[in_bytes]);
+                new_page.freeze()
             };
         }
     }
@@ -89,14 +89,14 @@ impl Content {
     pub fn set_length(&mut self, length: usize) {
         let pages = Arc::make_mut(&mut self.pages);
         pages.resize(length.div_ceil(PAGE_BYTES), Bytes::from_static(&ZEROS));
-        let used = length % PAGE_BYTES;
+        let last_page_bytes = length % PAGE_BYTES;
         if length < self.length
-            && used > 0
-            && let Some(last) = pages.last_mut()
+            && last_page_bytes > 0
+            && let Some(last_page) = pages.last_mut()
         {
-            let mut new = BytesMut::from(&last[..]);
-            new[used..].fill(0);
-            *last = new.freeze();
+            let mut new_page = BytesMut::from(&last_page[..]);
+            new_page[last_page_bytes..].fill(0);
+            *last_page = new_page.freeze();
         }
         self.length = length;
     }
@@ -138,10 +138,10 @@ fn pages_of(range: &Range<usize>) -> Range<usize> {
 
 /// Returns the part of a page that belongs to a range of the file: its offsets in the page, and in the range.
 fn overlap(page: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
-    let first = page * PAGE_BYTES;
-    let begin = range.start.max(first);
-    let end = range.end.min(first + PAGE_BYTES);
-    (begin - first..end - first, begin - range.start..end - range.start)
+    let page_start = page * PAGE_BYTES;
+    let begin = range.start.max(page_start);
+    let end = range.end.min(page_start + PAGE_BYTES);
+    (begin - page_start..end - page_start, begin - range.start..end - range.start)
 }
 
 #[cfg(test)]

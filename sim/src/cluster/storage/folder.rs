@@ -48,12 +48,12 @@ struct Space {
 }
 
 impl Space {
-    fn free(&self, files: &Files) -> Option<usize> {
-        self.capacity.map(|capacity| capacity.saturating_sub(files.used() + self.device_bytes))
+    fn free_bytes(&self, files: &Files) -> Option<usize> {
+        self.capacity.map(|capacity| capacity.saturating_sub(files.used_bytes() + self.device_bytes))
     }
 
     fn admit(&mut self, files: &Files, growth: usize) -> io::Result<()> {
-        if growth > 0 && self.free(files).is_some_and(|free| free < growth) {
+        if growth > 0 && self.free_bytes(files).is_some_and(|free| free < growth) {
             self.has_run_out = true;
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -70,16 +70,16 @@ pub struct Files {
     /// Whether the name of the folder itself is durable.
     is_own_name_durable: bool,
     /// Names as processes see them.
-    seen: Arc<Names>,
+    visible_names: Arc<Names>,
     /// Names that survive a power loss.
-    disk: Arc<Names>,
+    durable_names: Arc<Names>,
     /// Changes of names since the last sync of the folder.
-    unsynced: Vec<NameChange>,
+    unsynced_names: Vec<NameChange>,
     files: SortedMap<u64, CachedFile>,
     /// Highest ID of a file so far.
-    last_file: u64,
+    last_file_id: u64,
     /// The files that stay even without a name, once for each of their handles.
-    held: Vec<u64>,
+    pinned_files: Vec<u64>,
     last_write: Extent,
 }
 
@@ -128,7 +128,7 @@ pub struct SimFile {
     folder: SimFolder,
     file: u64,
     /// Whether this handle keeps the content even after the file is unlinked.
-    is_held: bool,
+    is_pinned: bool,
 }
 
 impl SimFolder {
@@ -161,14 +161,14 @@ impl SimFolder {
     /// Ends the process at a random point of its recent changes. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
-    pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
-        let after = below(random, self.pending() + 1);
-        self.cut_after(after, cut, random)
+    pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
+        let done_count = below(rng, self.pending() + 1);
+        self.cut_after(done_count, cut, rng)
     }
 
-    /// Ends the process after the first `after` of its recent changes. Returns what was lost.
-    pub fn cut_after(&self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
-        lock(&self.disk).cut_after(after, cut, random)
+    /// Ends the process after the first `done_count` of its recent changes. Returns what was lost.
+    pub fn cut_after(&self, done_count: usize, cut: Cut, rng: &mut Stream) -> Loss {
+        lock(&self.disk).cut_after(done_count, cut, rng)
     }
 
     /// Returns the durable contents.
@@ -219,18 +219,18 @@ impl SimFolder {
 
     /// Damages a few stored bytes permanently, and returns how many. The disk reports some of them when they are read. Others
     /// have a flipped bit.
-    pub fn rot(&self, random: &mut Stream) -> u64 {
+    pub fn rot(&self, rng: &mut Stream) -> u64 {
         let image = self.image();
         let file_ids: Vec<u64> = image.names.values().copied().collect();
         let last_write = lock(&self.disk).settled().last_write;
         // Damage to the last write looks like a write that was never finished.
-        let hits_last_write = file_ids.contains(&last_write.file) && random.chance(1, 3);
-        let flips = random.between(1, 5);
-        for _ in 0..flips {
+        let hits_last_write = file_ids.contains(&last_write.file) && rng.chance(1, 3);
+        let flip_count = rng.between(1, 5);
+        for _ in 0..flip_count {
             let file = if hits_last_write {
                 Some(&last_write.file)
             } else {
-                file_ids.get(below(random, file_ids.len().max(1)))
+                file_ids.get(below(rng, file_ids.len().max(1)))
             };
             let Some(file) = file else { return 0 };
             let Some(bytes) = image.files.get(file) else { continue };
@@ -239,32 +239,32 @@ impl SimFolder {
             }
             // The used part of a file is hit more often than the empty rest.
             let used_length = (0..bytes.len()).rfind(|position| bytes[*position] != 0).unwrap_or(0) + 1;
-            let end = if random.chance(3, 4) { used_length } else { bytes.len() };
+            let end = if rng.chance(3, 4) { used_length } else { bytes.len() };
             let position = if hits_last_write {
-                last_write.offset + below(random, last_write.length.max(1))
+                last_write.offset + below(rng, last_write.length.max(1))
             } else {
-                below(random, end)
+                below(rng, end)
             };
             // In half of the cases the disk detects the damage, and the sector becomes unreadable.
-            let bit = random.below(16);
+            let bit = rng.below(16);
             lock(&self.disk).change(|files| match bit {
                 0..8 => files.file(*file).flip(position, 1 << bit),
                 _ => files.file(*file).lose_sector(position),
             });
         }
-        flips
+        flip_count
     }
 
-    /// Finds the newest copy of these bytes, unless it is in one of the last `spared` segments. Returns the name of its segment,
+    /// Finds the newest copy of these bytes, unless it is in one of the last `spared_segments` segments. Returns the name of its segment,
     /// and its offset. Older copies belong to other writes, which were truncated or moved.
-    pub(crate) fn locate(&self, payload: &[u8], spared: usize) -> Option<(String, usize)> {
+    pub(crate) fn locate(&self, payload: &[u8], spared_segments: usize) -> Option<(String, usize)> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
         for (age, (name, file)) in segments.rev().enumerate() {
             let Some(content) = image.files.get(file) else { continue };
             let bytes = content.copy(0..content.len());
             if let Some(offset) = bytes.windows(payload.len().max(1)).rposition(|window| window == payload) {
-                return if age < spared { None } else { Some((name.clone(), offset)) };
+                return if age < spared_segments { None } else { Some((name.clone(), offset)) };
             }
         }
         None
@@ -273,10 +273,10 @@ impl SimFolder {
     /// Inverts [`CORRUPTED_BYTES`] bytes of a file, if it exists.
     ///
     /// If the name was given to a new file and that is not durable yet, this hits the old one, which `content` returns.
-    pub(crate) fn corrupt(&self, name: &str, at: usize) {
+    pub(crate) fn corrupt(&self, name: &str, offset: usize) {
         lock(&self.disk).change(|files| {
-            if let Some(file) = files.disk.get(name).or(files.seen.get(name)).copied() {
-                for position in at..at + CORRUPTED_BYTES {
+            if let Some(file) = files.durable_names.get(name).or(files.visible_names.get(name)).copied() {
+                for position in offset..offset + CORRUPTED_BYTES {
                     files.file(file).flip(position, 0xff);
                 }
             }
@@ -284,10 +284,10 @@ impl SimFolder {
     }
 
     /// Makes the sector with this byte of a file unreadable, if the file exists.
-    pub(crate) fn lose_sector(&self, name: &str, at: usize) {
+    pub(crate) fn lose_sector(&self, name: &str, offset: usize) {
         lock(&self.disk).change(|files| {
-            if let Some(file) = files.seen.get(name).copied() {
-                files.file(file).lose_sector(at);
+            if let Some(file) = files.visible_names.get(name).copied() {
+                files.file(file).lose_sector(offset);
             }
         });
     }
@@ -305,13 +305,14 @@ impl SimFolder {
 
     /// Checks whether a file exists.
     pub(crate) fn has(&self, name: &str) -> bool {
-        lock(&self.disk).now().seen.contains_key(name)
+        lock(&self.disk).now().visible_names.contains_key(name)
     }
 
     /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file frees space.
     pub(crate) fn limit(&self, free_space: Option<u64>) {
         let free_space = free_space.and_then(|free_space| usize::try_from(free_space).ok());
-        lock(&self.space).capacity = free_space.map(|free_space| lock(&self.disk).now().used() + free_space);
+        lock(&self.space).capacity =
+            free_space.map(|free_space| lock(&self.disk).now().used_bytes() + free_space);
     }
 
     /// Lifts the [`limit`](Self::limit) for one action.
@@ -324,8 +325,8 @@ impl SimFolder {
 
     /// Returns the number of the segment that a log writes to.
     pub(crate) fn current_segment(&self) -> Option<u64> {
-        let number = |name: &String| u64::from_str_radix(name.strip_prefix("log-")?, 16).ok();
-        lock(&self.disk).now().seen.keys().rev().find_map(number)
+        let segment_number = |name: &String| u64::from_str_radix(name.strip_prefix("log-")?, 16).ok();
+        lock(&self.disk).now().visible_names.keys().rev().find_map(segment_number)
     }
 
     pub(super) fn set_capacity(&self, bytes: usize) {
@@ -390,21 +391,21 @@ impl SimFolder {
         Ok(())
     }
 
-    /// Carries out `synced`. If a fault fails the sync, carries out what `failed` returns instead.
+    /// Carries out `on_success`. If a fault fails the sync, carries out what `on_failure` returns instead.
     fn sync_or_fail(
         &self,
-        synced: FileOperation,
-        failed: impl FnOnce(DiskFaults) -> Option<FileOperation>,
+        on_success: FileOperation,
+        on_failure: impl FnOnce(DiskFaults) -> Option<FileOperation>,
     ) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.fails_next_sync {
             disk.disk_faults.fails_next_sync = false;
-            if let Some(operation) = failed(disk.disk_faults) {
+            if let Some(operation) = on_failure(disk.disk_faults) {
                 disk.push(Change(operation));
             }
             return Err(io::Error::other("the sync failed"));
         }
-        disk.push(Change(synced));
+        disk.push(Change(on_success));
         Ok(())
     }
 }
@@ -419,9 +420,9 @@ impl Image {
     /// Creates an image of these files.
     pub(crate) fn of_files(files: Vec<(String, Vec<u8>)>) -> Image {
         let mut image = Image::default();
-        for (number, (name, bytes)) in (1..).zip(files) {
-            image.names.insert(name, number);
-            image.files.insert(number, bytes.into());
+        for (file_id, (name, bytes)) in (1..).zip(files) {
+            image.names.insert(name, file_id);
+            image.files.insert(file_id, bytes.into());
         }
         image
     }
@@ -437,19 +438,22 @@ impl Files {
         let Image { names, files } = image;
         Files {
             is_own_name_durable: !names.is_empty(),
-            seen: Arc::new(names.clone()),
-            disk: Arc::new(names),
-            unsynced: Vec::new(),
-            held: Vec::new(),
-            last_file: files.keys().last().copied().unwrap_or(0),
+            visible_names: Arc::new(names.clone()),
+            durable_names: Arc::new(names),
+            unsynced_names: Vec::new(),
+            pinned_files: Vec::new(),
+            last_file_id: files.keys().last().copied().unwrap_or(0),
             files: files.into_iter().map(|(file, bytes)| (file, CachedFile::of(bytes))).collect(),
             last_write: Extent::default(),
         }
     }
 
     fn image(&self) -> Image {
-        let named = self.disk.values().filter_map(|file| Some((*file, self.files.get(file)?.disk().clone())));
-        Image { names: Names::clone(&self.disk), files: named.collect() }
+        let named_files = self
+            .durable_names
+            .values()
+            .filter_map(|file| Some((*file, self.files.get(file)?.disk().clone())));
+        Image { names: Names::clone(&self.durable_names), files: named_files.collect() }
     }
 
     fn length(&self, file: u64) -> usize {
@@ -457,8 +461,8 @@ impl Files {
     }
 
     /// Returns the length of all files that have a name.
-    fn used(&self) -> usize {
-        self.seen.values().map(|file| self.length(*file)).sum()
+    fn used_bytes(&self) -> usize {
+        self.visible_names.values().map(|file| self.length(*file)).sum()
     }
 
     fn file(&mut self, file: u64) -> &mut CachedFile {
@@ -466,7 +470,7 @@ impl Files {
     }
 }
 
-fn rename(names: &mut Arc<Names>, change: &NameChange) {
+fn apply_name_change(names: &mut Arc<Names>, change: &NameChange) {
     let names = Arc::make_mut(names);
     match change {
         NameChange::Add(name, file) => _ = names.insert(name.clone(), *file),
@@ -493,18 +497,19 @@ impl Contents for Files {
         match operation {
             FileOperation::Name(change) => {
                 if let NameChange::Add(_, file) = change {
-                    self.last_file = *file;
+                    self.last_file_id = *file;
                     self.files.insert(*file, CachedFile::default());
                 }
-                rename(&mut self.seen, change);
-                self.unsynced.push(change.clone());
+                apply_name_change(&mut self.visible_names, change);
+                self.unsynced_names.push(change.clone());
             }
             FileOperation::SyncNames => {
-                for change in self.unsynced.drain(..) {
-                    rename(&mut self.disk, &change);
+                for change in self.unsynced_names.drain(..) {
+                    apply_name_change(&mut self.durable_names, &change);
                 }
-                let kept = BTreeSet::from_iter(self.seen.values().chain(&self.held).copied());
-                self.files.retain(|file, _| kept.contains(file));
+                let live_files =
+                    BTreeSet::from_iter(self.visible_names.values().chain(&self.pinned_files).copied());
+                self.files.retain(|file, _| live_files.contains(file));
             }
             FileOperation::SyncOwnName => self.is_own_name_durable = true,
             FileOperation::Write { file, offset, bytes } => {
@@ -517,9 +522,9 @@ impl Contents for Files {
         }
     }
 
-    fn apply_some(&mut self, Change(operation): &Change, random: &mut Stream) {
+    fn apply_some(&mut self, Change(operation): &Change, rng: &mut Stream) {
         if let FileOperation::Write { file, offset, bytes } = operation {
-            self.file(*file).write_some(*offset, bytes, random);
+            self.file(*file).write_some(*offset, bytes, rng);
         }
     }
 
@@ -541,24 +546,24 @@ impl Contents for Files {
         }
     }
 
-    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
-        let keeps_all_names = random.chance(1, 2);
+    fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
+        let keeps_all_names = rng.chance(1, 2);
         if !self.is_own_name_durable && (cut == Cut::Lost || !keeps_all_names) {
-            *self = Files { last_file: self.last_file, ..Files::default() };
+            *self = Files { last_file_id: self.last_file_id, ..Files::default() };
             return Loss::default();
         }
-        let kept_count = if cut == Cut::Lost { 0 } else { below(random, self.unsynced.len() + 1) };
-        for change in self.unsynced[..kept_count].iter() {
-            rename(&mut self.disk, change);
+        let kept_count = if cut == Cut::Lost { 0 } else { below(rng, self.unsynced_names.len() + 1) };
+        for change in self.unsynced_names[..kept_count].iter() {
+            apply_name_change(&mut self.durable_names, change);
         }
-        self.unsynced.clear();
+        self.unsynced_names.clear();
         let mut loss = Loss::default();
         for file in self.files.values_mut() {
-            loss += file.lose_power(cut, random);
+            loss += file.lose_power(cut, rng);
         }
-        let named: Vec<u64> = self.disk.values().copied().collect();
-        self.files.retain(|file, _| named.contains(file));
-        self.seen = Arc::clone(&self.disk);
+        let named_files: Vec<u64> = self.durable_names.values().copied().collect();
+        self.files.retain(|file, _| named_files.contains(file));
+        self.visible_names = Arc::clone(&self.durable_names);
         loss
     }
 }
@@ -567,19 +572,19 @@ impl Folder for SimFolder {
     type File = SimFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.lock_readable_disk()?.now().seen.keys().cloned().collect())
+        Ok(self.lock_readable_disk()?.now().visible_names.keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<SimFile> {
-        let file = self.lock_readable_disk()?.now().seen.get(name).copied();
+        let file = self.lock_readable_disk()?.now().visible_names.get(name).copied();
         let file = file.ok_or(io::ErrorKind::NotFound)?;
-        Ok(SimFile { folder: self.clone(), file, is_held: false })
+        Ok(SimFile { folder: self.clone(), file, is_pinned: false })
     }
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
-        let file = self.lock_disk()?.now().last_file + 1;
+        let file = self.lock_disk()?.now().last_file_id + 1;
         self.change(FileOperation::Name(NameChange::Add(name.to_owned(), file)))?;
-        Ok(SimFile { folder: self.clone(), file, is_held: false })
+        Ok(SimFile { folder: self.clone(), file, is_pinned: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -601,7 +606,7 @@ impl Folder for SimFolder {
 
     fn free_bytes(&self) -> Option<u64> {
         let disk = lock(&self.disk);
-        Some(lock(&self.space).free(disk.now()).map_or(u64::MAX, to_u64))
+        Some(lock(&self.space).free_bytes(disk.now()).map_or(u64::MAX, to_u64))
     }
 
     fn place(&self) -> String {
@@ -616,8 +621,8 @@ impl Folder for SimFolder {
 impl SimFile {
     /// Keeps the content while this handle exists, even if the file is removed or replaced.
     pub(crate) fn keep_after_unlink(mut self) -> SimFile {
-        lock(&self.folder.disk).change(|files| files.held.push(self.file));
-        self.is_held = true;
+        lock(&self.folder.disk).change(|files| files.pinned_files.push(self.file));
+        self.is_pinned = true;
         self
     }
 
@@ -633,10 +638,10 @@ impl SimFile {
 
 impl Drop for SimFile {
     fn drop(&mut self) {
-        if self.is_held {
+        if self.is_pinned {
             lock(&self.folder.disk).change(|files| {
-                if let Some(position) = files.held.iter().position(|held| *held == self.file) {
-                    files.held.swap_remove(position);
+                if let Some(position) = files.pinned_files.iter().position(|file| *file == self.file) {
+                    files.pinned_files.swap_remove(position);
                 }
             });
         }
@@ -652,14 +657,14 @@ impl FileBytes for SimFile {
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let disk = self.folder.lock_readable_disk()?;
-        let from = to_usize(offset);
+        let start = to_usize(offset);
         let Some(file) = disk.now().files.get(&self.file) else {
             return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         };
-        if !file.is_readable(from, buffer.len()) {
+        if !file.is_readable(start, buffer.len()) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let is_within_file = file.seen().read(from, buffer);
+        let is_within_file = file.seen().read(start, buffer);
         if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
@@ -697,8 +702,8 @@ mod tests {
             folder.sync_name().unwrap();
             file.write(0, b"newer!").unwrap();
             folder.create("new").unwrap();
-            let mut random = Seed::new(number).stream("fate", 0);
-            folder.cut_after(folder.pending(), Cut::Torn, &mut random);
+            let mut rng = Seed::new(number).stream("fate", 0);
+            folder.cut_after(folder.pending(), Cut::Torn, &mut rng);
             assert!(file.write(0, b"late").is_err(), "the process has ended");
             let after = folder.attach();
             let mut content = [0; 6];

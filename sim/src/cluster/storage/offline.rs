@@ -55,7 +55,7 @@ const DAMAGED_COPIES: usize = 4;
 const SEGMENT_BYTES: u64 = 32 * 1024;
 
 /// Name of the backup file.
-const NAME: &str = "backup";
+const BACKUP_FILE_NAME: &str = "backup";
 
 /// Returns a power loss that drops everything unsynced.
 ///
@@ -77,13 +77,13 @@ pub fn copy(
     durable: Durable,
 ) -> Result<OfflineBackup, BackupError> {
     let folder = SimFolder::default();
-    back_up_with_database(storage, machine, owner, &folder.attach(), NAME)?;
+    back_up_with_database(storage, machine, owner, &folder.attach(), BACKUP_FILE_NAME)?;
     folder.settle();
-    let (cut, mut random) = power_loss();
-    folder.cut(cut, &mut random);
-    let written = folder.attach().open(NAME)?;
-    let mut file = vec![0; to_usize(written.length()?)];
-    written.read(0, &mut file)?;
+    let (cut, mut rng) = power_loss();
+    folder.cut(cut, &mut rng);
+    let backup_file = folder.attach().open(BACKUP_FILE_NAME)?;
+    let mut file = vec![0; to_usize(backup_file.length()?)];
+    backup_file.read(0, &mut file)?;
     Ok(OfflineBackup { durable, file })
 }
 
@@ -94,27 +94,27 @@ pub fn copy(
 /// The error that the operator gets.
 pub fn restore(
     owner: &Owner,
-    copy: &OfflineBackup,
+    offline_backup: &OfflineBackup,
     database: Option<&Stored>,
     wall: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<SurvivorState, BackupError> {
-    reject_damaged_copies(owner, copy, wall);
-    let mut backup = Backup::open(&copy.file[..], owner)?.at(wall);
+    reject_damaged_copies(owner, offline_backup, wall);
+    let mut backup = Backup::open(&offline_backup.file[..], owner)?.at(wall);
     if let Some(database) = database {
         backup = backup.with_database(database);
     }
     let holdings = backup.survivor()?.holdings(owner.node);
     let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
     write(backup)?;
-    Ok(SurvivorState { durable: copy.durable.clone(), holdings })
+    Ok(SurvivorState { durable: offline_backup.durable.clone(), holdings })
 }
 
 /// Checks that copies of a backup with one flipped bit cannot be restored.
-fn reject_damaged_copies(owner: &Owner, copy: &OfflineBackup, wall: WallSeconds) {
+fn reject_damaged_copies(owner: &Owner, offline_backup: &OfflineBackup, wall: WallSeconds) {
     let mut rng = Seed::new(wall.0.into()).stream("damaged backups", 0);
     for _ in 0..DAMAGED_COPIES {
-        let mut file = copy.file.clone();
+        let mut file = offline_backup.file.clone();
         let offset = rng.below(to_u64(file.len()));
         file[to_usize(offset)] ^= 1 << rng.below(8);
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);

@@ -27,11 +27,11 @@ pub struct CachedFile {
     /// Contents that survive a power loss.
     disk: Content,
     /// Changes since the last sync, in order.
-    dirty: Vec<Change>,
+    dirty_changes: Vec<Change>,
     /// Pages that the system takes for clean although their sync has failed.
-    stale: BTreeSet<usize>,
+    stale_pages: BTreeSet<usize>,
     /// Sectors that the disk cannot read any more.
-    bad: BTreeSet<usize>,
+    bad_sectors: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -58,57 +58,57 @@ impl CachedFile {
 
     /// Makes the disk unable to read the sector with this byte, until it is written again.
     pub fn lose_sector(&mut self, offset: usize) {
-        self.bad.insert(offset / SECTOR_BYTES);
+        self.bad_sectors.insert(offset / SECTOR_BYTES);
     }
 
     /// Checks whether the disk can read these bytes.
     pub fn is_readable(&self, offset: usize, length: usize) -> bool {
         let sectors = offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES);
-        self.bad.range(sectors).next().is_none()
+        self.bad_sectors.range(sectors).next().is_none()
     }
 
     /// Writes bytes to the cached file.
     pub fn write(&mut self, offset: usize, bytes: &Bytes) {
         // A disk replaces a bad sector when it is written.
         let sectors = offset / SECTOR_BYTES..(offset + bytes.len()).div_ceil(SECTOR_BYTES);
-        self.bad.retain(|sector| !sectors.contains(sector));
+        self.bad_sectors.retain(|sector| !sectors.contains(sector));
         self.seen.write(offset, bytes);
         let mut begin = offset;
         let mut end = offset + bytes.len();
         // A write to a stale page makes the whole page dirty again.
         let pages = begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
         for page in pages {
-            let was_stale = self.stale.remove(&page);
+            let was_stale = self.stale_pages.remove(&page);
             if was_stale {
                 begin = begin.min(page * PAGE_BYTES);
                 end = end.max((page + 1) * PAGE_BYTES).min(self.seen.len());
             }
         }
-        let is_longer = (begin, end) != (offset, offset + bytes.len());
-        let written = if is_longer { self.seen.copy(begin..end) } else { bytes.clone() };
-        self.dirty.push(Change::Write(begin, written));
+        let covers_stale_pages = (begin, end) != (offset, offset + bytes.len());
+        let dirty_bytes = if covers_stale_pages { self.seen.copy(begin..end) } else { bytes.clone() };
+        self.dirty_changes.push(Change::Write(begin, dirty_bytes));
     }
 
     /// Writes only some of the pages, because the process is killed during the write.
-    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, random: &mut Stream) {
-        let pages = below(random, bytes.len().div_ceil(PAGE_BYTES) + 1);
-        let end = (offset / PAGE_BYTES + pages) * PAGE_BYTES;
-        let copied = end.saturating_sub(offset).min(bytes.len());
-        if copied > 0 {
-            self.write(offset, &bytes.slice(..copied));
+    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, rng: &mut Stream) {
+        let page_count = below(rng, bytes.len().div_ceil(PAGE_BYTES) + 1);
+        let end = (offset / PAGE_BYTES + page_count) * PAGE_BYTES;
+        let copied_bytes = end.saturating_sub(offset).min(bytes.len());
+        if copied_bytes > 0 {
+            self.write(offset, &bytes.slice(..copied_bytes));
         }
     }
 
     /// Sets the length of the file. New bytes are zero.
     pub fn set_length(&mut self, length: usize) {
         self.seen.set_length(length);
-        self.dirty.push(Change::Length(length));
+        self.dirty_changes.push(Change::Length(length));
     }
 
     /// Writes all changes to the disk.
     pub fn sync(&mut self) {
-        let dirty = core::mem::take(&mut self.dirty);
-        if self.stale.is_empty() {
+        let dirty = core::mem::take(&mut self.dirty_changes);
+        if self.stale_pages.is_empty() {
             self.disk = self.seen.clone();
         } else {
             for change in dirty.iter() {
@@ -121,38 +121,38 @@ impl CachedFile {
     ///
     /// If `drops_pages`, processes no longer see the changes either. That depends on the file system.
     pub fn fail_sync(&mut self, drops_pages: bool) {
-        let lost = core::mem::take(&mut self.dirty);
+        let lost_changes = core::mem::take(&mut self.dirty_changes);
         if drops_pages {
             self.seen = self.disk.clone();
-            self.stale = BTreeSet::new();
+            self.stale_pages = BTreeSet::new();
             return;
         }
-        for change in lost {
+        for change in lost_changes {
             let (begin, end) = match change {
                 Change::Write(offset, bytes) => (offset, offset + bytes.len()),
                 Change::Length(length) => (self.disk.len().min(length), self.disk.len().max(length)),
             };
-            self.stale.extend(begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
+            self.stale_pages.extend(begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
         }
     }
 
     /// Frees memory: pages that are taken for clean are read from the disk again.
     pub fn evict(&mut self) {
-        if self.stale.is_empty() {
+        if self.stale_pages.is_empty() {
             return;
         }
         self.seen = self.disk.clone();
-        for change in &self.dirty {
+        for change in &self.dirty_changes {
             apply(&mut self.seen, change);
         }
-        self.stale.clear();
+        self.stale_pages.clear();
     }
 
     /// Drops unsynced changes in a power loss, as far as `cut` demands.
-    pub fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
+    pub fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
         let mut loss = Loss::default();
-        for change in core::mem::take(&mut self.dirty) {
-            let write_survives = random.chance(1, 2);
+        for change in core::mem::take(&mut self.dirty_changes) {
+            let write_survives = rng.chance(1, 2);
             let Change::Write(offset, bytes) = &change else {
                 // A change of the length survives whole or not at all.
                 if cut != Cut::Lost && write_survives {
@@ -167,7 +167,7 @@ impl CachedFile {
                     Cut::Killed => true,
                     Cut::Lost => false,
                     Cut::Reordered => write_survives,
-                    Cut::Torn => random.chance(1, 2),
+                    Cut::Torn => rng.chance(1, 2),
                 };
                 if survives {
                     self.disk.write(offset + begin, &sector);
@@ -177,7 +177,7 @@ impl CachedFile {
             }
         }
         self.seen = self.disk.clone();
-        self.stale = BTreeSet::new();
+        self.stale_pages = BTreeSet::new();
         loss
     }
 
@@ -190,7 +190,7 @@ impl CachedFile {
 
 fn apply(content: &mut Content, change: &Change) {
     match change {
-        Change::Write(offset, written) => content.write(*offset, written),
+        Change::Write(offset, dirty_bytes) => content.write(*offset, dirty_bytes),
         Change::Length(length) => content.set_length(*length),
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn with_batches<F: Folder>(
     // A marker beside the log tells a fresh store from one that replaces a damaged one.
     let is_marked =
         resumed.standing == FormationState::Damaged && full_read.standing == FormationState::Fresh;
-    let equal = [
+    let comparisons = [
         ("boot number", resumed.boot == full_read.boot),
         ("formation state", resumed.standing == full_read.standing || is_marked),
         ("snapshot", resumed.snapshot == full_read.snapshot),
@@ -34,17 +34,17 @@ pub(crate) fn with_batches<F: Folder>(
         ("high watermarks", watermarks(&resumed.logs).eq(watermarks(&full_read.logs))),
         ("hard state", resumed.hard_state == full_read.hard_state),
     ];
-    if let Some((part, _)) = equal.into_iter().find(|(_, is_equal)| !is_equal) {
+    if let Some((part, _)) = comparisons.into_iter().find(|(_, is_equal)| !is_equal) {
         panic!("a start from the checkpoint and a full read differ in the {part}");
     }
-    Ok(with_listed(resumed, &full_read.logs))
+    Ok(with_batches_of(resumed, &full_read.logs))
 }
 
 /// Checks that a start has found logs with the offsets and epochs of these batches.
-pub(crate) fn has_extents(resumed: &Durable, listed: &Logs<()>) -> bool {
+pub(crate) fn has_extents(resumed: &Durable, full_logs: &Logs<()>) -> bool {
     let extent = |log: Stored| (log.partition, log.start, log.end, log.epochs);
-    resumed.logs.stored().into_iter().map(extent).eq(listed.stored().into_iter().map(extent))
-        && watermarks(&resumed.logs).eq(watermarks(listed))
+    resumed.logs.stored().into_iter().map(extent).eq(full_logs.stored().into_iter().map(extent))
+        && watermarks(&resumed.logs).eq(watermarks(full_logs))
 }
 
 fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
@@ -56,23 +56,23 @@ fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
 /// # Panics
 ///
 /// If the summaries do not match the batches.
-pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
+pub(crate) fn with_batches_of(mut resumed: Durable, full_logs: &Logs<()>) -> Durable {
     let extents = |logs: Vec<Stored>| {
         Vec::from_iter(
             logs.into_iter().map(|log| (log.partition, log.start..log.end, log.high_watermark, log.epochs)),
         )
     };
     assert!(
-        has_extents(&resumed, listed),
+        has_extents(&resumed, full_logs),
         "a start finds {:?}, but the store has {:?}",
         extents(resumed.logs.stored()),
-        extents(listed.stored())
+        extents(full_logs.stored())
     );
-    for (partition, log) in listed.iter() {
-        let found = resumed.logs.get_mut(partition).expect("it has a summary");
-        assert!(Log::batches(found).next().is_none(), "a start lists each batch");
+    for (partition, log) in full_logs.iter() {
+        let resumed_log = resumed.logs.get_mut(partition).expect("it has a summary");
+        assert!(Log::batches(resumed_log).next().is_none(), "a start lists each batch");
         for batch in log.batches() {
-            found.place(batch.with(()));
+            resumed_log.place(batch.with(()));
         }
     }
     resumed
@@ -84,8 +84,8 @@ pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
 /// # Panics
 ///
 /// If one is missing from a log that was never truncated.
-pub(crate) fn check_producers(found: &Durable, was_truncated: impl Fn(PartitionId) -> bool) {
-    let logs = found.logs.stored().into_iter().zip(found.logs.iter());
+pub(crate) fn check_producers(durable: &Durable, was_truncated: impl Fn(PartitionId) -> bool) {
+    let logs = durable.logs.stored().into_iter().zip(durable.logs.iter());
     for (summary, (partition, log)) in logs.filter(|(summary, _)| !was_truncated(summary.partition)) {
         let mut last_by_producer = SortedMap::new();
         for batch in log.batches() {

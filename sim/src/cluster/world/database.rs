@@ -26,12 +26,12 @@ impl DatabaseDisk {
         let is_new = self.image().is_empty();
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
         // The application has just set the original capacity.
-        if let Some(capacity) = self.enlarged_to {
+        if let Some(capacity) = self.enlarged_capacity {
             self.device.set_capacity(capacity);
         }
         self.newest_release = self.newest_release.max(release);
         if machine.as_ref().is_ok_and(|machine| machine.stored().is_some()) {
-            self.is_used = true;
+            self.has_database = true;
         }
         self.settle();
         if machine.is_err() && is_new {
@@ -51,9 +51,9 @@ impl DatabaseDisk {
         self.device.settle();
     }
 
-    pub(super) fn cut(&self, cut: Cut, random: &mut Stream) {
-        if self.is_used {
-            self.device.cut(cut, random);
+    pub(super) fn cut(&self, cut: Cut, rng: &mut Stream) {
+        if self.has_database {
+            self.device.cut(cut, rng);
         }
     }
 
@@ -66,7 +66,7 @@ impl DatabaseDisk {
     /// Records that the node has restored a snapshot. That syncs its state, unless the database fails.
     pub(super) fn on_restored(&mut self, stored: &Stored) {
         self.settle();
-        self.keeps_state |= stored.can_keep_state();
+        self.must_have_state |= stored.can_keep_state();
     }
 
     pub(super) fn image(&self) -> DatabaseImage {
@@ -76,7 +76,7 @@ impl DatabaseDisk {
     pub(super) fn replace(&mut self, image: DatabaseImage) {
         self.device.replace(image.blocks);
         self.device.replace_files(image.files);
-        self.keeps_state = false;
+        self.must_have_state = false;
     }
 }
 
@@ -92,26 +92,26 @@ impl NodeDisk {
     fn with_machine<A: Application, T>(
         &mut self,
         Binary { app, release }: Binary<'_, A>,
-        work: impl Fn(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
+        command: impl Fn(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
-        let result = work(self, &mut machine);
+        let result = command(self, &mut machine);
         self.database.settle();
-        let (cut, mut random) = power_loss();
-        self.database.cut(cut, &mut random);
+        let (cut, mut rng) = power_loss();
+        self.database.cut(cut, &mut rng);
         match result {
             // A binary that was rolled back refuses what a later one has written, and says to use that one.
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
                 if release < self.database.newest_release =>
             {
-                self.with_machine(Binary { app, release: release + 1 }, work)
+                self.with_machine(Binary { app, release: release + 1 }, command)
             }
             result => result,
         }
     }
 
     /// Backs the node up. Returns `None` if it has no state yet.
-    pub(super) fn back_up_as(
+    pub(super) fn back_up_with(
         &mut self,
         binary: Binary<'_, impl Application>,
         owner: &Owner,
@@ -121,19 +121,19 @@ impl NodeDisk {
     }
 
     /// Replaces the log by a backup, and restores that into the database, which may hold a later state.
-    pub(super) fn restore_as(
+    pub(super) fn restore_with(
         &mut self,
         binary: Binary<'_, impl Application>,
         owner: &Owner,
-        copy: &OfflineBackup,
+        backup: &OfflineBackup,
         wall: WallSeconds,
     ) -> Result<SurvivorState, BackupError> {
-        self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))
+        self.with_machine(binary, |disk, machine| disk.restore(owner, backup, wall, machine.stored()))
     }
 
     /// Returns `false` if the database has no state yet, so that the node cannot be expected to continue alone.
     pub(super) fn has_state(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
-        if !self.database.is_used {
+        if !self.database.has_database {
             return true;
         }
         let verified =
@@ -145,25 +145,26 @@ impl NodeDisk {
     pub(super) fn rows_not_from_log(
         &mut self,
         binary: Binary<'_, impl Application>,
-        held: &SurvivorState,
+        survivor: &SurvivorState,
     ) -> Result<Option<Contents>, BackupError> {
-        if !self.database.is_used || !held.durable.refers_to_database() {
+        if !self.database.has_database || !survivor.durable.refers_to_database() {
             return Ok(None);
         }
-        let Durable { snapshot, entries, .. } = &held.durable;
-        let last = match entries.last() {
+        let Durable { snapshot, entries, .. } = &survivor.durable;
+        let last_position = match entries.last() {
             Some(entry) => entry.at,
             None => snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default(),
         };
         self.with_machine(binary, |_, machine| {
-            verify_database(&held.durable, machine)?;
-            let differs_from_log = machine.stored().is_some_and(|stored| !stored.follows_log(last.index));
+            verify_database(&survivor.durable, machine)?;
+            let differs_from_log =
+                machine.stored().is_some_and(|stored| !stored.follows_log(last_position.index));
             Ok(if differs_from_log { Contents::of(machine) } else { None })
         })
     }
 
     /// Checks whether a command has failed only because the node has not received its first state yet.
     fn may_lack_state<T>(&self, result: &Result<T, BackupError>) -> bool {
-        !self.database.keeps_state && matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
+        !self.database.must_have_state && matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
     }
 }

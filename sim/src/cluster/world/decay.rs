@@ -16,15 +16,15 @@ pub(super) struct Decay {
     /// Name of the segment file.
     segment: String,
     /// Offset of the damage in that file.
-    at: usize,
+    offset: usize,
     /// Whether it may hit the header of a write.
-    is_hole: bool,
+    hits_header: bool,
     /// The batches that are unreadable afterwards.
-    pub(super) lost: Vec<(PartitionId, Offset)>,
+    pub(super) lost_batches: Vec<(PartitionId, Offset)>,
 }
 
 impl Decay {
-    /// Plans damage to the payload of a batch, or with `is_hole` to what precedes it.
+    /// Plans damage to the payload of a batch, or with `hits_header` to what precedes it.
     ///
     /// The last segment is spared, because damage to the last write looks like a crash.
     pub(super) fn plan(
@@ -33,36 +33,37 @@ impl Decay {
         owner: &Owner,
         partition: PartitionId,
         batch: &Batch,
-        is_hole: bool,
+        hits_header: bool,
     ) -> Option<Decay> {
         let spared_segments = 1;
-        let (segment, start) = folder.locate(&batch.records, spared_segments)?;
-        if !is_hole {
-            let at = start + batch.records.len() / 2;
-            let lost = vec![(partition, batch.first)];
-            return Some(Decay { segment, at, is_hole, lost });
+        let (segment, payload_offset) = folder.locate(&batch.records, spared_segments)?;
+        if !hits_header {
+            let offset = payload_offset + batch.records.len() / 2;
+            let lost_batches = vec![(partition, batch.first)];
+            return Some(Decay { segment, offset, hits_header, lost_batches });
         }
         // Only the store knows which batches it has moved into that write. So a copy of it is damaged first.
-        let copy = folder.duplicate();
-        let at = start - CORRUPTED_BYTES;
-        let mut lost = Vec::new();
-        let mut store = resume(&copy, owner).ok()?;
-        copy.settle();
-        copy.corrupt(&segment, at);
-        while let Ok(UpkeepResult::Scrubbed(found)) = store.upkeep(&Upkeep::Scrub) {
-            lost.extend(found.damaged.iter().flat_map(|(id, offsets)| inventory.batches_in(*id, offsets)));
-            if found.ends_pass {
-                return Some(Decay { segment, at, is_hole, lost });
+        let folder_copy = folder.duplicate();
+        let offset = payload_offset - CORRUPTED_BYTES;
+        let mut lost_batches = Vec::new();
+        let mut store = resume(&folder_copy, owner).ok()?;
+        folder_copy.settle();
+        folder_copy.corrupt(&segment, offset);
+        while let Ok(UpkeepResult::Scrubbed(scrub)) = store.upkeep(&Upkeep::Scrub) {
+            lost_batches
+                .extend(scrub.damaged.iter().flat_map(|(id, offsets)| inventory.batches_in(*id, offsets)));
+            if scrub.ends_pass {
+                return Some(Decay { segment, offset, hits_header, lost_batches });
             }
         }
         None
     }
 
     pub(super) fn apply(self, folder: &SimFolder, inventory: &mut Inventory) {
-        folder.corrupt(&self.segment, self.at);
-        inventory.decay(self.lost);
-        if self.is_hole {
-            inventory.holes.push((self.segment, self.at));
+        folder.corrupt(&self.segment, self.offset);
+        inventory.record_decay(self.lost_batches);
+        if self.hits_header {
+            inventory.damaged_headers.push((self.segment, self.offset));
         }
     }
 }
@@ -73,10 +74,10 @@ impl Decay {
 /// several nodes.
 pub(super) fn undo_fatal_damage(folder: &SimFolder, inventory: &mut Inventory, owner: &Owner) {
     inventory.snapshots.undo(folder);
-    if !inventory.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
-        for (segment, at) in inventory.holes.drain(..) {
+    if !inventory.damaged_headers.is_empty() && resume(&folder.duplicate(), owner).is_err() {
+        for (segment, offset) in inventory.damaged_headers.drain(..) {
             // Inverting the same bytes again restores them.
-            folder.corrupt(&segment, at);
+            folder.corrupt(&segment, offset);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::reachable;
 /// Size of a recording in bytes: so small that the ring wraps around.
 const RING_BYTES: usize = 16 * 1024;
 /// Keys of the built-in clients, and the padding of their values.
-const SECRETS: [&str; 3] = ["own 1", "shared 0", "------------"];
+const USER_DATA: [&str; 3] = ["own 1", "shared 0", "------------"];
 
 /// The settings of the flight recorders in a run.
 pub(super) struct Flights {
@@ -34,18 +34,19 @@ impl Flights {
     /// Checks that a recording replays, and that it shows no user data if its payloads are hashed.
     pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
-        let is_in_file = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());
+        let is_in_file =
+            |user_data: &&str| file.windows(user_data.len()).any(|window| window == user_data.as_bytes());
         if self.payloads == Payloads::Hashed
-            && let Some(secret) = SECRETS.into_iter().find(is_in_file)
+            && let Some(user_data) = USER_DATA.into_iter().find(is_in_file)
         {
-            checkers.broken(Rule::Replay, format!("a flight shows what users wrote: {secret}"));
+            checkers.broken(Rule::Replay, format!("a flight shows what users wrote: {user_data}"));
         }
-        let played = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
-        if played.as_ref().is_ok_and(|played| played.is_same()) {
+        let replay_result = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
+        if replay_result.as_ref().is_ok_and(|replay_result| replay_result.is_same()) {
             reachable!(marks, FlightReplayed);
             checkers.count(Rule::Replay);
         } else {
-            checkers.broken(Rule::Replay, format!("a flight does not replay: {played:?}"));
+            checkers.broken(Rule::Replay, format!("a flight does not replay: {replay_result:?}"));
         }
     }
 }

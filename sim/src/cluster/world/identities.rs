@@ -27,10 +27,10 @@ pub(super) fn owner(node: u64) -> Owner {
 
 /// Returns the cluster's first authority (0), or the one that replaces it (1).
 pub(crate) fn authority(number: usize) -> &'static Authority {
-    static ALL: LazyLock<[Authority; 2]> = LazyLock::new(|| {
+    static AUTHORITIES: LazyLock<[Authority; 2]> = LazyLock::new(|| {
         [0, 1].map(|seed| Authority::for_simulation("simulated", Seed::new(seed)).expect("a valid name"))
     });
-    &ALL[number]
+    &AUTHORITIES[number]
 }
 
 /// The holder of a certificate.

@@ -11,7 +11,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::snapshot_damage::SnapshotDamage;
-use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed};
+use crate::cluster::storage::resumed::{check_producers, has_extents, with_batches_of};
 
 /// The batches of one store, and the damage that the simulator has done to them.
 #[derive(Default)]
@@ -19,18 +19,18 @@ pub(super) struct Inventory {
     /// The logs before the last write.
     logs: Logs<()>,
     /// The changes of the last write, which a crash may undo.
-    last: Vec<Change>,
+    last_changes: Vec<Change>,
     /// Batches that have decayed, and are not repaired.
-    decayed: BTreeSet<(PartitionId, Offset)>,
+    decayed_batches: BTreeSet<(PartitionId, Offset)>,
     /// Contents of batches before they decayed.
-    pub(super) originals: SortedMap<(PartitionId, Offset), Batch>,
+    pub(super) original_batches: SortedMap<(PartitionId, Offset), Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
     is_damaged: bool,
     /// Segment and offset of damage outside of payloads.
-    pub(super) holes: Vec<(String, usize)>,
+    pub(super) damaged_headers: Vec<(String, usize)>,
     pub(super) snapshots: SnapshotDamage,
     /// Logs that were ever truncated.
-    truncated: BTreeSet<PartitionId>,
+    truncated_partitions: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
     is_foreign: bool,
 }
@@ -42,30 +42,32 @@ impl Inventory {
 
     /// Checks the durable state that a new process has read, and resets the inventory to it.
     pub(super) fn on_opened(&mut self, durable: &Durable) {
-        let lacks_headers = |partition| self.decayed.iter().any(|(id, _)| *id == partition);
-        let may_lack_producers =
-            |partition| self.is_foreign || self.truncated.contains(&partition) || lacks_headers(partition);
+        let lacks_headers = |partition| self.decayed_batches.iter().any(|(id, _)| *id == partition);
+        let may_lack_producers = |partition| {
+            self.is_foreign || self.truncated_partitions.contains(&partition) || lacks_headers(partition)
+        };
         check_producers(durable, may_lack_producers);
         if starts_after_quarantine(durable) {
             self.clear_damage();
         }
         // This copies the offsets of the batches, which have no payloads here.
         self.logs = durable.logs.map(|()| ());
-        self.last = Vec::new();
-        self.snapshots.current = durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
+        self.last_changes = Vec::new();
+        self.snapshots.current_position =
+            durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
     }
 
     /// Records that the store begins to write a batch.
-    pub(super) fn begin(&mut self, batch: &WriteBatch) {
-        for change in self.last.drain(..) {
+    pub(super) fn begin_write(&mut self, batch: &WriteBatch) {
+        for change in self.last_changes.drain(..) {
             self.logs.note(&change);
         }
-        self.last.clone_from(&batch.logs);
+        self.last_changes.clone_from(&batch.logs);
         if let Some(snapshot) = batch.compact.as_ref().or(batch.snapshot.as_ref()) {
-            self.snapshots.current = snapshot.at;
+            self.snapshots.current_position = snapshot.at;
         }
         let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
-        self.truncated.extend(truncations.map(|change| change.partition));
+        self.truncated_partitions.extend(truncations.map(|change| change.partition));
     }
 
     /// Returns the batches that have some of these offsets.
@@ -74,44 +76,45 @@ impl Inventory {
         partition: PartitionId,
         offsets: &Range<Offset>,
     ) -> Vec<(PartitionId, Offset)> {
-        let logs = self.latest();
+        let logs = self.latest_logs();
         let Some(log) = logs.get(partition) else { return Vec::new() };
-        let hit = log.batches().filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
-        hit.map(|batch| (partition, batch.first)).collect()
+        let overlapping =
+            log.batches().filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
+        overlapping.map(|batch| (partition, batch.first)).collect()
     }
 
     /// Returns the logs with the changes of the last write.
-    fn latest(&self) -> Logs<()> {
+    fn latest_logs(&self) -> Logs<()> {
         let mut logs = self.logs.clone();
-        for change in &self.last {
+        for change in &self.last_changes {
             logs.note(change);
         }
         logs
     }
 
-    pub(super) fn decay(&mut self, batches: impl IntoIterator<Item = (PartitionId, Offset)>) {
-        self.decayed.extend(batches);
+    pub(super) fn record_decay(&mut self, batches: impl IntoIterator<Item = (PartitionId, Offset)>) {
+        self.decayed_batches.extend(batches);
         self.is_damaged = true;
     }
 
     pub(super) fn on_repaired(&mut self, batch: (PartitionId, Offset)) {
-        self.decayed.remove(&batch);
+        self.decayed_batches.remove(&batch);
     }
 
     /// Records that a full read has found no damage, and checks that it has returned all batches.
-    pub(super) fn on_verified(&mut self, found: &Durable) {
+    pub(super) fn on_verified(&mut self, durable: &Durable) {
         assert!(
-            found.logs == self.latest(),
+            durable.logs == self.latest_logs(),
             "a repaired store has {:?}, not {:?}",
-            found.logs,
-            self.latest()
+            durable.logs,
+            self.latest_logs()
         );
         self.clear_damage();
     }
 
     fn clear_damage(&mut self) {
-        self.decayed.clear();
-        self.holes.clear();
+        self.decayed_batches.clear();
+        self.damaged_headers.clear();
         self.is_damaged = false;
     }
 
@@ -120,34 +123,34 @@ impl Inventory {
     }
 
     /// Returns the batches that have decayed, and are still in their logs.
-    pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        let is_there = |(id, first): &(PartitionId, Offset)| {
+    pub(super) fn lost_batches(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        let is_in_log = |(id, first): &(PartitionId, Offset)| {
             self.logs.get(*id).is_some_and(|log| log.find(*first).is_some())
         };
-        self.decayed.iter().copied().filter(is_there)
+        self.decayed_batches.iter().copied().filter(is_in_log)
     }
 
     /// Returns the committed batches that have not decayed.
-    pub(super) fn intact(&self) -> BTreeSet<(PartitionId, Offset)> {
-        let committed = self.logs.iter().flat_map(|(partition, log)| {
+    pub(super) fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
+        let committed_batches = self.logs.iter().flat_map(|(partition, log)| {
             let batches = log
                 .batches()
                 .filter(|batch| batch.first >= log.start() && batch.end() <= log.high_watermark());
             batches.map(move |batch| (partition, batch.first))
         });
-        committed.filter(|batch| !self.decayed.contains(batch)).collect()
+        committed_batches.filter(|batch| !self.decayed_batches.contains(batch)).collect()
     }
 
     /// Adds the batches to the durable state of a new process, which may or may not include the last write.
-    pub(super) fn complete(&self, resumed: Durable) -> Durable {
+    pub(super) fn add_batches(&self, resumed: Durable) -> Durable {
         if has_extents(&resumed, &self.logs) {
-            return with_listed(resumed, &self.logs);
+            return with_batches_of(resumed, &self.logs);
         }
-        with_listed(resumed, &self.latest())
+        with_batches_of(resumed, &self.latest_logs())
     }
 }
 
 /// Checks whether a process has started on an empty store because its damaged store was quarantined.
-pub(super) fn starts_after_quarantine(found: &Durable) -> bool {
-    found.standing == FormationState::Damaged && found.boot == BootId::default()
+pub(super) fn starts_after_quarantine(durable: &Durable) -> bool {
+    durable.standing == FormationState::Damaged && durable.boot == BootId::default()
 }

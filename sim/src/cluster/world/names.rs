@@ -39,7 +39,7 @@ impl Names {
     }
 
     /// Returns the name of a peer in the configuration file of `node`.
-    pub(crate) fn listed(self, node: u64, peer: u64) -> Address {
+    pub(crate) fn name_in_config(self, node: u64, peer: u64) -> Address {
         // Half of all pairs of nodes know each other by their aliases.
         let is_alias = self.use_aliases && (node + peer) % 2 == 1;
         if is_alias { Address { node: peer, variant: NameVariant::Second } } else { self.own(peer) }
@@ -96,7 +96,7 @@ mod tests {
     fn names_round_trip_and_old_names_stop_resolving_after_a_move() {
         let two = Names { use_aliases: true, ..Names::default() };
         let moved = Names { have_moved: true, ..Names::default() };
-        let addresses = [two.own(3), two.listed(2, 3), moved.own(3)];
+        let addresses = [two.own(3), two.name_in_config(2, 3), moved.own(3)];
         for address in addresses {
             assert_eq!(Address::of(&address.name()), address);
         }

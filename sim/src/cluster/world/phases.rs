@@ -32,11 +32,11 @@ pub(super) struct Phases {
     /// Whether the cluster has converged, is repaired and healthy, and has its preferred leader.
     is_settled: bool,
     /// Hash of what keeps the run from ending.
-    obstacle_hash: u64,
+    last_obstacle_hash: u64,
     /// Time at which that hash last changed.
     obstacle_changed_at: u64,
     /// Time until which the world delays the result of a job, which a request may be waiting for.
-    delays_until: u64,
+    job_delayed_until: u64,
     /// Bytes that were fetched of a large state that the quorum awaits.
     awaited_bytes: u64,
 }
@@ -53,23 +53,30 @@ impl Phases {
     }
 
     /// Records that the result of a job arrives at `until`. A run that is already overdue does not wait for it.
-    pub(super) fn delay_result(&mut self, shape: &Shape, now: u64, until: u64) {
+    pub(super) fn record_delayed_result(&mut self, shape: &Shape, now: u64, until: u64) {
         if now < shape.ends {
-            self.delays_until = self.delays_until.max(until);
+            self.job_delayed_until = self.job_delayed_until.max(until);
         }
     }
 
     /// Records how many bytes were fetched of a large state that the quorum awaits on a slow link.
     ///
     /// Progress restarts the recovery, unless its deadline has passed or the transfer has taken too long.
-    pub(super) fn await_state(&mut self, planned: &Shape, bytes: u64, now: u64, checkers: &mut Checkers) {
+    pub(super) fn record_state_transfer(
+        &mut self,
+        planned_shape: &Shape,
+        fetched_bytes: u64,
+        now: u64,
+        checkers: &mut Checkers,
+    ) {
         // The rows cross the link up to three times: until the refusal, for the estimate, and into the database.
-        let bits_max = 3 * 8 * planned.on_disk.map_or(0, |limits| limits.capacity);
-        let latest = planned.faults_until + planned.service_bound() + bits_max / planned.link_kbits;
-        if bytes > self.awaited_bytes && now < checkers.recovery.deadline().min(latest) {
+        let bits_max = 3 * 8 * planned_shape.on_disk.map_or(0, |limits| limits.capacity);
+        let transfer_deadline =
+            planned_shape.faults_until + planned_shape.service_bound() + bits_max / planned_shape.link_kbits;
+        if fetched_bytes > self.awaited_bytes && now < checkers.recovery.deadline().min(transfer_deadline) {
             checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
-        self.awaited_bytes = bytes;
+        self.awaited_bytes = fetched_bytes;
     }
 
     /// Ends the present quiet phase if its work is done, by moving its end in `shape`.
@@ -96,19 +103,19 @@ impl Phases {
         }
         shape.recover_from(checkers.recovery.since);
         // Until `quorum_until`, a minority of the nodes keeps its faults.
-        let has_minority = now < shape.quorum_until;
-        let since = if has_minority { shape.faults_until } else { shape.quorum_until };
-        if has_minority && checkers.commit_index() <= BIRTH.index {
+        let has_faulty_minority = now < shape.quorum_until;
+        let phase_start = if has_faulty_minority { shape.faults_until } else { shape.quorum_until };
+        if has_faulty_minority && checkers.commit_index() <= BIRTH.index {
             checkers.on_bootstrap_failure();
             shape.quorum_until = now;
             return;
         }
-        let is_in_liveness_mode = has_minority && shape.trial == Some(Trial::Lasting);
+        let is_in_liveness_mode = has_faulty_minority && shape.trial == Some(Trial::Lasting);
         if !is_in_liveness_mode
-            && Liveness::serves_since(shape, history, since)
+            && Liveness::serves_since(shape, history, phase_start)
                 .is_some_and(|serving_since| now >= serving_since + SERVING_TIME)
         {
-            if has_minority {
+            if has_faulty_minority {
                 shape.quorum_until = now;
             } else {
                 shape.work_until = now;
@@ -120,33 +127,33 @@ impl Phases {
     fn settling_obstacle(
         &mut self,
         shape: &Shape,
-        present: &BTreeSet<u64>,
+        present_nodes: &BTreeSet<u64>,
         checkers: &mut Checkers,
     ) -> Option<(Rule, String)> {
         let must_drain = !self.is_drained && shape.group_members > 0;
-        let backlog = checkers.backlog(present);
+        let backlog = checkers.backlog(present_nodes);
         self.is_drained = !must_drain || backlog.is_none();
-        let converged = checkers.check_convergence(shape, present);
-        if must_drain && let Some(what) = backlog {
-            return Some((Rule::Groups, what));
+        let convergence = checkers.check_convergence(shape, present_nodes);
+        if must_drain && let Some(description) = backlog {
+            return Some((Rule::Groups, description));
         }
-        if let Err(what) = converged {
-            return Some((Rule::Liveness, what));
+        if let Err(description) = convergence {
+            return Some((Rule::Liveness, description));
         }
-        if let Some(what) = checkers.unrepaired() {
-            return Some((Rule::Repair, what));
+        if let Some(description) = checkers.unrepaired() {
+            return Some((Rule::Repair, description));
         }
         if self.is_settled {
             return None;
         }
-        let complaint = checkers.health_complaint(Duration::from_millis(shape.work_until), present);
+        let complaint = checkers.health_complaint(Duration::from_millis(shape.work_until), present_nodes);
         if shape.is_monitored
-            && let Some(what) = complaint
+            && let Some(description) = complaint
         {
-            return Some((Rule::Health, what));
+            return Some((Rule::Health, description));
         }
-        if let Some(what) = checkers.preferred_voter(shape) {
-            return Some((Rule::Leadership, what));
+        if let Some(description) = checkers.preferred_voter(shape) {
+            return Some((Rule::Leadership, description));
         }
         self.is_settled = true;
         None
@@ -157,40 +164,42 @@ impl Phases {
         &mut self,
         shape: &Shape,
         now: u64,
-        present: &BTreeSet<u64>,
+        present_nodes: &BTreeSet<u64>,
         is_idle: bool,
         checkers: &mut Checkers,
     ) -> bool {
-        let backup = match checkers.backup_bytes {
+        let backup_note = match checkers.backup_bytes {
             0 => String::new(),
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
-        let unsettled = self.settling_obstacle(shape, present, checkers);
+        let settling_obstacle = self.settling_obstacle(shape, present_nodes, checkers);
         let has_partitions = shape.beat_interval > 0;
-        let may_produce = unsettled.is_none() && !is_idle && has_partitions;
-        let (rule, what) = if let Some(obstacle) = unsettled {
+        let may_produce = settling_obstacle.is_none() && !is_idle && has_partitions;
+        let (rule, description) = if let Some(obstacle) = settling_obstacle {
             obstacle
         } else if !is_idle {
-            (Rule::Liveness, format!("a client or a node still works{backup}"))
-        } else if let Some(what) = checkers.unanswered(present) {
-            (Rule::Conservation, what)
+            (Rule::Liveness, format!("a client or a node still works{backup_note}"))
+        } else if let Some(description) = checkers.unanswered(present_nodes) {
+            (Rule::Conservation, description)
         } else {
-            checkers.on_converged(shape, present);
+            checkers.on_converged(shape, present_nodes);
             return true;
         };
-        let hash = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
-        if hash != self.obstacle_hash {
-            self.obstacle_hash = hash;
+        let hash =
+            xxh3_64(description.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
+        if hash != self.last_obstacle_hash {
+            self.last_obstacle_hash = hash;
             self.obstacle_changed_at = now;
         }
         if now >= shape.ends {
             // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
             let extended_end = shape.ends + shape.ends / 2;
-            let advanced = self.obstacle_changed_at.min(extended_end.saturating_sub(shape.service_bound()));
+            let progress_until =
+                self.obstacle_changed_at.min(extended_end.saturating_sub(shape.service_bound()));
             // A request, also one for the health, may wait for the result of a job.
-            let delayed =
-                if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };
-            checkers.extend_recovery(Exemption::SlowProgress, advanced.max(delayed));
+            let delayed_until =
+                if matches!(rule, Rule::Conservation | Rule::Health) { self.job_delayed_until } else { 0 };
+            checkers.extend_recovery(Exemption::SlowProgress, progress_until.max(delayed_until));
             if shape.has_defaults
                 && let Some(timeout) = checkers.awaited_timeout(may_produce)
             {
@@ -200,7 +209,7 @@ impl Phases {
         }
         let is_overdue = now >= shape.ends.max(checkers.recovery.deadline());
         if is_overdue {
-            checkers.broken(rule, format!("not caught up in the end: {what}"));
+            checkers.broken(rule, format!("not caught up in the end: {description}"));
         }
         is_overdue
     }

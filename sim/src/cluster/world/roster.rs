@@ -22,9 +22,9 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::upgrades::Upgrades;
 use crate::kit::faults::Effects;
 
-/// Returns the key from which the seed of a process is derived. `process` is its number on the host.
-pub(super) fn process_key(host: u64, process: u64) -> u64 {
-    host * 10_000 + process
+/// Returns the key from which the seed of a process is derived. `process_number` is its number on the host.
+pub(super) fn process_key(host: u64, process_number: u64) -> u64 {
+    host * 10_000 + process_number
 }
 
 /// The software on all hosts. Times are in milliseconds.
@@ -32,7 +32,7 @@ pub(super) struct Roster {
     shape: Shape,
     upgrades: Upgrades,
     /// Latest release of the application.
-    latest: u16,
+    latest_release: u16,
     /// The node of each host that has joined with a token.
     joined: SortedMap<u64, JoinedNode>,
     /// Hosts on which an operator has installed the latest versions.
@@ -54,14 +54,14 @@ struct JoinedNode {
 impl Roster {
     pub(super) fn new(scenario: &Scenario, app: &impl Application) -> Roster {
         let shape = scenario.shape.clone();
-        let latest = app.releases();
-        let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest);
+        let latest_release = app.releases();
+        let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest_release);
         let spare_host = shape.nodes + 1;
         let stopped = [spare_host].into();
         Roster {
             shape,
             upgrades,
-            latest,
+            latest_release,
             joined: SortedMap::new(),
             upgraded: BTreeSet::new(),
             stopped,
@@ -71,7 +71,7 @@ impl Roster {
     }
 
     /// Returns the number of the spare host, which is the highest one.
-    pub(super) fn spare(&self) -> u64 {
+    pub(super) fn spare_host(&self) -> u64 {
         self.shape.nodes + 1
     }
 
@@ -81,8 +81,8 @@ impl Roster {
     }
 
     /// Returns the time before which a host has no node.
-    pub(super) fn arrives(&self, host: u64) -> u64 {
-        if host == self.spare() { 0 } else { self.shape.arrives(host) }
+    pub(super) fn arrival_time(&self, host: u64) -> u64 {
+        if host == self.spare_host() { 0 } else { self.shape.arrives(host) }
     }
 
     /// Checks that the supervisor of a host starts its node.
@@ -120,7 +120,7 @@ impl Roster {
 
     /// Installs a new node on a host.
     pub(super) fn join(&mut self, host: u64, id: NodeId, peers: Vec<PeerName>, checkers: &mut Checkers) {
-        if host != self.spare() {
+        if host != self.spare_host() {
             checkers.on_replacement(id, self.id(host));
         }
         self.joined.insert(host, JoinedNode { id, peers });
@@ -133,18 +133,22 @@ impl Roster {
     }
 
     /// Returns the highest feature level of a process that starts at this time.
-    pub(super) fn features(&self, host: u64, at: u64) -> u16 {
-        if self.upgraded.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at) }
+    pub(super) fn features(&self, host: u64, at_millis: u64) -> u16 {
+        if self.upgraded.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at_millis) }
     }
 
     /// Returns the release of the application in a process that starts at this time.
-    pub(super) fn release(&self, host: u64, at: u64) -> u16 {
-        if self.upgraded.contains(&host) { self.latest } else { self.upgrades.release(host, at) }
+    pub(super) fn release(&self, host: u64, at_millis: u64) -> u16 {
+        if self.upgraded.contains(&host) {
+            self.latest_release
+        } else {
+            self.upgrades.release(host, at_millis)
+        }
     }
 
     /// Checks whether a host has run a later release of the application before.
-    pub(super) fn was_downgraded(&self, host: u64, at: u64) -> bool {
-        !self.upgraded.contains(&host) && self.upgrades.was_rolled_back(host, at)
+    pub(super) fn was_downgraded(&self, host: u64, at_millis: u64) -> bool {
+        !self.upgraded.contains(&host) && self.upgrades.was_rolled_back(host, at_millis)
     }
 
     /// Returns when the node of a host may bootstrap a cluster.
@@ -159,40 +163,50 @@ impl Roster {
     }
 
     /// Returns the configuration of a process with this feature level.
-    pub(super) fn config(&self, host: u64, features: u16, names: Names, gossips_at: SocketAddr) -> Config {
+    pub(super) fn config(
+        &self,
+        host: u64,
+        feature_level: u16,
+        names: Names,
+        gossip_address: SocketAddr,
+    ) -> Config {
         let shape = &self.shape;
         let id = self.id(host);
         let address = names.own(host).name();
         let peers = match self.joined.get(&host) {
             Some(node) => node.peers.iter().filter(|peer| **peer != address).cloned().collect(),
-            None => shape.peers(host).into_iter().map(|peer| names.listed(host, peer).name()).collect(),
+            None => {
+                shape.peers(host).into_iter().map(|peer| names.name_in_config(host, peer).name()).collect()
+            }
         };
         Config {
             id: node_id(id),
             address,
             peers,
             timing: shape.timing(),
-            limits: Limits { feature_level_max: features, ..shape.limits() },
+            limits: Limits { feature_level_max: feature_level, ..shape.limits() },
             flow: shape.flow(),
             votes: shape.votes(id),
-            gossip: shape.gossip(host, gossips_at),
-            partitioning: shape.partitioning(host, features),
+            gossip: shape.gossip(host, gossip_address),
+            partitioning: shape.partitioning(host, feature_level),
         }
     }
 
     /// Returns the nodes that must catch up in the end. The others never serve again under their IDs: they were removed or
     /// refused to start, or their disks were emptied or rolled back.
-    pub(super) fn present(
+    pub(super) fn present_nodes(
         &self,
         scenario: &Scenario,
         effects: &Effects,
         checkers: &Checkers,
     ) -> BTreeSet<u64> {
-        let affected = scenario.faults.iter().filter(|window| effects.had(window.id));
-        let lost =
-            lost_nodes(affected).into_iter().chain(self.retired.iter().copied()).chain(checkers.removed());
-        let lost = checkers.with_stranded(&scenario.shape, lost.collect());
+        let effective_faults = scenario.faults.iter().filter(|window| effects.had(window.id));
+        let lost_ids = lost_nodes(effective_faults)
+            .into_iter()
+            .chain(self.retired.iter().copied())
+            .chain(checkers.removed());
+        let lost_ids = checkers.with_stranded(&scenario.shape, lost_ids.collect());
         let hosts = (1..=self.shape.nodes).chain(self.joined.keys().copied());
-        hosts.map(|host| self.id(host)).filter(|id| !lost.contains(id)).collect()
+        hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()
     }
 }

@@ -18,11 +18,11 @@ pub fn run(scenario: &Scenario, options: Options) -> Report {
     }
 }
 
-/// Calls `play` to fill in a report, and records a panic as a violation of [`Rule::Invariant`].
-pub fn contain(play: impl FnOnce(&mut Report)) -> Report {
+/// Calls `run` to fill in a report, and records a panic as a violation of [`Rule::Invariant`].
+pub fn contain(run: impl FnOnce(&mut Report)) -> Report {
     let mut report = Report::default();
-    if let Err(text) = caught(|| play(&mut report)) {
-        report.violation = Some(Violation { rule: Rule::Invariant, what: format!("a panic: {text}") });
+    if let Err(message) = caught(|| run(&mut report)) {
+        report.violation = Some(Violation { rule: Rule::Invariant, what: format!("a panic: {message}") });
     }
     report
 }

@@ -11,7 +11,7 @@ use crate::cluster::storage::folder::{CORRUPTED_BYTES, SimFolder};
 #[derive(Default)]
 pub(super) struct SnapshotDamage {
     /// The snapshot that the last write refers to.
-    pub(super) current: Position,
+    pub(super) current_position: Position,
     damaged: SortedMap<Position, DamagedFile>,
     /// The snapshot that the store has saved, until the node learns of that.
     saving: Option<Position>,
@@ -27,22 +27,22 @@ struct DamagedFile {
 }
 
 impl SnapshotDamage {
-    /// Damages the current snapshot at `pick` modulo its length, unless it is damaged already. Returns whether it has.
-    pub(super) fn damage(&mut self, folder: &SimFolder, pick: usize) -> bool {
-        if self.is_damaged(folder, self.current) {
+    /// Damages the current snapshot at `random_offset` modulo its length, unless it is damaged already. Returns whether it has.
+    pub(super) fn damage(&mut self, folder: &SimFolder, random_offset: usize) -> bool {
+        if self.is_damaged(folder, self.current_position) {
             return false;
         }
-        let name = file_of(self.current);
+        let name = file_name(self.current_position);
         let Some(original) = folder.content(&name) else { return false };
         let offset_count = original.len().saturating_sub(CORRUPTED_BYTES);
         if offset_count == 0 {
             return false;
         }
-        let offset = pick % offset_count;
+        let offset = random_offset % offset_count;
         folder.corrupt(&name, offset);
         let Some(content) = folder.content(&name) else { return false };
-        self.damaged.insert(self.current, DamagedFile { offset, content });
-        if self.saving == Some(self.current) {
+        self.damaged.insert(self.current_position, DamagedFile { offset, content });
+        if self.saving == Some(self.current_position) {
             self.damaged_after_save = self.saving;
         }
         true
@@ -62,7 +62,7 @@ impl SnapshotDamage {
     /// Checks whether the file of a snapshot still has its damage.
     pub(super) fn is_damaged(&self, folder: &SimFolder, snapshot: Position) -> bool {
         let Some(file) = self.damaged.get(&snapshot) else { return false };
-        folder.content(&file_of(snapshot)).is_some_and(|content| content == file.content)
+        folder.content(&file_name(snapshot)).is_some_and(|content| content == file.content)
     }
 
     /// Records that the node has reported a repair. From now on, no start may find the damage that preceded its save.
@@ -76,7 +76,7 @@ impl SnapshotDamage {
         for (snapshot, file) in self.damaged.iter() {
             if self.is_damaged(folder, *snapshot) {
                 // Inverting the same bytes again restores them.
-                folder.corrupt(&file_of(*snapshot), file.offset);
+                folder.corrupt(&file_name(*snapshot), file.offset);
             }
         }
         self.damaged.clear();
@@ -85,6 +85,6 @@ impl SnapshotDamage {
     }
 }
 
-fn file_of(snapshot: Position) -> String {
+fn file_name(snapshot: Position) -> String {
     format!("snapshot-{:016x}-{:016x}", snapshot.index.value(), snapshot.term.value())
 }

@@ -40,7 +40,7 @@ pub(super) trait Medium: Send {
     fn settle(&self);
 
     /// Ends the process at a random point of its recent commands.
-    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss;
+    fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss;
 
     /// Returns the durable content.
     fn image(&self) -> Image;
@@ -48,7 +48,7 @@ pub(super) trait Medium: Send {
     fn replace(&self, image: Image);
 
     /// Damages a few stored bytes, and returns how many.
-    fn rot(&self, random: &mut Stream) -> u64;
+    fn rot(&self, rng: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&self, disk_faults: DiskFaults);
 }
@@ -90,8 +90,8 @@ impl StoredDisk {
     /// Cuts the power right after the command of an operator, and returns its result. All that it did must be durable.
     pub(super) fn end_command<T>(&self, result: T) -> T {
         self.medium.settle();
-        let (cut, mut random) = offline::power_loss();
-        self.medium.cut(cut, &mut random);
+        let (cut, mut rng) = offline::power_loss();
+        self.medium.cut(cut, &mut rng);
         result
     }
 
@@ -137,8 +137,8 @@ impl StoredDisk {
     }
 
     /// Writes a batch, which a crash can tear until the disk [settles](StoredDisk::settle).
-    pub(super) fn begin(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.inventory.begin(batch);
+    pub(super) fn begin_write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.inventory.begin_write(batch);
         self.is_writing = true;
         self.store().write(batch)
     }
@@ -168,10 +168,10 @@ impl StoredDisk {
                 self.inventory.on_repaired((*partition, batch.first));
             }
         }
-        if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && !has_failed {
+        if matches!(result, UpkeepResult::Scrubbed(scrub) if scrub.ends_pass) && !has_failed {
             let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
-            if let Ok(found) = verified.and_then(|mut store| store.recover()) {
-                self.inventory.on_verified(&found);
+            if let Ok(durable) = verified.and_then(|mut store| store.recover()) {
+                self.inventory.on_verified(&durable);
             }
         }
     }
@@ -181,17 +181,17 @@ impl StoredDisk {
         &mut self,
         owner: &Owner,
         (partition, from): (PartitionId, Offset),
-        is_hole: bool,
+        hits_header: bool,
     ) -> Option<Decay> {
         let batches = self.store().read(&single_batch_read(partition, from)).ok()?;
-        Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, is_hole)
+        Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, hits_header)
     }
 
     pub(super) fn decay(&mut self, decay: Decay) {
-        for &(partition, from) in &decay.lost {
+        for &(partition, from) in &decay.lost_batches {
             let batches = self.store().read(&single_batch_read(partition, from)).unwrap_or_default();
             self.inventory
-                .originals
+                .original_batches
                 .extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
         }
         if let Some(folder) = self.medium.folder() {
@@ -199,14 +199,14 @@ impl StoredDisk {
         }
     }
 
-    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
-        let was_busy = core::mem::take(&mut self.is_writing);
+    pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
+        let was_writing = core::mem::take(&mut self.is_writing);
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
-        let lost = self.medium.cut(cut, random);
+        let loss = self.medium.cut(cut, rng);
         self.store = None;
-        if lost.is_any() {
-            InterruptedWrite::Lost { is_typical: lost.shows(cut) }
-        } else if was_busy {
+        if loss.is_any() {
+            InterruptedWrite::Lost { is_typical: loss.shows(cut) }
+        } else if was_writing {
             InterruptedWrite::Kept
         } else {
             InterruptedWrite::Idle
@@ -265,8 +265,8 @@ impl Medium for Device {
         Device::settle(self);
     }
 
-    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
-        Device::cut(self, cut, random)
+    fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
+        Device::cut(self, cut, rng)
     }
 
     fn image(&self) -> Image {
@@ -280,8 +280,8 @@ impl Medium for Device {
         }
     }
 
-    fn rot(&self, random: &mut Stream) -> u64 {
-        Device::rot(self, random)
+    fn rot(&self, rng: &mut Stream) -> u64 {
+        Device::rot(self, rng)
     }
 
     fn disk_faults(&self) -> DiskFaults {
@@ -307,17 +307,17 @@ impl Medium for SimFolder {
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
         let will_misdirect = self.disk_faults().misdirects_by.is_some();
-        let before = will_misdirect.then(|| self.duplicate());
+        let folder_before_start = will_misdirect.then(|| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
         if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
-            return Ok((Box::new(store), inventory.complete(resumed)));
+            return Ok((Box::new(store), inventory.add_batches(resumed)));
         }
         // A start writes the last record again. If that is misdirected, the disk no longer has what the start has read.
-        let read = match before {
-            Some(before) if resumed.boot != BootId::default() => before,
+        let folder_to_read = match folder_before_start {
+            Some(folder_before_start) if resumed.boot != BootId::default() => folder_before_start,
             _ => self.attach(),
         };
-        match with_batches(resumed, read, owner) {
+        match with_batches(resumed, folder_to_read, owner) {
             // Bit rot may have hit an only copy. The checkers expect such a node to start empty.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
@@ -345,8 +345,8 @@ impl Medium for SimFolder {
         SimFolder::settle(self);
     }
 
-    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
-        SimFolder::cut(self, cut, random)
+    fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
+        SimFolder::cut(self, cut, rng)
     }
 
     fn image(&self) -> Image {
@@ -360,8 +360,8 @@ impl Medium for SimFolder {
         }
     }
 
-    fn rot(&self, random: &mut Stream) -> u64 {
-        SimFolder::rot(self, random)
+    fn rot(&self, rng: &mut Stream) -> u64 {
+        SimFolder::rot(self, rng)
     }
 
     fn disk_faults(&self) -> DiskFaults {

@@ -43,12 +43,12 @@ impl KillPlan {
 
     /// Runs the commit with this number.
     pub(super) fn commit(&self, number: u64, commit: impl FnOnce()) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         IS_COMMITTING.store(true, Ordering::SeqCst);
         commit();
         IS_COMMITTING.store(false, Ordering::SeqCst);
         if number == self.last_survived {
-            let interval = began.elapsed() * self.percent / 100;
+            let interval = started_at.elapsed() * self.percent / 100;
             thread::spawn(move || {
                 loop {
                     thread::sleep(interval);
@@ -62,8 +62,8 @@ impl KillPlan {
 }
 
 /// Lets a child run a test on a directory, and die in a commit after `last_survived`.
-pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, random: &mut Stream) {
-    let percent = rivven_cluster::primitives::saturating_u32(random.between(1, 200));
+pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, rng: &mut Stream) {
+    let percent = rivven_cluster::primitives::saturating_u32(rng.between(1, 200));
     let plan = KillPlan { test: test.to_owned(), path: path.to_owned(), last_survived, percent };
     let mut child = Command::new(env::current_exe().expect("the program has a path"));
     // The test harness names each thread after its test.
@@ -73,10 +73,10 @@ pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, random
     };
     let plan = serde_json::to_string(&plan).expect("a temporary path is UTF-8");
     let output = child.env(KILL_PLAN_VARIABLE, plan).output().expect("the program can start itself");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.signal() == Some(Signal::KILL.as_raw()),
-        "the child process has not reached the test {test}, or has failed in it:\n{printed}{errors}"
+        "the child process has not reached the test {test}, or has failed in it:\n{stdout}{stderr}"
     );
 }

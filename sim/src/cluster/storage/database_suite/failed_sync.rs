@@ -4,13 +4,15 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 
 use super::medium::Medium;
-use super::rig::{Contents, DatabaseRig, SYNC, apply, committed, create, history, last_commit, try_commit};
+use super::rig::{
+    Contents, DatabaseRig, SYNC, apply, committed_contents, create, history, last_commit, try_commit,
+};
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::kit::runtime::choice::pick;
 
 /// Number of databases in a test, and of the processes that open each one.
-const DATABASES: u64 = 40;
-const PROCESSES: u64 = 6;
+const DATABASE_COUNT: u64 = 40;
+const PROCESS_COUNT: u64 = 6;
 /// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
 const ADVICE: &str =
@@ -27,27 +29,27 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
     if R::Medium::default().device().is_none() {
         return;
     }
-    let history = history::<R>(seed, PROCESSES * COMMITS_MAX);
-    let mut random = Seed::new(seed).stream("failed syncs", 0);
-    for _ in 0..DATABASES {
+    let history = history::<R>(seed, PROCESS_COUNT * COMMITS_MAX);
+    let mut rng = Seed::new(seed).stream("failed syncs", 0);
+    for _ in 0..DATABASE_COUNT {
         let medium = R::Medium::default();
         drop(create::<R>(&medium));
-        let mut run = Run::<R> { medium, seed, history: &history, synced: 0 };
-        for _ in 0..PROCESSES {
+        let mut run = Run::<R> { medium, seed, history: &history, last_synced_commit: 0 };
+        for _ in 0..PROCESS_COUNT {
             run.medium.settle();
-            let mut database = run.process(&mut random);
+            let mut database = run.run_process(&mut rng);
             // A node that halts closes its database, unless it is killed first.
-            if random.chance(1, 2) {
+            if rng.chance(1, 2) {
                 drop(database.take());
             }
-            if random.chance(1, 2) {
+            if rng.chance(1, 2) {
                 run.medium.settle();
             }
-            let cut = *pick(&mut random, &[Cut::Killed, Cut::Killed, Cut::Killed, Cut::Lost, Cut::Reordered]);
-            run.medium.cut(cut, &mut random);
+            let cut = *pick(&mut rng, &[Cut::Killed, Cut::Killed, Cut::Killed, Cut::Lost, Cut::Reordered]);
+            run.medium.cut(cut, &mut rng);
             drop(database);
         }
-        run.medium.cut(Cut::Lost, &mut random);
+        run.medium.cut(Cut::Lost, &mut rng);
         let fails_sync = false;
         run.open(fails_sync);
     }
@@ -59,47 +61,48 @@ struct Run<'a, R: DatabaseRig> {
     seed: u64,
     history: &'a [Contents],
     /// The last commit whose sync has succeeded.
-    synced: u64,
+    last_synced_commit: u64,
 }
 
 impl<R: DatabaseRig> Run<'_, R> {
     /// Opens the database and commits, until the first error.
-    fn process(&mut self, random: &mut Stream) -> Option<R::Database> {
-        let (mut database, last) = self.open(random.chance(1, 6))?;
-        for number in last + 1..=last + random.below(COMMITS_MAX + 1) {
-            self.set_fault(false);
+    fn run_process(&mut self, rng: &mut Stream) -> Option<R::Database> {
+        let (mut database, last_number) = self.open(rng.chance(1, 6))?;
+        for number in last_number + 1..=last_number + rng.below(COMMITS_MAX + 1) {
+            self.set_sync_fault(false);
             apply::<R>(&mut database, self.seed, number);
-            let fails = random.chance(1, 3);
-            self.set_fault(fails);
+            let fails_sync = rng.chance(1, 3);
+            self.set_sync_fault(fails_sync);
             if let Err(error) = try_commit(&mut database, number, SYNC) {
-                assert!(fails, "after a failed sync and a restart, a commit fails ({error}); {ADVICE}");
+                assert!(fails_sync, "after a failed sync and a restart, a commit fails ({error}); {ADVICE}");
                 break;
             }
             self.medium.settle();
-            self.synced = number;
+            self.last_synced_commit = number;
         }
         Some(database)
     }
 
-    /// Returns the database with its last commit, unless a sync `fails` meanwhile.
-    fn open(&self, fails: bool) -> Option<(R::Database, u64)> {
-        self.set_fault(fails);
+    /// Returns the database with its last commit, unless opening it hits the fault that `fails_sync` sets.
+    fn open(&self, fails_sync: bool) -> Option<(R::Database, u64)> {
+        self.set_sync_fault(fails_sync);
         let database = match R::open(self.medium.attach()) {
             Ok(database) => database,
-            Err(_) if fails => return None,
+            Err(_) if fails_sync => return None,
             Err(error) => panic!("after a failed sync, the database does not open ({error}); {ADVICE}"),
         };
-        let found = committed(&database);
-        let last = last_commit(&found);
+        let recovered = committed_contents(&database);
+        let last_number = last_commit(&recovered);
         assert!(
-            last >= self.synced && self.history.get(to_usize(last)) == Some(&found),
-            "after a failed sync, the database lacks commit {}, or the rows of commit {last}; {ADVICE}",
-            self.synced
+            last_number >= self.last_synced_commit
+                && self.history.get(to_usize(last_number)) == Some(&recovered),
+            "after a failed sync, the database lacks commit {}, or the rows of commit {last_number}; {ADVICE}",
+            self.last_synced_commit
         );
-        Some((database, last))
+        Some((database, last_number))
     }
 
-    fn set_fault(&self, fails_next_sync: bool) {
+    fn set_sync_fault(&self, fails_next_sync: bool) {
         let device = self.medium.device().expect("the test runs only on a device");
         device.set_disk_faults(DiskFaults { fails_next_sync, ..DiskFaults::default() });
     }

@@ -51,8 +51,8 @@ impl Medium for Device {
         Device::settle(self);
     }
 
-    fn cut(&self, cut: Cut, random: &mut Stream) {
-        Device::cut(self, cut, random);
+    fn cut(&self, cut: Cut, rng: &mut Stream) {
+        Device::cut(self, cut, rng);
     }
 
     fn attach(&self) -> Device {

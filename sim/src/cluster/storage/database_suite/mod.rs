@@ -17,15 +17,15 @@ pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, NO_FAULT, NO_SYNC, Rows, SYNC, Versioned, apply, commit, committed, contents, create, history,
-    last_commit, rows_after, sync, view_of,
+    Contents, NO_FAULT, NO_SYNC, Rows, SYNC, VersionedView, apply, commit, committed_contents, contents,
+    create, history, last_commit, rows_after, sync, view_of,
 };
 use super::block_device::Cut;
 
 /// Number of transactions in a test.
 const TRANSACTIONS: u64 = 12;
 /// Number of child processes that a test kills inside `commit`.
-const KILLS: usize = 40;
+const KILL_COUNT: usize = 40;
 /// Length of a read of the file of a view, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
@@ -39,12 +39,12 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
     let mut database = create::<R>(&medium);
     let history = history::<R>(seed, TRANSACTIONS);
     let mut views = Vec::new();
-    for (number, before) in (1..=TRANSACTIONS).zip(&history) {
+    for (number, contents_before) in (1..=TRANSACTIONS).zip(&history) {
         apply::<R>(&mut database, seed, number);
         views.push(view_of(&database));
         assert_eq!(
-            committed(&database),
-            *before,
+            committed_contents(&database),
+            *contents_before,
             "a view must show the last commit, and not the open transaction"
         );
         let syncs = number.is_multiple_of(3);
@@ -89,54 +89,64 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
 
 fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
     let mut expected = Vec::new();
-    let mut random = Seed::new(seed).stream("kills", 0);
-    for _ in 0..KILLS {
+    let mut rng = Seed::new(seed).stream("kills", 0);
+    for _ in 0..KILL_COUNT {
         let medium = R::Medium::default();
-        let last_survived = random.between(2, TRANSACTIONS);
-        child::kill_in_commit(test, medium.real_path().expect("it has a path"), last_survived, &mut random);
-        let (number, found) = reopen::<R>(&medium);
+        let last_survived = rng.between(2, TRANSACTIONS);
+        child::kill_in_commit(test, medium.real_path().expect("it has a path"), last_survived, &mut rng);
+        let (number, recovered) = reopen::<R>(&medium);
         if to_usize(number) >= expected.len() {
             expected = history::<R>(seed, number + TRANSACTIONS);
         }
-        check_after_crash(number, &found, &expected, last_survived - 1, Cut::Killed);
+        check_after_crash(number, &recovered, &expected, last_survived - 1, Cut::Killed);
     }
 }
 
 fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
     let history = history::<R>(seed, TRANSACTIONS);
-    let mut random = Seed::new(seed).stream("crashes", 0);
+    let mut rng = Seed::new(seed).stream("crashes", 0);
     let cuts = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
-    for (last, cut) in (1..=TRANSACTIONS).flat_map(|last| cuts.map(|cut| (last, cut))) {
+    for (last_number, cut) in (1..=TRANSACTIONS).flat_map(|last_number| cuts.map(|cut| (last_number, cut))) {
         let medium = R::Medium::default();
         let mut database = create::<R>(&medium);
-        let mut synced = 0;
-        for number in 1..=last {
+        let mut last_synced_commit = 0;
+        for number in 1..=last_number {
             medium.settle();
-            let syncs = random.chance(1, 2);
+            let syncs = rng.chance(1, 2);
             apply::<R>(&mut database, seed, number);
             commit(&mut database, number, syncs);
-            if syncs && number < last {
-                synced = number;
+            if syncs && number < last_number {
+                last_synced_commit = number;
             }
         }
-        apply::<R>(&mut database, seed, last + 1);
-        medium.cut(cut, &mut random);
+        apply::<R>(&mut database, seed, last_number + 1);
+        medium.cut(cut, &mut rng);
         drop(database);
-        let (number, found) = reopen::<R>(&medium);
-        check_after_crash(number, &found, &history, synced, cut);
+        let (number, recovered) = reopen::<R>(&medium);
+        check_after_crash(number, &recovered, &history, last_synced_commit, cut);
     }
 }
 
 /// Returns the last commit in the journal after a crash, and the contents.
 fn reopen<R: DatabaseRig>(medium: &R::Medium) -> (u64, Contents) {
-    let found = committed(&R::open(medium.attach()).expect("a database must open after a crash"));
-    (last_commit(&found), found)
+    let recovered =
+        committed_contents(&R::open(medium.attach()).expect("a database must open after a crash"));
+    (last_commit(&recovered), recovered)
 }
 
-fn check_after_crash(number: u64, found: &Contents, history: &[Contents], synced: u64, cut: Cut) {
-    assert!(number >= synced, "commit {synced} was synced, but a crash ({cut:?}) has left commit {number}");
+fn check_after_crash(
+    number: u64,
+    recovered: &Contents,
+    history: &[Contents],
+    last_synced_commit: u64,
+    cut: Cut,
+) {
+    assert!(
+        number >= last_synced_commit,
+        "commit {last_synced_commit} was synced, but a crash ({cut:?}) has left commit {number}"
+    );
     assert_eq!(
-        Some(found),
+        Some(recovered),
         usize::try_from(number).ok().and_then(|number| history.get(number)),
         "after a crash ({cut:?}), the journal is that of commit {number}, but the rows are not; write both in one transaction"
     );
@@ -150,15 +160,15 @@ fn check_after_crash(number: u64, found: &Contents, history: &[Contents], synced
 pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     let original_medium = R::Medium::default();
     let copy_medium = R::Medium::default();
-    let mut original = filled::<R>(&original_medium, seed);
+    let mut original = create_filled::<R>(&original_medium, seed);
     let other_seed = !seed;
-    let mut copy = filled::<R>(&copy_medium, other_seed);
+    let mut copy = create_filled::<R>(&copy_medium, other_seed);
     let view = view_of(&original);
     replacements_are_atomic::<R>(&view, seed);
     if copy.copy_method() == CopyMethod::File {
         install(&mut copy, &copy_medium, &[]);
         assert_eq!(
-            contents(&Versioned { view: copy.view().expect(NO_FAULT), version: 1 }),
+            contents(&VersionedView { view: copy.view().expect(NO_FAULT), version: 1 }),
             Contents::default(),
             "an empty file is a new database"
         );
@@ -166,7 +176,11 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
         apply::<R>(&mut original, seed, TRANSACTIONS + 1);
         commit(&mut original, TRANSACTIONS + 1, SYNC);
         install(&mut copy, &copy_medium, &file_of(&view));
-        assert_eq!(committed(&copy), expected, "the file must have the rows and the journal of its view");
+        assert_eq!(
+            committed_contents(&copy),
+            expected,
+            "the file must have the rows and the journal of its view"
+        );
         apply::<R>(&mut copy, seed, TRANSACTIONS + 1);
         commit(&mut copy, TRANSACTIONS + 1, NO_SYNC);
     } else {
@@ -174,8 +188,8 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     }
     for number in TRANSACTIONS + 2..=2 * TRANSACTIONS {
         assert_eq!(
-            committed(&copy).rows,
-            committed(&original).rows,
+            committed_contents(&copy).rows,
+            committed_contents(&original).rows,
             "a copy must have the rows of the original"
         );
         let copy_answers = apply::<R>(&mut copy, seed, number);
@@ -189,7 +203,7 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     }
 }
 
-fn filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
+fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     let mut database = create::<R>(medium);
     for number in 1..=TRANSACTIONS {
         apply::<R>(&mut database, seed, number);
@@ -199,7 +213,7 @@ fn filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
 }
 
 /// Copies a view row by row, across restarts.
-fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R::Medium) -> R::Database {
+fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium: &R::Medium) -> R::Database {
     let version = view.version;
     copy.clear_as(1)
         .and_then(|()| copy.initialize())
@@ -207,28 +221,32 @@ fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R
     copy.commit(&[], NO_SYNC).expect(NO_FAULT);
     copy.clear_as(version).expect(NO_FAULT);
     copy.commit(&[], NO_SYNC).expect(NO_FAULT);
-    assert_eq!(committed(&copy), Contents::default(), "`clear` must delete all rows and the journal");
-    let mut copied = Rows::new();
-    let all = contents(view).rows;
-    assert!(all.len() > 1, "the commands must create several rows");
-    while copied.len() < all.len() {
-        let next = rows_after(view, copied.last().map(|(key, _)| &key[..]), 2);
+    assert_eq!(
+        committed_contents(&copy),
+        Contents::default(),
+        "`clear` must delete all rows and the journal"
+    );
+    let mut copied_rows = Rows::new();
+    let all_rows = contents(view).rows;
+    assert!(all_rows.len() > 1, "the commands must create several rows");
+    while copied_rows.len() < all_rows.len() {
+        let next_rows = rows_after(view, copied_rows.last().map(|(key, _)| &key[..]), 2);
         assert!(
-            !next.is_empty() && all[copied.len()..].starts_with(&next),
+            !next_rows.is_empty() && all_rows[copied_rows.len()..].starts_with(&next_rows),
             "`rows` must continue after the given key"
         );
-        for (key, value) in next.iter() {
+        for (key, value) in next_rows.iter() {
             copy.insert_as(version, key, value).expect(NO_FAULT);
         }
         sync(&mut copy);
         drop(copy);
         copy = R::open(medium.attach()).expect(NO_FAULT);
-        copied.extend(next);
+        copied_rows.extend(next_rows);
     }
     copy
 }
 
-fn file_of(Versioned { view, .. }: &Versioned) -> Vec<u8> {
+fn file_of(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
     let mut file = vec![0; to_usize(view.file_length().expect(NO_FAULT))];
     for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
         view.read_file(offset, buffer).expect(NO_FAULT);
@@ -247,13 +265,13 @@ fn install(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
 }
 
 /// Checks that a crash in `clear` or `install_file` leaves either the old or the new contents.
-fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
-    let mut random = Seed::new(seed).stream("replacements", 0);
+fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
+    let mut rng = Seed::new(seed).stream("replacements", 0);
     for cut in [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered].repeat(2) {
         let medium = R::Medium::default();
         let other_seed = !seed;
-        let mut database = filled::<R>(&medium, other_seed);
-        let old = committed(&database);
+        let mut database = create_filled::<R>(&medium, other_seed);
+        let old_contents = committed_contents(&database);
         medium.settle();
         if database.copy_method() == CopyMethod::File {
             install(&mut database, &medium, &file_of(view));
@@ -261,12 +279,12 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
             database.clear_as(view.version).expect(NO_FAULT);
             sync(&mut database);
         }
-        let new = committed(&database);
-        medium.cut(cut, &mut random);
+        let new_contents = committed_contents(&database);
+        medium.cut(cut, &mut rng);
         drop(database);
-        let (_, found) = reopen::<R>(&medium);
+        let (_, recovered) = reopen::<R>(&medium);
         assert!(
-            found == old || found == new,
+            recovered == old_contents || recovered == new_contents,
             "a crash ({cut:?}) has left a part of a database that was being replaced"
         );
     }

@@ -48,7 +48,7 @@ pub(super) struct Contents {
 }
 
 /// A view, and the version of its rows.
-pub(super) struct Versioned {
+pub(super) struct VersionedView {
     pub(super) view: Box<dyn View>,
     pub(super) version: u16,
 }
@@ -57,12 +57,12 @@ fn latest_version(database: &impl Database) -> u16 {
     *database.rules().versions().end()
 }
 
-pub(super) fn view_of(database: &impl Database) -> Versioned {
-    Versioned { view: database.view().expect(NO_FAULT), version: latest_version(database) }
+pub(super) fn view_of(database: &impl Database) -> VersionedView {
+    VersionedView { view: database.view().expect(NO_FAULT), version: latest_version(database) }
 }
 
 pub(super) fn rows_after(
-    Versioned { view, version }: &Versioned,
+    VersionedView { view, version }: &VersionedView,
     after: Option<&[u8]>,
     limit: usize,
 ) -> Rows {
@@ -77,8 +77,8 @@ pub(super) fn rows_after(
 }
 
 /// Reads a view. Each record holds its own number.
-pub(super) fn contents(view: &Versioned) -> Contents {
-    let first_from = |from: u64| {
+pub(super) fn contents(view: &VersionedView) -> Contents {
+    let first_record_from = |from: u64| {
         let (number, record) = view.view.journal(from).expect(NO_FAULT)?;
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
         assert!(number >= from, "`journal({from})` must not return record {number}");
@@ -86,11 +86,11 @@ pub(super) fn contents(view: &Versioned) -> Contents {
     };
     Contents {
         rows: rows_after(view, None, usize::MAX),
-        journal: core::iter::successors(first_from(0), |last| first_from(last + 1)).collect(),
+        journal: core::iter::successors(first_record_from(0), |last| first_record_from(last + 1)).collect(),
     }
 }
 
-pub(super) fn committed(database: &impl Database) -> Contents {
+pub(super) fn committed_contents(database: &impl Database) -> Contents {
     contents(&view_of(database))
 }
 
@@ -104,8 +104,8 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 /// Creates a database as a node does, and raises it to its latest version.
 pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
     let mut database = R::open(medium.attach()).expect(NO_FAULT);
-    let new = contents(&Versioned { view: database.view().expect(NO_FAULT), version: 1 });
-    assert_eq!(new, Contents::default(), "a new database must have no rows and no records");
+    let new_contents = contents(&VersionedView { view: database.view().expect(NO_FAULT), version: 1 });
+    assert_eq!(new_contents, Contents::default(), "a new database must have no rows and no records");
     database.initialize().expect(NO_FAULT);
     if latest_version(&database) > 1 {
         database.raised(&context_at(&database, 1)).expect(NO_FAULT);
@@ -140,10 +140,10 @@ pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, numbe
 
 /// Commits transaction `number` with a new record, and deletes an old one.
 pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
-    let new = number * RECORD_STRIDE;
-    let old = number.saturating_sub(3) * RECORD_STRIDE;
+    let new_record = number * RECORD_STRIDE;
+    let old_record = number.saturating_sub(3) * RECORD_STRIDE;
     // `None` deletes a record, so the journal keeps the last three.
-    database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync)?;
+    database.commit(&[(old_record, None), (new_record, Some(new_record.to_le_bytes().to_vec()))], sync)?;
     if sync { database.sync_commits() } else { Ok(()) }
 }
 
@@ -155,17 +155,17 @@ pub(super) fn commit(database: &mut impl Database, number: u64, sync: bool) {
 pub(super) fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Contents> {
     let medium = R::Medium::default();
     let mut twin = create::<R>(&medium);
-    let mut all = vec![committed(&twin)];
+    let mut snapshots = vec![committed_contents(&twin)];
     for number in 1..=transactions {
         apply::<R>(&mut twin, seed, number);
         commit(&mut twin, number, NO_SYNC);
-        let found = committed(&twin);
+        let twin_contents = committed_contents(&twin);
         let expected: Vec<u64> =
             (number.saturating_sub(2).max(1)..=number).map(|kept| kept * RECORD_STRIDE).collect();
-        assert_eq!(found.journal, expected, "`commit` must apply all changes of the journal");
-        all.push(found);
+        assert_eq!(twin_contents.journal, expected, "`commit` must apply all changes of the journal");
+        snapshots.push(twin_contents);
     }
-    all
+    snapshots
 }
 
 pub(super) fn last_commit(contents: &Contents) -> u64 {

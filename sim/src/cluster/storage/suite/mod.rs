@@ -56,12 +56,12 @@ pub struct Life {
     /// Logs of the partitions, with their records, according to the contract.
     pub records: Logs<Bytes>,
     /// A snapshot that was saved, and to which no batch refers yet.
-    saved: Option<Snapshot>,
-    batches: u64,
+    saved_snapshot: Option<Snapshot>,
+    step_count: u64,
 }
 
 /// Number of partitions.
-const PARTITIONS: u64 = 3;
+const PARTITION_COUNT: u64 = 3;
 
 impl Life {
     /// Creates a generator from a seed.
@@ -71,20 +71,26 @@ impl Life {
 
     /// Creates a generator that takes its randomness from `rng`.
     pub fn of(rng: Stream) -> Life {
-        Life { rng, durable: Durable::default(), records: Logs::default(), saved: None, batches: 0 }
+        Life {
+            rng,
+            durable: Durable::default(),
+            records: Logs::default(),
+            saved_snapshot: None,
+            step_count: 0,
+        }
     }
 
     /// Generates the next operation.
     pub fn step(&mut self) -> Step {
-        self.batches += 1;
-        let mut batch = WriteBatch { id: WriteId::new(self.batches), ..WriteBatch::default() };
-        if self.batches == 1 {
+        self.step_count += 1;
+        let mut batch = WriteBatch { id: WriteId::new(self.step_count), ..WriteBatch::default() };
+        if self.step_count == 1 {
             batch.boot = Some(self.durable.boot.next());
             return Step::Write(batch);
         }
         if self.durable.snapshot.is_none() {
             let voters = VoterSet::new([node(1), node(2)].into()).expect("two");
-            let state = self.bytes(900);
+            let state = self.random_bytes(900);
             batch.snapshot = Some(Snapshot {
                 at: BIRTH,
                 membership: Membership::of_voters(voters.voters().iter().copied()),
@@ -94,9 +100,9 @@ impl Life {
             batch.hard_state = Some(HardState { term: BIRTH.term, vote: None, commit: BIRTH.index });
             return Step::Write(batch);
         }
-        if let Some(snapshot) = self.saved.take() {
+        if let Some(snapshot) = self.saved_snapshot.take() {
             // The node compacts its log up to its own snapshot, and replaces its log by that of a leader.
-            let is_own = snapshot.at.index <= self.last().index;
+            let is_own = snapshot.at.index <= self.last_position().index;
             if is_own {
                 batch.compact = Some(snapshot);
             } else {
@@ -107,32 +113,32 @@ impl Life {
         match self.rng.below(8) {
             0 => return self.save(),
             1 => batch.boot = Some(self.durable.boot.next()),
-            2 => self.vote(&mut batch),
-            _ => self.entries(&mut batch),
+            2 => self.add_vote(&mut batch),
+            _ => self.add_entries(&mut batch),
         }
         if self.rng.chance(1, 2) {
-            batch.logs = self.changes();
+            batch.logs = self.random_log_changes();
         }
         Step::Write(batch)
     }
 
     /// Draws a few changes to the logs of partitions.
-    fn changes(&mut self) -> Vec<Change> {
+    fn random_log_changes(&mut self) -> Vec<Change> {
         let mut logs = self.records.clone();
         let mut changes = Vec::new();
         for _ in 0..self.rng.between(1, 6) {
-            let number = u32::try_from(self.rng.below(PARTITIONS)).expect("a small number");
+            let number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
             let partition = PartitionId { topic: TopicId::new(7), number };
             let (start, end) =
                 logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
-            let anywhere = Offset::new(self.rng.between(start, end + 1));
+            let any_offset = Offset::new(self.rng.between(start, end + 1));
             let what = match self.rng.below(24) {
                 0 => What::Remove,
                 1 => What::Restart(Offset::new(self.rng.between(start, end + 10))),
-                2 | 3 => What::Truncate(anywhere),
-                4 | 5 => What::Trim(anywhere),
-                6 | 7 => What::Committed(anywhere),
-                _ => What::Append(self.batch(Offset::new(end))),
+                2 | 3 => What::Truncate(any_offset),
+                4 | 5 => What::Trim(any_offset),
+                6 | 7 => What::Committed(any_offset),
+                _ => What::Append(self.random_batch(Offset::new(end))),
             };
             let change = Change { partition, what };
             logs.apply(&change);
@@ -141,15 +147,15 @@ impl Life {
         changes
     }
 
-    fn batch(&mut self, first: Offset) -> Batch {
-        let value = self.bytes(900);
+    fn random_batch(&mut self, first: Offset) -> Batch {
+        let value = self.random_bytes(900);
         let count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
-        let all = vec![Record { key: None, value }; to_usize(count)];
+        let records_of_batch = vec![Record { key: None, value }; to_usize(count)];
         let producer = ProducerId::new(self.rng.below(3));
         let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
-        let epoch = LeaderEpoch::new(self.batches / 20);
+        let epoch = LeaderEpoch::new(self.step_count / 20);
         let time = WallSeconds(u32::try_from(self.rng.below(1 << 32)).expect("32 bits"));
-        Batch { first, epoch, count, stamp, time, records: records::encode(&all) }
+        Batch { first, epoch, count, stamp, time, records: records::encode(&records_of_batch) }
     }
 
     /// Checks that a store returns the records that were written to it.
@@ -167,66 +173,70 @@ impl Life {
             let from = Offset::new(self.rng.between(log.start().value(), log.end().value() + 1));
             let until = Offset::new(self.rng.between(from.value(), log.end().value() + 1));
             let read = Read { partition, from, until, bytes: 1500 };
-            let found = store.read(&read)?;
-            let all = self.records.read(&read);
-            assert!(all.starts_with(&found), "{read:?} of {log:?} gives {found:?}");
-            assert_eq!(found.is_empty(), all.is_empty(), "{read:?} of {log:?}");
+            let batches = store.read(&read)?;
+            let expected = self.records.read(&read);
+            assert!(expected.starts_with(&batches), "{read:?} of {log:?} gives {batches:?}");
+            assert_eq!(batches.is_empty(), expected.is_empty(), "{read:?} of {log:?}");
         }
         Ok(())
     }
 
     /// Takes the snapshot of the last [`Step::Save`], so that the next batch does not refer to it yet.
     pub fn take_saved(&mut self) -> Option<Snapshot> {
-        self.saved.take()
+        self.saved_snapshot.take()
     }
 
     /// Registers a saved snapshot. The next batch refers to it, unless the log has moved past it.
     pub fn give_saved(&mut self, snapshot: Snapshot) {
-        if snapshot.at.index > self.start().index {
-            self.saved = Some(snapshot);
+        if snapshot.at.index > self.snapshot_position().index {
+            self.saved_snapshot = Some(snapshot);
         }
     }
 
-    fn bytes(&mut self, length_max: u64) -> Bytes {
+    fn random_bytes(&mut self, length_max: u64) -> Bytes {
         let mut bytes = vec![0; to_usize(self.rng.below(length_max))];
         self.rng.fill(&mut bytes);
         Bytes::from(bytes)
     }
 
-    fn start(&self) -> Position {
+    fn snapshot_position(&self) -> Position {
         self.durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default()
     }
 
-    fn last(&self) -> Position {
-        self.durable.entries.last().map_or(self.start(), |entry| entry.at)
+    fn last_position(&self) -> Position {
+        self.durable.entries.last().map_or(self.snapshot_position(), |entry| entry.at)
     }
 
-    fn vote(&mut self, batch: &mut WriteBatch) {
+    fn add_vote(&mut self, batch: &mut WriteBatch) {
         let HardState { term, commit, .. } = self.durable.hard_state;
         batch.hard_state = Some(HardState { term: term.next(), vote: Some(node(2)), commit });
     }
 
     /// Adds entries at the end of the log, or in place of its last entries.
-    fn entries(&mut self, batch: &mut WriteBatch) {
-        let start = self.start().index.value();
-        let last = self.last().index.value();
-        let first = if self.rng.chance(1, 4) { self.rng.between(start + 1, last + 2) } else { last + 1 };
+    fn add_entries(&mut self, batch: &mut WriteBatch) {
+        let snapshot_index = self.snapshot_position().index.value();
+        let last_index = self.last_position().index.value();
+        let first_index = if self.rng.chance(1, 4) {
+            self.rng.between(snapshot_index + 1, last_index + 2)
+        } else {
+            last_index + 1
+        };
         let term = self.durable.hard_state.term;
-        for index in first..first + self.rng.between(1, 6) {
-            let command = self.bytes(600);
+        for index in first_index..first_index + self.rng.between(1, 6) {
+            let command = self.random_bytes(600);
             batch.entries.push(Entry::of_command(Position { index: LogIndex::new(index), term }, command));
         }
     }
 
     /// Saves a snapshot: one of the node's own log, or one from a leader that is ahead of it.
     fn save(&mut self) -> Step {
-        let start = self.start().index.value();
-        let last = self.last().index.value();
-        let index = LogIndex::new(self.rng.between(start + 1, last + 4));
+        let snapshot_index = self.snapshot_position().index.value();
+        let last_index = self.last_position().index.value();
+        let index = LogIndex::new(self.rng.between(snapshot_index + 1, last_index + 4));
         let term = self.durable.hard_state.term.max(Term::new(1));
         let membership = Membership::of_voters([node(1), node(2)]);
-        let snapshot = Snapshot { at: Position { index, term }, membership, state: self.bytes(5000) };
-        self.saved = Some(snapshot.clone());
+        let snapshot = Snapshot { at: Position { index, term }, membership, state: self.random_bytes(5000) };
+        self.saved_snapshot = Some(snapshot.clone());
         Step::Save(snapshot)
     }
 
@@ -256,99 +266,102 @@ pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageErr
 }
 
 /// Performs the next operation on a disk without faults, and records it as durable. Returns the operation.
-fn advance<R: Rig>(rig: &R, store: &mut R::Store, life: &mut Life) -> Step {
-    let step = life.step();
+fn advance<R: Rig>(rig: &R, store: &mut R::Store, generator: &mut Life) -> Step {
+    let step = generator.step();
     carry_out(store, &step).expect("a sound disk");
     rig.settle();
-    life.done(&step);
+    generator.done(&step);
     step
 }
 
 /// Checks that a store returns what was written to it, including after it is reopened.
-pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
+pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut life = Life::new(seed);
+    let mut generator = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
     assert_eq!(store.recover(), Ok(Durable::default()));
-    for number in 0..steps {
-        let step = advance(&rig, &mut store, &mut life);
+    for number in 0..step_count {
+        let step = advance(&rig, &mut store, &mut generator);
         if number % 7 == 0 {
             drop(store);
             rig.settle();
             store = rig.open().expect("a sound disk");
-            assert_eq!(store.recover().expect("a sound disk"), life.durable, "after {step:?}");
+            assert_eq!(store.recover().expect("a sound disk"), generator.durable, "after {step:?}");
         }
-        life.check_records(&mut store);
+        generator.check_records(&mut store);
     }
 }
 
 /// Checks that each operation is atomic under a power loss at any write, and that the store works afterward.
-pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
+pub fn survives_every_cut<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut life = Life::new(seed);
-    let mut random = Seed::new(seed).stream("fate", 0);
-    for _ in 0..steps {
-        let step = life.step();
-        let before = life.durable.clone();
-        let mut after = before.clone();
+    let mut generator = Life::new(seed);
+    let mut rng = Seed::new(seed).stream("fate", 0);
+    for _ in 0..step_count {
+        let step = generator.step();
+        let state_before = generator.durable.clone();
+        let mut state_after = state_before.clone();
         if let Step::Write(batch) = &step {
-            after.apply(batch);
+            state_after.apply(batch);
         }
         at_each_cut(&rig, &step, |copy, store, crash_point| {
-            copy.cut(crash_point, &mut random);
+            copy.cut(crash_point, &mut rng);
             drop(store);
             let mut store =
                 copy.open().unwrap_or_else(|error| panic!("cut {crash_point} of {step:?}: {error}"));
-            let found = store.recover().expect("it was opened");
-            assert!(found == before || found == after, "cut {crash_point} of {step:?}: {found:?}");
+            let recovered = store.recover().expect("it was opened");
+            assert!(
+                recovered == state_before || recovered == state_after,
+                "cut {crash_point} of {step:?}: {recovered:?}"
+            );
             copy.settle();
-            let is_done = found == after;
-            check_continues(copy, store, &step, is_done, life.clone());
+            let is_done = recovered == state_after;
+            check_continues(copy, store, &step, is_done, generator.clone());
         });
-        life.done(&step);
+        generator.done(&step);
     }
 }
 
 /// Repeats the operation that was interrupted, then continues with others.
 ///
 /// The records of partitions are not repeated if the operation `is_done`: they would be appended a second time.
-fn check_continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
+fn check_continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut generator: Life) {
     let repeated_step = match step {
         Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
         Step::Write(_) | Step::Save(_) => step.clone(),
     };
     carry_out(&mut store, &repeated_step).expect("a sound disk");
     rig.settle();
-    life.done(step);
+    generator.done(step);
     for number in 0..25 {
         if number % 8 == 0 {
             let copy = rig.copy();
-            let mut again =
+            let mut reopened_store =
                 copy.open().unwrap_or_else(|error| panic!("{number} steps after {step:?}: {error}"));
             assert_eq!(
-                again.recover().expect("it was opened"),
-                life.durable,
+                reopened_store.recover().expect("it was opened"),
+                generator.durable,
                 "{number} steps after {step:?}"
             );
-            life.check_records(&mut again);
+            generator.check_records(&mut reopened_store);
         }
-        advance(rig, &mut store, &mut life);
+        advance(rig, &mut store, &mut generator);
     }
 }
 
 /// Checks that the state recovered after a killed process survives an immediate power loss.
-pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
+pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut life = Life::new(seed);
-    let mut random = Seed::new(seed).stream("fate", 0);
-    for _ in 0..steps {
-        let step = life.step();
+    let mut generator = Life::new(seed);
+    let mut rng = Seed::new(seed).stream("fate", 0);
+    for _ in 0..step_count {
+        let step = generator.step();
         at_each_cut(&rig, &step, |copy, store, crash_point| {
-            copy.kill(crash_point, &mut random);
+            copy.kill(crash_point, &mut rng);
             drop(store);
-            check_survives_power_loss(copy, &mut random, &format!("killed at {crash_point} of {step:?}"));
+            check_survives_power_loss(copy, &mut rng, &format!("killed at {crash_point} of {step:?}"));
         });
-        life.done(&step);
+        generator.done(&step);
     }
 }
 
@@ -373,57 +386,57 @@ fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::St
 /// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.
 pub fn survives_its_ends<R: Rig>(seed: u64) {
     let rig = R::empty();
-    let mut life = Life::new(seed);
-    let mut random = Seed::new(seed).stream("fate", 0);
+    let mut generator = Life::new(seed);
+    let mut rng = Seed::new(seed).stream("fate", 0);
     let mut in_flight = None;
     for process in 0..6 {
-        if random.chance(1, 2) {
+        if rng.chance(1, 2) {
             // The power fails right after a start.
-            check_survives_power_loss(&rig, &mut random, &format!("process {process}"));
+            check_survives_power_loss(&rig, &mut rng, &format!("process {process}"));
         }
         let mut store = rig.open().unwrap_or_else(|error| panic!("process {process}: {error}"));
         rig.settle();
-        let found = store.recover().expect("it was opened");
+        let recovered = store.recover().expect("it was opened");
         if let Some(step) = in_flight.take()
-            && found != life.durable
+            && recovered != generator.durable
         {
-            life.done(&step);
+            generator.done(&step);
         }
-        assert!(found == life.durable, "process {process} finds another state");
+        assert!(recovered == generator.durable, "process {process} finds another state");
         // No batch of this process refers to a snapshot that the last one has saved.
-        life.take_saved();
-        life.check_records(&mut store);
-        for _ in 0..random.between(1, 12) {
-            advance(&rig, &mut store, &mut life);
+        generator.take_saved();
+        generator.check_records(&mut store);
+        for _ in 0..rng.between(1, 12) {
+            advance(&rig, &mut store, &mut generator);
         }
-        let step = life.step();
-        if random.chance(1, 3) {
+        let step = generator.step();
+        if rng.chance(1, 3) {
             rig.fail_next_sync();
             let _ = carry_out(&mut store, &step);
             rig.settle();
         } else {
             carry_out(&mut store, &step).expect("a sound disk");
         }
-        let crash_point = below(&mut random, rig.cuts());
-        if random.chance(1, 2) {
-            rig.kill(crash_point, &mut random)
+        let crash_point = below(&mut rng, rig.cuts());
+        if rng.chance(1, 2) {
+            rig.kill(crash_point, &mut rng)
         } else {
-            rig.cut(crash_point, &mut random)
+            rig.cut(crash_point, &mut rng)
         }
         in_flight = Some(step);
     }
 }
 
 /// Reads the contents, cuts the power, and checks that the next process reads the same. Returns the contents.
-fn check_survives_power_loss<R: Rig>(rig: &R, random: &mut Stream, context: &str) -> Durable {
-    let read = || rig.open().and_then(|mut store| store.recover().map(|found| (store, found)));
-    let (store, found) = read().unwrap_or_else(|error| panic!("{context}: {error}"));
+fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -> Durable {
+    let read = || rig.open().and_then(|mut store| store.recover().map(|recovered| (store, recovered)));
+    let (store, recovered) = read().unwrap_or_else(|error| panic!("{context}: {error}"));
     rig.settle();
-    rig.cut(0, random);
+    rig.cut(0, rng);
     drop(store);
-    let (_, again) = read().unwrap_or_else(|error| panic!("{context}, then a power loss: {error}"));
-    assert_eq!(again, found, "{context}, then a power loss");
-    found
+    let (_, recovered_again) = read().unwrap_or_else(|error| panic!("{context}, then a power loss: {error}"));
+    assert_eq!(recovered_again, recovered, "{context}, then a power loss");
+    recovered
 }
 
 /// Checks that a store reports a failed sync, and that the next process recovers all of the batch or none of it.
@@ -431,14 +444,14 @@ fn check_survives_power_loss<R: Rig>(rig: &R, random: &mut Stream, context: &str
 /// The recovered state must also survive a power loss, even though every later sync succeeds.
 pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     let rig = R::empty();
-    let mut life = Life::new(seed);
-    let mut random = Seed::new(seed).stream("fate", 0);
+    let mut generator = Life::new(seed);
+    let mut rng = Seed::new(seed).stream("fate", 0);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..6 {
-        advance(&rig, &mut store, &mut life);
+        advance(&rig, &mut store, &mut generator);
     }
     let step = loop {
-        let step = life.step();
+        let step = generator.step();
         if matches!(step, Step::Write(_)) {
             break step;
         }
@@ -451,43 +464,43 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     rig.fail_next_sync();
     assert!(carry_out(&mut store, &step).is_err(), "the sync failed");
     rig.settle();
-    rig.kill(0, &mut random);
+    rig.kill(0, &mut rng);
     drop(store);
-    let found = check_survives_power_loss(&rig, &mut random, "a failed sync");
-    let before = life.durable.clone();
-    life.done(&step);
-    assert!(found == before || found == life.durable, "{found:?}");
+    let recovered = check_survives_power_loss(&rig, &mut rng, "a failed sync");
+    let state_before = generator.durable.clone();
+    generator.done(&step);
+    assert!(recovered == state_before || recovered == generator.durable, "{recovered:?}");
 }
 
 /// Checks that a store either rejects a corrupt disk or recovers its state.
 ///
 /// Only the last batch may be missing, because damage to it looks like a torn write.
-pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
+pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, try_count: u64) {
     let rig = R::empty();
-    let mut life = Life::new(seed);
+    let mut generator = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
-    let mut before_last = Durable::default();
-    for _ in 0..steps {
-        let before = life.durable.clone();
-        if matches!(advance(&rig, &mut store, &mut life), Step::Write(_)) {
-            before_last = before;
+    let mut state_before_last_batch = Durable::default();
+    for _ in 0..step_count {
+        let state_before = generator.durable.clone();
+        if matches!(advance(&rig, &mut store, &mut generator), Step::Write(_)) {
+            state_before_last_batch = state_before;
         }
     }
     drop(store);
     rig.settle();
-    let mut refused = 0;
-    for number in 0..tries {
+    let mut refusal_count = 0;
+    for number in 0..try_count {
         let copy = rig.copy();
         copy.rot(&mut Seed::new(seed).stream("rot", number));
         match copy.open().and_then(|mut store| store.recover()) {
-            Ok(found) => assert!(
-                found == life.durable || found == before_last,
-                "corruption must be an error, but damaged disk {number} was read as {found:?}"
+            Ok(recovered) => assert!(
+                recovered == generator.durable || recovered == state_before_last_batch,
+                "corruption must be an error, but damaged disk {number} was read as {recovered:?}"
             ),
-            Err(_) => refused += 1,
+            Err(_) => refusal_count += 1,
         }
     }
-    assert!(refused > 0, "{tries} damaged disks, and none was refused");
+    assert!(refusal_count > 0, "{try_count} damaged disks, and none was refused");
 }
 
 /// Checks that a store cannot be opened by a node other than its owner.
@@ -499,25 +512,25 @@ pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
 }
 
 /// Checks that two stores have the same contents after each operation of the same sequence.
-pub fn agree<A: Rig, B: Rig>(seed: u64, steps: u64) {
-    let a = A::empty();
-    let b = B::empty();
-    let mut life = Life::new(seed);
-    let mut store_a = a.open().expect("empty");
-    let mut store_b = b.open().expect("empty");
-    for _ in 0..steps {
-        let step = life.step();
+pub fn agree<A: Rig, B: Rig>(seed: u64, step_count: u64) {
+    let rig_a = A::empty();
+    let rig_b = B::empty();
+    let mut generator = Life::new(seed);
+    let mut store_a = rig_a.open().expect("empty");
+    let mut store_b = rig_b.open().expect("empty");
+    for _ in 0..step_count {
+        let step = generator.step();
         for result in [carry_out(&mut store_a, &step), carry_out(&mut store_b, &step)] {
             result.expect("a sound disk");
         }
-        a.settle();
-        b.settle();
-        life.done(&step);
-        let copy_a = a.copy();
-        let copy_b = b.copy();
-        let found_a = copy_a.open().and_then(|mut store| store.recover()).expect("a sound disk");
-        let found_b = copy_b.open().and_then(|mut store| store.recover()).expect("a sound disk");
-        assert_eq!(found_a, found_b, "after {step:?}");
+        rig_a.settle();
+        rig_b.settle();
+        generator.done(&step);
+        let copy_a = rig_a.copy();
+        let copy_b = rig_b.copy();
+        let recovered_a = copy_a.open().and_then(|mut store| store.recover()).expect("a sound disk");
+        let recovered_b = copy_b.open().and_then(|mut store| store.recover()).expect("a sound disk");
+        assert_eq!(recovered_a, recovered_b, "after {step:?}");
     }
 }
 

@@ -37,13 +37,13 @@ impl Rig for RedbRig {
         6
     }
 
-    fn cut(&self, crash_point: usize, random: &mut Stream) {
+    fn cut(&self, crash_point: usize, rng: &mut Stream) {
         let cut = [Cut::Torn, Cut::Reordered, Cut::Lost][crash_point % 3];
-        self.0.cut(cut, random);
+        self.0.cut(cut, rng);
     }
 
-    fn kill(&self, _place: usize, random: &mut Stream) {
-        self.0.cut(Cut::Killed, random);
+    fn kill(&self, _crash_point: usize, rng: &mut Stream) {
+        self.0.cut(Cut::Killed, rng);
     }
 
     fn fail_next_sync(&self) {
@@ -54,7 +54,7 @@ impl Rig for RedbRig {
         self.0.set_disk_faults(DiskFaults { drops_pages: true, ..self.0.disk_faults() });
     }
 
-    fn rot(&self, random: &mut Stream) {
-        self.0.rot(random);
+    fn rot(&self, rng: &mut Stream) {
+        self.0.rot(rng);
     }
 }

@@ -29,13 +29,13 @@ pub trait Rig: Sized {
     fn cuts(&self) -> usize;
 
     /// Cuts the power at crash point `crash_point`, one of those that [`cuts`](Rig::cuts) counts.
-    fn cut(&self, crash_point: usize, random: &mut Stream);
+    fn cut(&self, crash_point: usize, rng: &mut Stream);
 
     /// Kills the process at crash point `crash_point`. Its writes stay visible, but unsynced ones can still be lost.
     ///
     /// A disk without a page cache does not need this method.
-    fn kill(&self, crash_point: usize, random: &mut Stream) {
-        self.cut(crash_point, random);
+    fn kill(&self, crash_point: usize, rng: &mut Stream) {
+        self.cut(crash_point, rng);
     }
 
     /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
@@ -45,7 +45,7 @@ pub trait Rig: Sized {
     fn drop_pages(&self) {}
 
     /// Flips some stored bits.
-    fn rot(&self, random: &mut Stream);
+    fn rot(&self, rng: &mut Stream);
 }
 
 /// Returns the owner of the store in all tests.

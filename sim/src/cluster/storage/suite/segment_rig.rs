@@ -41,12 +41,12 @@ impl Rig for SegmentRig {
         self.0.pending() + 1
     }
 
-    fn cut(&self, crash_point: usize, random: &mut Stream) {
-        self.0.cut_after(crash_point, Cut::Torn, random);
+    fn cut(&self, crash_point: usize, rng: &mut Stream) {
+        self.0.cut_after(crash_point, Cut::Torn, rng);
     }
 
-    fn kill(&self, crash_point: usize, random: &mut Stream) {
-        self.0.cut_after(crash_point, Cut::Killed, random);
+    fn kill(&self, crash_point: usize, rng: &mut Stream) {
+        self.0.cut_after(crash_point, Cut::Killed, rng);
     }
 
     fn fail_next_sync(&self) {
@@ -57,7 +57,7 @@ impl Rig for SegmentRig {
         self.0.set_disk_faults(DiskFaults { drops_pages: true, ..self.0.disk_faults() });
     }
 
-    fn rot(&self, random: &mut Stream) {
-        self.0.rot(random);
+    fn rot(&self, rng: &mut Stream) {
+        self.0.rot(rng);
     }
 }

@@ -30,14 +30,14 @@ pub(super) struct NodeDisk {
     /// The file of a state on disk.
     pub(super) database: DatabaseDisk,
     /// Whether an idle store does its maintenance.
-    pub(super) tidies: bool,
+    pub(super) is_compaction_enabled: bool,
     write: Option<Write>,
     /// The last upkeep, with its result.
     upkeep: Option<(Upkeep, UpkeepResult)>,
     /// Whether a change of the store has failed in this process.
     has_failed: bool,
     /// Whether the node has changed the store after a change had failed, which is a bug.
-    pub(super) is_misused: bool,
+    pub(super) was_changed_after_failure: bool,
 }
 
 /// The task of a write in progress.
@@ -69,7 +69,7 @@ struct BatchDisk {
 pub(super) struct DatabaseDisk {
     pub(super) device: Device,
     /// Whether a state machine has ever kept a database on it.
-    pub(super) is_used: bool,
+    pub(super) has_database: bool,
     /// Latest release of the application that the node has ever run.
     pub(super) newest_release: u16,
     /// Whether a fault explains an error of the database since it was opened.
@@ -77,9 +77,9 @@ pub(super) struct DatabaseDisk {
     /// Whether it may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
     /// Whether the node has had a state in this database, and a directory in which to receive the next one.
-    pub(super) keeps_state: bool,
+    pub(super) must_have_state: bool,
     /// Capacity in bytes, if an operator has added space.
-    pub(super) enlarged_to: Option<u64>,
+    pub(super) enlarged_capacity: Option<u64>,
 }
 
 /// The durable contents of the disk of a database.
@@ -108,11 +108,11 @@ impl NodeDisk {
         NodeDisk {
             log,
             database: DatabaseDisk::default(),
-            tidies: false,
+            is_compaction_enabled: false,
             write: None,
             upkeep: None,
             has_failed: false,
-            is_misused: false,
+            was_changed_after_failure: false,
         }
     }
 
@@ -120,10 +120,10 @@ impl NodeDisk {
     /// quarantined.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         self.has_failed = false;
-        let found = self.open_once(owner)?;
-        let checked = found.check(owner.node);
-        if !matches!(checked, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
-            return Ok(found);
+        let durable = self.open_once(owner)?;
+        let verdict = durable.check(owner.node);
+        if !matches!(verdict, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
+            return Ok(durable);
         }
         self.quarantine()?;
         self.open_once(owner)
@@ -141,8 +141,8 @@ impl NodeDisk {
         match &mut self.log {
             LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
             LogDisk::Stored(disk) => {
-                let held = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall);
-                disk.end_command(held)
+                let survivor = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall);
+                disk.end_command(survivor)
             }
         }
     }
@@ -157,8 +157,9 @@ impl NodeDisk {
         match &mut self.log {
             LogDisk::Batches(disk) => offline::copy(disk.as_mut(), machine, owner, durable),
             LogDisk::Stored(disk) => {
-                let copy = offline::copy(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
-                disk.end_command(copy)
+                let backup =
+                    offline::copy(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
+                disk.end_command(backup)
             }
         }
     }
@@ -167,20 +168,20 @@ impl NodeDisk {
     pub(super) fn restore(
         &mut self,
         owner: &Owner,
-        copy: &OfflineBackup,
+        offline_backup: &OfflineBackup,
         wall: WallSeconds,
         database: Option<&state_machine::Stored>,
     ) -> Result<SurvivorState, BackupError> {
-        self.empty_log();
+        self.wipe_log();
         match &mut self.log {
-            LogDisk::Batches(disk) => {
-                offline::restore(owner, copy, database, wall, |backup| backup.restore(disk.as_mut()))
-            }
+            LogDisk::Batches(disk) => offline::restore(owner, offline_backup, database, wall, |backup| {
+                backup.restore(disk.as_mut())
+            }),
             LogDisk::Stored(disk) => {
-                let held = offline::restore(owner, copy, database, wall, |backup| {
+                let survivor = offline::restore(owner, offline_backup, database, wall, |backup| {
                     disk.medium.restore(owner, backup)
                 });
-                disk.end_command(held)
+                disk.end_command(survivor)
             }
         }
     }
@@ -214,7 +215,7 @@ impl NodeDisk {
 
     /// Records a snapshot that the store has saved, which is durable only after [`complete_save`](Self::complete_save).
     pub(super) fn begin_save(&mut self, snapshot: &Snapshot) {
-        if let Some(disk) = self.stored() {
+        if let Some(disk) = self.stored_disk() {
             disk.inventory.snapshots.begin_save(snapshot.at);
         }
     }
@@ -233,18 +234,18 @@ impl NodeDisk {
     }
 
     /// Ends the process, and decides what happens to the write in progress.
-    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
-        self.database.cut(cut, &mut random.clone());
-        self.cut_log(cut, random)
+    pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
+        self.database.cut(cut, &mut rng.clone());
+        self.cut_log(cut, rng)
     }
 
     /// Like [`cut`](Self::cut), for the log only.
-    pub(super) fn cut_log(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
+    pub(super) fn cut_log(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
         self.run_deferred_write();
         self.write = None;
         match &mut self.log {
-            LogDisk::Batches(disk) => disk.cut(random),
-            LogDisk::Stored(disk) => disk.cut(cut, random),
+            LogDisk::Batches(disk) => disk.cut(rng),
+            LogDisk::Stored(disk) => disk.cut(cut, rng),
         }
     }
 
@@ -262,7 +263,7 @@ impl NodeDisk {
     /// Replaces the content of the disk by an image. The process must have ended. Returns `true` if the content
     /// changed.
     pub(super) fn replace(&mut self, image: Image) -> bool {
-        let changes = self.image() != image;
+        let has_changed = self.image() != image;
         match (&mut self.log, image) {
             (LogDisk::Batches(disk), Image::Durable(image)) => {
                 disk.durable = image.durable;
@@ -273,7 +274,7 @@ impl NodeDisk {
                 unreachable!("an image goes back to the disk that it was taken of")
             }
         }
-        changes
+        has_changed
     }
 
     /// Returns the files of a segment log. Other disks have none.
@@ -298,21 +299,21 @@ impl NodeDisk {
     }
 
     /// Empties the disk. The process must have ended. Returns `true` if the disk held anything.
-    pub(super) fn empty(&mut self) -> bool {
+    pub(super) fn wipe(&mut self) -> bool {
         self.database.replace(DatabaseImage::default());
-        self.empty_log()
+        self.wipe_log()
     }
 
     /// Empties the disk, except for the database.
-    fn empty_log(&mut self) -> bool {
-        let held = self.image();
-        self.replace(held.emptied());
-        !held.is_empty()
+    fn wipe_log(&mut self) -> bool {
+        let old_image = self.image();
+        self.replace(old_image.emptied());
+        !old_image.is_empty()
     }
 
     /// Flips bits of the stored data and returns their number, which is 0 for a list of batches.
-    pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
-        self.stored().map_or(0, |disk| disk.medium.rot(random))
+    pub(super) fn rot(&mut self, rng: &mut Stream) -> u64 {
+        self.stored_disk().map_or(0, |disk| disk.medium.rot(rng))
     }
 
     /// Returns the folder of a segment log.
@@ -324,7 +325,7 @@ impl NodeDisk {
     }
 
     /// Returns the production store, unless the disk is a list of batches.
-    pub(super) fn stored(&mut self) -> Option<&mut StoredDisk> {
+    pub(super) fn stored_disk(&mut self) -> Option<&mut StoredDisk> {
         match &mut self.log {
             LogDisk::Batches(_) => None,
             LogDisk::Stored(disk) => Some(disk.as_mut()),
@@ -333,7 +334,7 @@ impl NodeDisk {
 
     /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
     pub(super) fn finish_compaction(&mut self) {
-        if let Some(disk) = self.stored() {
+        if let Some(disk) = self.stored_disk() {
             // Each call does one step, and returns whether more remain.
             while disk.store().tidy() == Ok(true) {}
             disk.medium.settle();
@@ -346,20 +347,20 @@ impl NodeDisk {
         if self.has_failed || self.has_faults() {
             return UpkeepResult::Declined;
         }
-        let Some(disk) = self.stored() else { return UpkeepResult::Declined };
+        let Some(disk) = self.stored_disk() else { return UpkeepResult::Declined };
         disk.store().upkeep(task).unwrap_or(UpkeepResult::Declined)
     }
 
     /// Completes a task of upkeep.
     pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
         let has_failed = self.has_failed;
-        if let Some(disk) = self.stored() {
+        if let Some(disk) = self.stored_disk() {
             disk.end_upkeep(owner, task, result, has_failed);
         }
     }
 
     /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
-    pub(super) fn limit(&mut self, free_space: Option<u64>) {
+    pub(super) fn limit_free_space(&mut self, free_space: Option<u64>) {
         if let Some(folder) = self.folder() {
             folder.limit(free_space);
         }
@@ -379,14 +380,14 @@ impl NodeDisk {
     }
 
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
-    pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
-        let Some(StoredDisk { medium, inventory, .. }) = self.stored() else { return false };
-        medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, pick))
+    pub(super) fn damage_snapshot(&mut self, random_offset: usize) -> bool {
+        let Some(StoredDisk { medium, inventory, .. }) = self.stored_disk() else { return false };
+        medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, random_offset))
     }
 
     /// Records that the node has reported the repair.
     pub(super) fn on_snapshot_repaired(&mut self, index: LogIndex) {
-        if let Some(disk) = self.stored() {
+        if let Some(disk) = self.stored_disk() {
             disk.inventory.snapshots.on_repaired(index);
         }
     }
@@ -395,14 +396,14 @@ impl NodeDisk {
     pub(super) fn has_damaged_snapshot(&self) -> bool {
         let Some(folder) = self.folder() else { return false };
         let Some(inventory) = self.inventory() else { return false };
-        inventory.snapshots.is_damaged(folder, inventory.snapshots.current)
+        inventory.snapshots.is_damaged(folder, inventory.snapshots.current_position)
     }
 
     /// Checks whether the store has replaced a segment that was damaged outside of payloads by a `.gap` file.
-    pub(super) fn has_replaced_a_hole(&mut self) -> bool {
+    pub(super) fn has_replaced_segment(&mut self) -> bool {
         let Some(folder) = self.folder() else { return false };
         let Some(inventory) = self.inventory() else { return false };
-        inventory.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
+        inventory.damaged_headers.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
     }
 
     /// Deletes the checkpoint of a segment log. The process must have ended.
@@ -454,7 +455,7 @@ impl Storage for BatchDisk {
 }
 
 impl BatchDisk {
-    fn begin(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+    fn begin_write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
         let failure = |reason: &str| StorageError::Failed {
             place: "the simulated disk".to_owned(),
             reason: reason.to_owned(),
@@ -477,10 +478,10 @@ impl BatchDisk {
         }
     }
 
-    fn cut(&mut self, random: &mut Stream) -> InterruptedWrite {
+    fn cut(&mut self, rng: &mut Stream) -> InterruptedWrite {
         let Some(batch) = self.in_flight.take() else { return InterruptedWrite::Idle };
         let fails = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
-        if fails || random.chance(1, 2) {
+        if fails || rng.chance(1, 2) {
             return InterruptedWrite::Lost { is_typical: true };
         }
         self.apply(&batch);

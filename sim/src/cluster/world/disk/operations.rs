@@ -77,7 +77,7 @@ impl NodeDisk {
         &mut self,
         change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        self.is_misused |= self.has_failed;
+        self.was_changed_after_failure |= self.has_failed;
         let result = change(self);
         if result.is_err() {
             self.has_failed = true;
@@ -92,9 +92,9 @@ impl Storage for NodeDisk {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.change(|this| match &mut this.log {
-            LogDisk::Batches(disk) => disk.begin(batch),
-            LogDisk::Stored(disk) => disk.begin(batch),
+        self.change(|node_disk| match &mut node_disk.log {
+            LogDisk::Batches(disk) => disk.begin_write(batch),
+            LogDisk::Stored(disk) => disk.begin_write(batch),
         })
     }
 
@@ -107,17 +107,17 @@ impl Storage for NodeDisk {
 
     /// A list of batches does nothing, since the batch that refers to the snapshot contains it.
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.stored().map_or(Ok(()), |disk| disk.store().save(snapshot))
+        self.stored_disk().map_or(Ok(()), |disk| disk.store().save(snapshot))
     }
 
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
-        self.stored()?.store().detach_saver()
+        self.stored_disk()?.store().detach_saver()
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
-        let result = self.change(|this| {
-            let has_faults = this.has_faults();
-            match this.stored() {
+        let result = self.change(|node_disk| {
+            let has_faults = node_disk.has_faults();
+            match node_disk.stored_disk() {
                 Some(disk) if !has_faults => disk.store().upkeep(task),
                 _ => Ok(UpkeepResult::Declined),
             }
@@ -127,19 +127,19 @@ impl Storage for NodeDisk {
     }
 
     fn tidy(&mut self) -> Result<bool, StorageError> {
-        if !self.tidies || self.disk_faults() != DiskFaults::default() {
+        if !self.is_compaction_enabled || self.disk_faults() != DiskFaults::default() {
             return Ok(false);
         }
-        self.change(|this| this.stored().map_or(Ok(false), |disk| disk.store().tidy()))
+        self.change(|node_disk| node_disk.stored_disk().map_or(Ok(false), |disk| disk.store().tidy()))
     }
 
     fn regains_room(&mut self) -> bool {
-        !self.has_faults() && self.stored().is_some_and(|disk| disk.store().regains_room())
+        !self.has_faults() && self.stored_disk().is_some_and(|disk| disk.store().regains_room())
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
         self.settle();
-        self.change(|this| this.stored().map_or(Ok(()), |disk| disk.store().finish()))?;
+        self.change(|node_disk| node_disk.stored_disk().map_or(Ok(()), |disk| disk.store().finish()))?;
         self.settle();
         Ok(())
     }

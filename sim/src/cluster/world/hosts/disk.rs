@@ -31,9 +31,9 @@ pub(crate) struct SimDisk {
     pub(super) node: u64,
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// The tasks that pause during a lone write, if the process has a dedicated runtime.
-    pub(super) dedicated: Option<PauseGate>,
+    pub(super) dedicated_tasks: Option<PauseGate>,
     /// Source of the durations of all operations.
-    pub(super) latency: Stream,
+    pub(super) rng: Stream,
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
@@ -49,27 +49,27 @@ pub(super) struct PendingOperation {
 impl SimDisk {
     /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
     pub(crate) fn choose_runtime(&mut self, tasks: &PauseGate) {
-        let is_dedicated = self.latency.chance(1, 2);
-        self.dedicated = is_dedicated.then(|| tasks.clone());
+        let is_dedicated = self.rng.chance(1, 2);
+        self.dedicated_tasks = is_dedicated.then(|| tasks.clone());
     }
 
     fn random_latency(&mut self) -> Duration {
         let (micros_min, micros_max) = self.shape.write_micros;
-        let mut micros = self.latency.between(micros_min, micros_max);
-        if self.latency.chance(1, self.shape.slow_write_in) {
-            micros += self.latency.below(self.shape.slow_write * 1000);
+        let mut micros = self.rng.between(micros_min, micros_max);
+        if self.rng.chance(1, self.shape.slow_write_in) {
+            micros += self.rng.below(self.shape.slow_write * 1000);
         }
         if let Some(extra_millis_max) = lock(&self.node_faults).extra_sync_time_max(self.host) {
-            micros += self.latency.below(extra_millis_max * 1000);
+            micros += self.rng.below(extra_millis_max * 1000);
         }
         Duration::from_micros(micros)
     }
 
     /// Runs an operation on the disk, and records whether a fault has misdirected it.
-    fn work<T>(&self, work: impl FnOnce(&mut NodeDisk) -> T) -> T {
+    fn with_disk<T>(&self, operation: impl FnOnce(&mut NodeDisk) -> T) -> T {
         let mut disk = lock(&self.disk);
         let had_misdirection = disk.disk_faults().misdirects_by.is_some();
-        let result = work(&mut disk);
+        let result = operation(&mut disk);
         if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(self.host, FaultKind::Misdirection);
             lock(&self.checkers).suspect(self.node);
@@ -85,14 +85,14 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn submit(&mut self, batch: WriteBatch) {
-        let result = self.work(|disk| disk.write(&batch));
+        let result = self.with_disk(|disk| disk.write(&batch));
         self.finish_later(Completion::Written(batch.id, result));
     }
 
     /// Pauses the process even if its disk is slow, which a real one stops doing after a few writes.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
-        let Some(tasks) = self.dedicated.clone() else { return };
+        let Some(tasks) = self.dedicated_tasks.clone() else { return };
         let Some(write) = self.pending.last() else { return };
         let until = (Instant::now() + PAUSE_MAX).min(write.due);
         tokio::spawn(async move {
@@ -104,12 +104,12 @@ impl Disk for SimDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        let result = self.work(|disk| disk.read(&read));
+        let result = self.with_disk(|disk| disk.read(&read));
         self.finish_later(Completion::Read(id, result));
     }
 
     fn save(&mut self, snapshot: Snapshot) {
-        let result = self.work(|disk| disk.save(&snapshot).inspect(|()| disk.begin_save(&snapshot)));
+        let result = self.with_disk(|disk| disk.save(&snapshot).inspect(|()| disk.begin_save(&snapshot)));
         self.finish_later(Completion::Saved(result));
     }
 
@@ -121,16 +121,16 @@ impl Disk for SimDisk {
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         if job.uses_state_machine() || job.uses_copy() {
             // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
-            let mut remaining_steps = 1..self.latency.between(1, 100);
+            let mut remaining_steps = 1..self.rng.between(1, 100);
             let result = job.run_while(|| remaining_steps.next().is_some());
-            let duration = Duration::from_micros(self.latency.below(2000));
+            let duration = Duration::from_micros(self.rng.below(2000));
             lock(&self.disk).database.settle();
             return Box::pin(async move {
                 sleep(duration).await;
                 result
             });
         }
-        let duration = Duration::from_millis(self.latency.below(2000));
+        let duration = Duration::from_millis(self.rng.below(2000));
         Box::pin(async move {
             sleep(duration).await;
             job.run()
@@ -138,16 +138,16 @@ impl Disk for SimDisk {
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
-        let result = self.work(|disk| if disk.has_failed() { None } else { disk.upkeep(&task).ok() });
+        let result = self.with_disk(|disk| if disk.has_failed() { None } else { disk.upkeep(&task).ok() });
         Box::pin(core::future::ready(result.unwrap_or(UpkeepResult::Declined)))
     }
 
     fn regains_room(&mut self) -> bool {
-        self.work(NodeDisk::regains_room)
+        self.with_disk(NodeDisk::regains_room)
     }
 
     async fn close(&mut self) {
-        self.work(|disk| {
+        self.with_disk(|disk| {
             disk.settle();
             if !disk.has_failed() {
                 let _ = disk.finish();
@@ -156,8 +156,8 @@ impl Disk for SimDisk {
     }
 
     async fn completed(&mut self) -> Completion {
-        let next = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
-        let Some(index) = next else { return core::future::pending().await };
+        let next_due = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
+        let Some(index) = next_due else { return core::future::pending().await };
         sleep_until(self.pending[index].due).await;
         let mut disk = lock(&self.disk);
         let completion = self.pending.remove(index).completion;

@@ -11,11 +11,11 @@ use crate::kit::faults::{Effects, Fault, FaultKind, Window};
 #[derive(Default)]
 pub(crate) struct NodeFaults {
     /// Latest fault of each kind at each node, active or ended.
-    last: SortedMap<(u64, FaultKind), Window>,
+    latest_windows: SortedMap<(u64, FaultKind), Window>,
     /// The active faults among them.
-    active: SortedMap<(u64, FaultKind), Window>,
+    active_windows: SortedMap<(u64, FaultKind), Window>,
     /// IDs of the operations on the whole cluster that have begun.
-    operations: SortedMap<FaultKind, u64>,
+    operation_fault_ids: SortedMap<FaultKind, u64>,
     /// Effects of all faults. The network shares them, and counts the effects of its own faults.
     pub(crate) effects: Arc<Mutex<Effects>>,
 }
@@ -24,28 +24,28 @@ impl NodeFaults {
     /// Records that a fault begins or ends.
     pub(crate) fn set(&mut self, window: &Window, begins: bool) {
         if begins && window.fault.kind().is_operation() {
-            self.operations.insert(window.fault.kind(), window.id);
+            self.operation_fault_ids.insert(window.fault.kind(), window.id);
         }
         let Some(node) = window.fault.target() else { return };
         let key = (node, window.fault.kind());
         if begins {
-            self.last.insert(key, window.clone());
-            self.active.insert(key, window.clone());
+            self.latest_windows.insert(key, window.clone());
+            self.active_windows.insert(key, window.clone());
         } else {
-            self.active.remove(&key);
+            self.active_windows.remove(&key);
         }
     }
 
     /// Counts an effect of the latest fault of this kind at a node. Returns `false` if there was no such fault.
     pub(crate) fn count_effect(&mut self, node: u64, kind: FaultKind) -> bool {
-        let Some(window) = self.last.get(&(node, kind)) else { return false };
+        let Some(window) = self.latest_windows.get(&(node, kind)) else { return false };
         lock(&self.effects).count(window.id, kind);
         true
     }
 
     /// Counts an effect of the operation of this kind, if it has begun.
     pub(crate) fn count_operation(&mut self, kind: FaultKind) {
-        if let Some(id) = self.operations.get(&kind) {
+        if let Some(id) = self.operation_fault_ids.get(&kind) {
             lock(&self.effects).count(*id, kind);
         }
     }
@@ -57,13 +57,13 @@ impl NodeFaults {
 
     /// Checks whether a fault of this kind is active at a node.
     pub(crate) fn is_on(&self, node: u64, kind: FaultKind) -> bool {
-        self.active.contains_key(&(node, kind))
+        self.active_windows.contains_key(&(node, kind))
     }
 
     /// Returns the longest extra time of a sync in milliseconds, if syncs of the node are slow. Counts that as an
     /// effect.
     pub(crate) fn extra_sync_time_max(&mut self, node: u64) -> Option<u64> {
-        let window = self.active.get(&(node, FaultKind::SlowSync))?;
+        let window = self.active_windows.get(&(node, FaultKind::SlowSync))?;
         let Fault::SlowSync { most: extra_millis_max, .. } = window.fault else { return None };
         lock(&self.effects).count(window.id, FaultKind::SlowSync);
         Some(extra_millis_max)
@@ -76,7 +76,8 @@ impl NodeFaults {
         let all_kinds =
             [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
         let active_kind = lasting_kinds.into_iter().find(|kind| self.is_on(node, *kind));
-        let earlier_kind = all_kinds.into_iter().find(|kind| self.last.contains_key(&(node, *kind)));
+        let earlier_kind =
+            all_kinds.into_iter().find(|kind| self.latest_windows.contains_key(&(node, *kind)));
         match active_kind.or(earlier_kind) {
             Some(kind) => self.count_effect(node, kind),
             None => false,

@@ -34,26 +34,26 @@ impl Hardware {
     }
 
     /// Ends the access of a node to the disk, and decides which of its unsynced writes survive.
-    pub(crate) fn cut(&self, cut: Cut, mut random: Stream) {
-        lock(&self.disk).cut(cut, &mut random);
+    pub(crate) fn cut(&self, cut: Cut, mut rng: Stream) {
+        lock(&self.disk).cut(cut, &mut rng);
     }
 
     /// Like [`cut`](Self::cut), for the log only, so that the process keeps the database.
-    pub(crate) fn cut_log(&self, cut: Cut, mut random: Stream) {
-        lock(&self.disk).cut_log(cut, &mut random);
+    pub(crate) fn cut_log(&self, cut: Cut, mut rng: Stream) {
+        lock(&self.disk).cut_log(cut, &mut rng);
     }
 
     /// Returns the device of the database, which each later cut affects.
     pub(crate) fn database_device(&self) -> Device {
         let database = &mut lock(&self.disk).database;
-        database.is_used = true;
+        database.has_database = true;
         database.device.clone()
     }
 
     /// Checks whether a fault explains an error of the database, since [`forget_faults`](Self::forget_faults).
     pub(crate) fn database_may_fail(&self) -> bool {
         let database = &lock(&self.disk).database;
-        database.is_used && database.may_fail
+        database.has_database && database.may_fail
     }
 
     /// Forgets the faults of the database that have ended.
@@ -62,14 +62,14 @@ impl Hardware {
     }
 
     /// Lets the files of the log grow only a little more.
-    pub(crate) fn limit_log(&self, mut random: Stream) {
-        lock(&self.disk).limit(Some(random.below(SEGMENT_BYTES)));
+    pub(crate) fn limit_log(&self, mut rng: Stream) {
+        lock(&self.disk).limit_free_space(Some(rng.below(SEGMENT_BYTES)));
     }
 
     /// Lifts the limit of [`limit_log`](Self::limit_log). Returns whether it has refused a write.
     pub(crate) fn lift_limit(&self) -> bool {
         let mut disk = lock(&self.disk);
-        disk.limit(None);
+        disk.limit_free_space(None);
         disk.has_run_out_of_space()
     }
 

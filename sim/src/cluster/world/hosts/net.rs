@@ -101,25 +101,25 @@ struct SimResolver(NetworkState);
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let names = *lock(&self.0.names);
-        let named = match Address::parse(name) {
-            Some(named) if names.resolves(named) => named,
+        let peer = match Address::parse(name) {
+            Some(peer) if names.resolves(peer) => peer,
             Some(_) | None => {
                 return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
             }
         };
-        if named.is_alias() {
+        if peer.is_alias() {
             lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
         }
-        let mut addresses = vec![SocketAddr::new((self.0.lookup)(named.node), name.port())];
+        let mut addresses = vec![SocketAddr::new((self.0.lookup)(peer.node), name.port())];
         if names.are_stale {
             // The earlier address comes first. While the name is outdated, it is the only one.
             let is_outdated =
-                lock(&self.0.old_address_until).get(&named.node).is_some_and(|until| sim_millis() < *until);
-            let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));
+                lock(&self.0.old_address_until).get(&peer.node).is_some_and(|until| sim_millis() < *until);
+            let earlier_ip = Ipv4Addr::new(10, 0, 0, u8::try_from(peer.node).unwrap_or(u8::MAX));
             if is_outdated {
                 addresses.clear();
             }
-            addresses.insert(0, SocketAddr::new(earlier.into(), name.port()));
+            addresses.insert(0, SocketAddr::new(earlier_ip.into(), name.port()));
         }
         Box::pin(async move {
             if names.are_slow {

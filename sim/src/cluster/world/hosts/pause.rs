@@ -24,7 +24,7 @@ struct State {
     is_closed: bool,
     /// Whether the thread of the process waits for its disk.
     is_blocked: bool,
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 impl PauseGate {
@@ -35,7 +35,7 @@ impl PauseGate {
     pub(crate) fn open(&self) {
         let mut state = lock(&self.0);
         state.is_closed = false;
-        for waker in state.waiting.drain(..) {
+        for waker in state.wakers.drain(..) {
             waker.wake();
         }
     }
@@ -56,7 +56,7 @@ impl PauseGate {
         Box::pin(core::future::poll_fn(move |cx: &mut Context<'_>| {
             let mut state = lock(&pause_gate.0);
             if state.is_closed || state.is_blocked {
-                state.waiting.push(cx.waker().clone());
+                state.wakers.push(cx.waker().clone());
                 return Poll::Pending;
             }
             drop(state);
@@ -73,7 +73,7 @@ impl Drop for Blocked {
         let Blocked(pause_gate) = self;
         let mut state = lock(&pause_gate.0);
         state.is_blocked = false;
-        for waker in state.waiting.drain(..) {
+        for waker in state.wakers.drain(..) {
             waker.wake();
         }
     }

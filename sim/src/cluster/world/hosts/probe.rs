@@ -41,15 +41,15 @@ pub(crate) struct Probe<A> {
     site: Site,
     app: A,
     /// Number of outputs since the node last settled.
-    outputs: u64,
+    output_count: u64,
     /// Outputs of the first step. The checkers must first learn of the commands that the node has applied while it started.
-    first: Option<Vec<Output>>,
+    first_step_outputs: Option<Vec<Output>>,
 }
 
 impl<A> Probe<A> {
     pub(crate) fn new(host: u64, node: u64, site: Site, app: A) -> Probe<A> {
         lock(&site.trace).draw(|picture| picture.started(sim_nanos(), host));
-        Probe { host, node, site, app, outputs: 0, first: Some(Vec::new()) }
+        Probe { host, node, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
     }
 
     fn trace(&self, record: &Record<'_>) {
@@ -66,8 +66,9 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
             let is_explained = lock(&self.site.node_faults).write_failed(self.host);
             if !is_explained && !checkers.suspects(self.node) {
-                let what = format!("node {} halts: a write failed on a sound disk: {reason}", self.node);
-                checkers.broken(Rule::Invariant, what);
+                let description =
+                    format!("node {} halts: a write failed on a sound disk: {reason}", self.node);
+                checkers.broken(Rule::Invariant, description);
             }
         }
     }
@@ -82,10 +83,10 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
 
     fn output(&mut self, _now: Instant, output: &Output) {
         self.trace(&Record::Output { node: self.host, output });
-        self.outputs += 1;
+        self.output_count += 1;
         lock(&self.site.marks).observe(self.host, output);
-        match &mut self.first {
-            Some(first) => first.push(output.clone()),
+        match &mut self.first_step_outputs {
+            Some(first_step_outputs) => first_step_outputs.push(output.clone()),
             None => lock(&self.site.checkers).output(self.node, output),
         }
         if let Output::SaveSnapshot(snapshot) = output {
@@ -102,14 +103,14 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         node.assert_invariants();
         let draw = |picture: &mut Picture| picture.settled(sim_nanos(), self.host, NodeView::of(node));
         lock(&self.site.trace).draw(draw);
-        let outputs = core::mem::take(&mut self.outputs);
+        let output_count = core::mem::take(&mut self.output_count);
         let mut checkers = lock(&self.site.checkers);
         checkers.set_time_without_ages(sim_nanos());
         let executed = node.state_machine().take_executed();
         checkers.on_execute(&self.app, self.node, &executed);
         checkers.record_database_calls(self.node, node);
         checkers.on_restore(self.node, node);
-        for output in self.first.take().unwrap_or_default() {
+        for output in self.first_step_outputs.take().unwrap_or_default() {
             checkers.output(self.node, &output);
         }
         if !executed.is_empty() {
@@ -118,7 +119,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.on_step(self.node, node.standing(), node.indexes());
         checkers.on_step_end(self.node, node, now);
         checkers.on_sessions_ended(self.node, &node.state_machine().take_ended());
-        checkers.settled(self.node, outputs, node.standing(), node.indexes());
+        checkers.settled(self.node, output_count, node.standing(), node.indexes());
         if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {

@@ -141,8 +141,8 @@ impl Site {
             host,
             node: config.id.value(),
             disk: Arc::clone(&hardware.disk),
-            dedicated: None,
-            latency: seed.stream("disk latency", 0),
+            dedicated_tasks: None,
+            rng: seed.stream("disk latency", 0),
             shape: self.shape.clone(),
             node_faults: Arc::clone(&self.node_faults),
             checkers: Arc::clone(&self.checkers),
@@ -159,9 +159,9 @@ impl Site {
     ) -> impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + use<> {
         let network = self.network.clone();
         let pause_gate = hardware.pause_gate.clone();
-        let opened = AtomicU64::new(0);
+        let socket_count = AtomicU64::new(0);
         move |bind| {
-            let seed = seed.child("client", opened.fetch_add(1, Ordering::Relaxed));
+            let seed = seed.child("client", socket_count.fetch_add(1, Ordering::Relaxed));
             network.environment(Host(host), bind.port(), seed, pause_gate.clone())
         }
     }

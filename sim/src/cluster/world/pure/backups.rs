@@ -40,7 +40,7 @@ impl<A: Application> World<A> {
         let records_calls = false;
         let mut machine = Recorded::new(disk.open(&self.app, latest_release)?, records_calls);
         let backup = Backup::open(file, owner)?.at(wall_at(self.now)).for_machine(&mut machine)?;
-        let last = backup.restore_to(&folder.attach(), open)?.last;
+        let last_position = backup.restore_to(&folder.attach(), open)?.last;
         drop(machine);
         let machine = Recorded::new(disk.open(&self.app, latest_release)?, records_calls);
         // A node starts without verifying its records. They must be intact unless the backup has reported a gap.
@@ -62,6 +62,6 @@ impl<A: Application> World<A> {
         config.partitioning = Some(Partitioning::default());
         let metadata = Node::start(config, self.seed, durable, machine, Instant::ORIGIN)?.metadata().clone();
         let gaps = report.gaps.iter().map(|gap| gap.partition).collect();
-        Ok(Restored { node: owner.node, last, metadata, logs, gaps })
+        Ok(Restored { node: owner.node, last: last_position, metadata, logs, gaps })
     }
 }

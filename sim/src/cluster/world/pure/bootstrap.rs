@@ -30,9 +30,9 @@ impl<A: Application> World<A> {
             disk.write(&batch)?;
             disk.finish()
         };
-        let written = write_record();
+        let result = write_record();
         self.end_process(FIRST_NODE, Cut::Killed);
-        if let Err(error) = written {
+        if let Err(error) = result {
             self.checkers.broken(Rule::Invariant, format!("the founding record cannot be written: {error}"));
         }
         let id = batch.id;
@@ -44,7 +44,7 @@ impl<A: Application> World<A> {
     pub(super) fn unblock_bootstrap(&mut self) {
         for node in self.checkers.stuck_initial_members(&self.scenario.shape, self.now / MILLISECOND) {
             self.end_process(node, Cut::Killed);
-            self.host(node).disk.empty();
+            self.host(node).disk.wipe();
             self.checkers.on_disk_wiped(node);
             self.start_soon(node);
         }
@@ -56,7 +56,7 @@ impl<A: Application> World<A> {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);
         } else {
-            self.queue.push(self.now + CHECK_INTERVAL, Event::Operation { fault_index });
+            self.queue.push(self.now + CHECK_INTERVAL, Event::OperationStep { fault_index });
         }
     }
 

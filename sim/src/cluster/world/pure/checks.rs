@@ -29,66 +29,67 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 impl<A: Application> World<A> {
     /// Draws the present state of a node into the report.
     pub(super) fn draw_node_state(&mut self, node: u64) {
-        if let Some(machine) = self.hosts[index_of(node)].node() {
-            self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(machine)));
+        if let Some(running_node) = self.hosts[index_of(node)].node() {
+            self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(running_node)));
         }
     }
 
     /// Checks the state of a node after a step.
     ///
     /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
-    pub(super) fn check_step(&mut self, node: u64, outputs: u64) {
+    pub(super) fn check_step(&mut self, node: u64, output_count: u64) {
         let id = self.roster.id(node);
         let host = &self.hosts[index_of(node)];
         let Some(process) = &host.process else { return };
         self.checkers.on_step(id, process.standing(), process.indexes());
-        if let Some(machine) = process.node() {
-            if let Some(what) = machine.state_machine().end_step() {
-                self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
+        if let Some(running_node) = process.node() {
+            if let Some(description) = running_node.state_machine().end_step() {
+                self.checkers.broken(Rule::Divergence, format!("node {id} {description}"));
             }
-            if let Some(location) = machine.state_machine().blocked_in() {
+            if let Some(location) = running_node.state_machine().blocked_in() {
                 self.checkers.broken(
                     Rule::Resources,
                     format!("node {id} calls its state machine on its own task, at {location}"),
                 );
             }
-            self.checkers.on_step_end(id, machine, host.clock.local(self.now));
+            self.checkers.on_step_end(id, running_node, host.clock.local(self.now));
         }
-        if outputs > 0 || self.now >= host.checked_at + CHECK_INTERVAL {
-            self.check_node(node, outputs);
+        if output_count > 0 || self.now >= host.checked_at + CHECK_INTERVAL {
+            self.check_node(node, output_count);
         }
     }
 
     /// Passes the present state of a node to the checkers.
     ///
     /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
-    pub(super) fn check_node(&mut self, node: u64, outputs: u64) {
+    pub(super) fn check_node(&mut self, node: u64, output_count: u64) {
         let id = self.roster.id(node);
-        let is_crowded = self.scenario.shape.has_many_partitions();
+        let has_many_partitions = self.scenario.shape.has_many_partitions();
         let host = &mut self.hosts[index_of(node)];
-        let interval = if is_crowded { SECOND } else { CHECK_INTERVAL };
+        let interval = if has_many_partitions { SECOND } else { CHECK_INTERVAL };
         let is_new_second = self.now / SECOND != host.checked_at / SECOND;
         let is_new_interval = self.now / interval != host.checked_at / interval;
         host.checked_at = self.now;
         let are_partitions_overdue = self.now >= host.partitions_checked_at + interval;
-        let checks_all_partitions = (host.has_partition_output && !is_crowded) || are_partitions_overdue;
+        let checks_all_partitions =
+            (host.has_partition_output && !has_many_partitions) || are_partitions_overdue;
         if checks_all_partitions {
             host.partitions_checked_at = self.now;
             host.has_partition_output = false;
         }
         let Some(process) = &mut host.process else { return };
-        let executed = process.take_executed();
-        self.checkers.on_execute(&self.app, id, &executed);
-        if let Some(machine) = process.node() {
-            self.checkers.on_restore(id, machine);
+        let executed_commands = process.take_executed();
+        self.checkers.on_execute(&self.app, id, &executed_commands);
+        if let Some(running_node) = process.node() {
+            self.checkers.on_restore(id, running_node);
         }
-        if !executed.is_empty()
-            && let Some(machine) = process.node()
+        if !executed_commands.is_empty()
+            && let Some(running_node) = process.node()
         {
-            self.checkers.check_application(&self.app, id, machine.state_machine().machine());
+            self.checkers.check_application(&self.app, id, running_node.state_machine().machine());
         }
         self.trace.draw(|picture| {
-            for Executed { command, answer, .. } in &executed {
+            for Executed { command, answer, .. } in &executed_commands {
                 let command = Ticket::unwrap(command).map_or(&command[..], |(_, command)| command);
                 let Some(text) = self.app.describe_command(command) else { continue };
                 let answer_text = self.app.describe_answer(command, answer);
@@ -96,42 +97,44 @@ impl<A: Application> World<A> {
                 picture.event(self.now, Lane::Node(node), Kind::Output, format!("executes {text}{suffix}"));
             }
         });
-        if self.app.releases() > 1 && executed.iter().any(|executed| executed.version > 1) {
+        if self.app.releases() > 1
+            && executed_commands.iter().any(|executed_commands| executed_commands.version > 1)
+        {
             reachable!(self.marks, VersionRaised);
         }
         self.checkers.on_sessions_ended(id, &process.take_ended());
-        self.checkers.settled(id, outputs, process.standing(), process.indexes());
+        self.checkers.settled(id, output_count, process.standing(), process.indexes());
         if let Some(soft_state) = process.standing()
             && process.has_committed_in_its_term()
         {
             self.checkers.check_token(id, soft_state.term);
         }
-        let Some(machine) = process.node() else {
+        let Some(running_node) = process.node() else {
             return self.checkers.check_old_replicas(id, &process.released_replicas());
         };
         if checks_all_partitions {
-            machine.assert_invariants();
+            running_node.assert_invariants();
         }
-        if machine.commands_waiting() > 0 {
+        if running_node.commands_waiting() > 0 {
             reachable!(self.marks, CommandsWaited);
         }
-        self.checkers.check_gossip(id, machine.gossip());
+        self.checkers.check_gossip(id, running_node.gossip());
         if checks_all_partitions {
-            self.checkers.check_replicas(id, machine.replicas(), machine.metadata());
+            self.checkers.check_replicas(id, running_node.replicas(), running_node.metadata());
         } else {
-            self.checkers.record_deletions(id, machine.replicas());
+            self.checkers.record_deletions(id, running_node.replicas());
         }
         if checks_all_partitions {
-            let is_metadata_new = self.checkers.check_metadata(id, machine.metadata());
+            let is_metadata_new = self.checkers.check_metadata(id, running_node.metadata());
             if is_metadata_new {
-                self.marks.observe_metadata(machine.metadata());
+                self.marks.observe_metadata(running_node.metadata());
             }
         }
         if is_new_second && self.is_on_disk {
-            self.checkers.check_journal_size(id, machine);
+            self.checkers.check_journal_size(id, running_node);
         }
-        if is_new_interval || machine.halted().is_some() {
-            self.checkers.check_readiness(id, machine);
+        if is_new_interval || running_node.halted().is_some() {
+            self.checkers.check_readiness(id, running_node);
         }
     }
 }

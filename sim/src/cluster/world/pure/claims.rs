@@ -13,7 +13,7 @@ use crate::cluster::observe::questions::{answers, questions};
 /// What the answer to a question claims about committed records.
 enum Claim {
     /// The batch with this producer sequence is committed.
-    Has(Stamp),
+    Committed(Stamp),
     /// These are the records from an offset on. `asked_in` is the epoch in which the node led when the request arrived.
     From { consume: Consume, asked_in: Option<LeaderEpoch> },
     /// The partition ends at this offset.
@@ -39,7 +39,7 @@ struct QuestionId {
 
 impl Claims {
     /// Records the questions of a request. `leader_epoch` returns the epoch in which this process leads a partition.
-    pub(super) fn note(
+    pub(super) fn record_request(
         &mut self,
         id: RequestId,
         request: &Request,
@@ -60,7 +60,7 @@ impl Claims {
     }
 
     /// Removes the claims that a reply answers, and returns what the client learns from it.
-    pub(super) fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
+    pub(super) fn take_responses(&mut self, id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
         let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
         let mut responses = Vec::new();
         for (tag, answer) in answers(reply) {
@@ -84,7 +84,7 @@ impl Claim {
             return Some(Claim::Deleted);
         }
         match question.plain() {
-            PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
+            PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Committed),
             PartitionRequest::Consume(consume) => Some(Claim::From { consume, asked_in }),
             PartitionRequest::Offsets => Some(Claim::End { asked_in }),
             PartitionRequest::Produce(_) => None,
@@ -94,7 +94,7 @@ impl Claim {
     /// Returns what a client learns about a partition from `answer`, if anything.
     fn response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
         match (self, answer) {
-            (Claim::Has(stamp), Answer::Produced { first }) => {
+            (Claim::Committed(stamp), Answer::Produced { first }) => {
                 Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
             }
             (Claim::From { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {

@@ -27,7 +27,7 @@ pub(super) struct Worker<M> {
     /// Time of the next call.
     pub(super) next_call_at: u64,
     /// Lifetime of most of its sessions.
-    pub(super) lifetime: Duration,
+    pub(super) session_lifetime: Duration,
 }
 
 /// A call without an answer.

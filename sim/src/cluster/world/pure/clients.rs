@@ -25,12 +25,12 @@ const ABANDONED_REQUEST: u64 = 0;
 
 impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, number: u64) {
-        let count = self.scenario.shape.nodes;
+        let node_count = self.scenario.shape.nodes;
         // Each client begins with another node.
-        let order = (0..count).map(|step| (number + step) % count + 1);
-        let mut nodes = Nodes::new(order.map(|node| Names::default().own(node).name()).collect());
+        let node_order = (0..node_count).map(|step| (number + step) % node_count + 1);
+        let mut nodes = Nodes::new(node_order.map(|node| Names::default().own(node).name()).collect());
         // Every third client runs in the process of a node.
-        let local_node = number.is_multiple_of(3).then_some(number % count + 1);
+        let local_node = number.is_multiple_of(3).then_some(number % node_count + 1);
         if let Some(local_node) = local_node {
             nodes.set_own(Names::default().own(local_node).name());
         }
@@ -91,7 +91,7 @@ impl<A: Application> World<A> {
         if let Some(receiver) = self.clients.get(index_of(client))
             && receiver.paused_until > self.now
         {
-            return self.queue.push(receiver.paused_until, Event::Answer { attempt, outcome });
+            return self.queue.push(receiver.paused_until, Event::ClientOutcome { attempt, outcome });
         }
         self.trace
             .draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.request_id(), &outcome));
@@ -109,9 +109,9 @@ impl<A: Application> World<A> {
     }
 
     /// Lets a worker take its next steps, and carries out what its client wants.
-    fn drive_client(&mut self, index: usize) {
-        let mut wakes_at = self.step_worker(index);
-        while let Some(output) = self.clients[index].machine.poll() {
+    fn drive_client(&mut self, client_index: usize) {
+        let mut wakes_at = self.step_worker(client_index);
+        while let Some(output) = self.clients[client_index].machine.poll() {
             match output {
                 ClientOutput::Send { id, attempt: attempt_number, to, request } => {
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
@@ -120,7 +120,7 @@ impl<A: Application> World<A> {
                     }
                     let now = self.instant();
                     let node = Address::of(&to).node;
-                    let client = &mut self.clients[index];
+                    let client = &mut self.clients[client_index];
                     let verdict = client.attempts.on_send(now, (id, attempt_number), &to, &request);
                     self.checkers.record_verdict(verdict);
                     let attempt = Attempt::new(client.number, id, attempt_number, node);
@@ -131,19 +131,19 @@ impl<A: Application> World<A> {
                 }
                 ClientOutput::Done { id, result } => {
                     let now = self.instant();
-                    let client = &mut self.clients[index];
+                    let client = &mut self.clients[client_index];
                     self.checkers.record_verdict(client.attempts.done(now, &result, &client.machine));
                     if let Some((attempt, request)) = client.last_command.take()
                         && result.is_ok()
                     {
                         self.duplicate_later(attempt, request);
                     }
-                    self.on_call_done(index, id, result);
-                    wakes_at = self.step_worker(index);
+                    self.on_call_done(client_index, id, result);
+                    wakes_at = self.step_worker(client_index);
                 }
             }
         }
-        let client = &mut self.clients[index];
+        let client = &mut self.clients[client_index];
         let deadline = client.machine.deadline().map_or(NEVER, Instant::as_nanos);
         let wakes_at = wakes_at.min(deadline).max(self.now + 1);
         if wakes_at < client.wakes_at {
@@ -167,16 +167,16 @@ impl<A: Application> World<A> {
     }
 
     /// Runs a worker, and sometimes pauses its client during the faults. Returns the time of its next timer.
-    fn step_worker(&mut self, index: usize) -> u64 {
+    fn step_worker(&mut self, client_index: usize) -> u64 {
         let now = self.now;
         let shape = &self.scenario.shape;
         let has_faults = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
         let is_over = now >= shape.work_until * MILLISECOND;
-        let client = &mut self.clients[index];
+        let client = &mut self.clients[client_index];
         if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
-            let pause = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
-            client.paused_until = now + pause * MILLISECOND;
+            let pause_millis = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
+            client.paused_until = now + pause_millis * MILLISECOND;
         }
-        self.run_worker(index, has_faults, is_over)
+        self.run_worker(client_index, has_faults, is_over)
     }
 }

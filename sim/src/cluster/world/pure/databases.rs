@@ -46,13 +46,13 @@ impl<A: Application> World<A> {
         database.may_be_foreign |= substitute == Substitute::Foreign;
         self.checkers.on_database_replaced(self.roster.id(node));
         self.effects.count(window.id, FaultKind::WrongDatabase);
-        self.start_within(node, 10, 300);
+        self.schedule_start(node, 10, 300);
     }
 
     /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
     pub(super) fn check_as_survivor(&mut self, node: u64, release: u16, durable: &Durable) {
         let database = &self.hosts[super::index_of(node)].disk.database;
-        if !database.keeps_state || durable.snapshot.is_none() {
+        if !database.must_have_state || durable.snapshot.is_none() {
             return;
         }
         // Without space for two states, a node deletes the old one.
@@ -64,8 +64,8 @@ impl<A: Application> World<A> {
         if let Ok(mut machine) = copy.open(&self.app, release)
             && let Err(BackupError::Database(error)) = verify_database(durable, &mut machine)
         {
-            let what = format!("node {} could not continue alone: {error}", self.roster.id(node));
-            self.checkers.broken(Rule::Database, what);
+            let description = format!("node {} could not continue alone: {error}", self.roster.id(node));
+            self.checkers.broken(Rule::Database, description);
         }
     }
 
@@ -75,63 +75,65 @@ impl<A: Application> World<A> {
         if !limits.fills {
             return;
         }
-        let mut leader = None;
-        let mut out_of_space = Vec::new();
-        let mut fetched = 0;
-        for (index, host) in self.hosts.iter().enumerate() {
+        let mut leader_index = None;
+        let mut hosts_out_of_space = Vec::new();
+        let mut fetched_bytes = 0;
+        for (host_index, host) in self.hosts.iter().enumerate() {
             let Some(node) = host.node() else { continue };
             let health = node.health();
             if health.problems.iter().any(|problem| matches!(problem, Problem::QuorumAwaitsState { .. })) {
-                leader = Some(index);
+                leader_index = Some(host_index);
             }
             // Retries are progress only after space was added. The problem stays reported for a part of that retry.
             let is_out_of_space =
                 health.problems.iter().any(|problem| matches!(problem, Problem::NoRoomForState { .. }));
-            if is_out_of_space && host.disk.database.enlarged_to.is_none() {
-                out_of_space.push(index);
+            if is_out_of_space && host.disk.database.enlarged_capacity.is_none() {
+                hosts_out_of_space.push(host_index);
             } else {
-                fetched += health.state_bytes_fetched.unwrap_or(0);
+                fetched_bytes += health.state_bytes_fetched.unwrap_or(0);
             }
         }
-        let Some(leader) = leader else { return };
+        let Some(leader_index) = leader_index else { return };
         // No deletion can commit, so only an operator can add space.
-        for index in out_of_space {
+        for host_index in hosts_out_of_space {
             if !limits.copies_file
-                && let Some(new_rows) = self.row_bytes(leader)
-                && self.estimated_capacity(index, new_rows).is_some_and(|needed| needed > limits.capacity)
+                && let Some(new_row_bytes) = self.row_bytes(leader_index)
+                && self
+                    .estimated_capacity(host_index, new_row_bytes)
+                    .is_some_and(|needed| needed > limits.capacity)
             {
-                let database = &mut self.hosts[index].disk.database;
-                database.enlarged_to = Some(2 * limits.capacity);
+                let database = &mut self.hosts[host_index].disk.database;
+                database.enlarged_capacity = Some(2 * limits.capacity);
                 database.device.set_capacity(2 * limits.capacity);
                 self.checkers.exempt(Exemption::SpaceAdded);
             }
         }
         if self.scenario.shape.link_kbits > 0 {
-            self.phases.await_state(
+            self.phases.record_state_transfer(
                 self.workload.planned(),
-                fetched,
+                fetched_bytes,
                 self.now / MILLISECOND,
                 &mut self.checkers,
             );
         }
     }
 
-    /// Returns the capacity that a host needs to replace its rows with `new_rows` bytes, by the manual's estimate.
+    /// Returns the capacity that a host needs to replace its rows with `new_row_bytes` bytes, by the manual's estimate.
     ///
     /// It ignores the node's own figures, so that added space does not hide an error in them.
-    fn estimated_capacity(&self, index: usize, new_rows: u64) -> Option<u64> {
-        let old_rows = self.row_bytes(index)?;
-        let device = &self.hosts[index].disk.database.device;
-        let overhead = device.used_bytes().saturating_sub(old_rows);
+    fn estimated_capacity(&self, host_index: usize, new_row_bytes: u64) -> Option<u64> {
+        let old_row_bytes = self.row_bytes(host_index)?;
+        let device = &self.hosts[host_index].disk.database.device;
+        let overhead = device.used_bytes().saturating_sub(old_row_bytes);
         let reserve_file = device.attach().files().open("state.reserve");
-        let ballast = reserve_file.and_then(|file| file.length()).unwrap_or(0);
-        let additional = new_rows.saturating_sub(old_rows);
-        Some(new_rows + additional + overhead + ballast + RESERVE_BYTES / 4)
+        let reserve_bytes = reserve_file.and_then(|file| file.length()).unwrap_or(0);
+        let growth_bytes = new_row_bytes.saturating_sub(old_row_bytes);
+        Some(new_row_bytes + growth_bytes + overhead + reserve_bytes + RESERVE_BYTES / 4)
     }
 
     /// Returns the size of the rows in a host's database, unless they are incomplete or the disk cannot be read.
-    fn row_bytes(&self, index: usize) -> Option<u64> {
-        let host = &self.hosts[index];
+    fn row_bytes(&self, host_index: usize) -> Option<u64> {
+        let host = &self.hosts[host_index];
         if host.disk.database.device.disk_faults().is_unreadable {
             return None;
         }
@@ -165,9 +167,9 @@ impl<A: Application> World<A> {
             self.host(node).disk.database.replace(DatabaseImage::default());
             self.checkers.on_database_replaced(self.roster.id(node));
         } else if !database.may_fail {
-            let what =
+            let description =
                 format!("node {} cannot use its database, on a sound disk: {error}", self.roster.id(node));
-            self.checkers.broken(Rule::Database, what);
+            self.checkers.broken(Rule::Database, description);
         }
     }
 }

@@ -50,18 +50,18 @@ impl DamageChoice {
 impl<A: Application> World<A> {
     /// Damages a batch on a random host, and schedules the next one while the fault lasts.
     pub(super) fn decay(&mut self, fault_index: usize) {
-        let id = self.scenario.faults[fault_index].id;
-        let ends = self.scenario.faults[fault_index].ends;
-        if self.now >= ends * MILLISECOND {
+        let fault_id = self.scenario.faults[fault_index].id;
+        let ends_millis = self.scenario.faults[fault_index].ends;
+        if self.now >= ends_millis * MILLISECOND {
             return;
         }
-        let random = self.choices.stream(Draw::Fault, id);
-        self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { fault_index });
-        let node = random.between(1, self.scenario.shape.nodes + 1);
-        let damage = DamageChoice(random.draw());
-        let restarts = random.chance(1, 4);
+        let rng = self.choices.stream(Draw::Fault, fault_id);
+        self.queue.push(self.now + rng.between(20, 150) * MILLISECOND, Event::OperationStep { fault_index });
+        let node = rng.between(1, self.scenario.shape.nodes + 1);
+        let damage = DamageChoice(rng.draw());
+        let restarts = rng.chance(1, 4);
         if damage.hits_snapshot() {
-            return self.damage_snapshot(node, id);
+            return self.damage_snapshot(node, fault_id);
         }
         if self.host(node).process.is_none() {
             return;
@@ -70,7 +70,7 @@ impl<A: Application> World<A> {
         if !is_damaged {
             return;
         }
-        self.effects.count(id, FaultKind::Decay);
+        self.effects.count(fault_id, FaultKind::Decay);
         self.checkers.has_decayed(self.roster.id(node));
         if restarts {
             // A checkpoint is only a cache. Without it, the start reads the damaged segment.
@@ -78,28 +78,28 @@ impl<A: Application> World<A> {
             if damage.loses_checkpoint() {
                 self.host(node).disk.lose_checkpoint();
             }
-            self.start_within(node, 50, 300);
+            self.schedule_start(node, 50, 300);
         }
     }
 
     /// Damages the snapshots of all nodes once the work is over, when no compaction replaces them any more.
-    pub(super) fn decay_at_rest(&mut self) {
+    pub(super) fn decay_after_workload(&mut self) {
         let Some(window) = self.scenario.faults.iter().find(|window| window.fault == Fault::Decay) else {
             return;
         };
-        let id = window.id;
+        let fault_id = window.id;
         for node in 1..=self.scenario.shape.nodes {
-            if !self.host(node).has_decayed_at_rest {
-                self.host(node).has_decayed_at_rest = true;
-                self.damage_snapshot(node, id);
+            if !self.host(node).has_decayed_after_workload {
+                self.host(node).has_decayed_after_workload = true;
+                self.damage_snapshot(node, fault_id);
             }
         }
     }
 
     /// Damages the snapshot of a running node, whatever has become of those of the others.
     fn damage_snapshot(&mut self, node: u64, fault_id: u64) {
-        let pick = to_usize(self.choices.stream(Draw::Fault, fault_id).below(1 << 30));
-        if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(pick) {
+        let random_offset = to_usize(self.choices.stream(Draw::Fault, fault_id).below(1 << 30));
+        if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(random_offset) {
             self.effects.count(fault_id, FaultKind::Decay);
             self.checkers.has_decayed(self.roster.id(node));
         }
@@ -107,20 +107,22 @@ impl<A: Application> World<A> {
 
     /// Damages a batch, or the header of its write, unless too few intact copies would be left. Returns whether it has.
     fn damage_batch(&mut self, node: u64, damage: DamageChoice) -> bool {
-        let candidates = self.host(node).disk.inventory().map(Inventory::intact).unwrap_or_default();
+        let candidates = self.host(node).disk.inventory().map(Inventory::intact_batches).unwrap_or_default();
         let Some(batch_index) = damage.batch_index(candidates.len()) else { return false };
         let Some(batch) = candidates.iter().nth(batch_index) else { return false };
-        let owner = owner(self.identity(node));
+        let owner = owner(self.node_id_of(node));
         let other_hosts = self.hosts.iter().enumerate().filter(|(index, _)| *index != index_of(node));
-        let intact_by_host: Vec<_> =
-            other_hosts.filter_map(|(_, host)| host.disk.inventory()).map(Inventory::intact).collect();
+        let intact_by_host: Vec<_> = other_hosts
+            .filter_map(|(_, host)| host.disk.inventory())
+            .map(Inventory::intact_batches)
+            .collect();
         let copies_min = self.copies_to_keep();
         self.host(node).disk.run_deferred_write();
-        let Some(disk) = self.host(node).disk.stored() else { return false };
+        let Some(disk) = self.host(node).disk.stored_disk() else { return false };
         let Some(decay) = disk.plan_decay(&owner, *batch, damage.hits_header()) else { return false };
         let has_copies =
             |batch| intact_by_host.iter().filter(|intact| intact.contains(batch)).count() >= copies_min;
-        let may_decay = decay.lost.iter().all(has_copies);
+        let may_decay = decay.lost_batches.iter().all(has_copies);
         if may_decay {
             disk.decay(decay);
         }
@@ -145,59 +147,64 @@ impl<A: Application> World<A> {
 
     /// Records the result of a scrub or repair task, and restores the batches that no host could repair.
     pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
-        if matches!(result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
+        if matches!(result, UpkeepResult::Scrubbed(scrub) if !scrub.damaged.is_empty()) {
             reachable!(self.marks, ScrubFoundDamage);
         }
-        if self.host(node).disk.has_replaced_a_hole() {
+        if self.host(node).disk.has_replaced_segment() {
             reachable!(self.marks, SegmentReplaced);
         }
-        let owner = owner(self.identity(node));
+        let owner = owner(self.node_id_of(node));
         self.host(node).disk.end_upkeep(&owner, task, result);
-        for task in self.last_copy_repairs(node) {
+        for task in self.repairs_of_lost_batches(node) {
             let disk = &mut self.host(node).disk;
-            let restored = disk.restore_batches(&task);
-            disk.end_upkeep(&owner, &task, &restored);
+            let restore_result = disk.restore_batches(&task);
+            disk.end_upkeep(&owner, &task, &restore_result);
         }
     }
 
     /// Returns the tasks that undo the decay of batches which no host has intact any more.
     ///
     /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
-    fn last_copy_repairs(&self, node: u64) -> Vec<Upkeep> {
+    fn repairs_of_lost_batches(&self, node: u64) -> Vec<Upkeep> {
         let Some(inventory) = self.hosts[index_of(node)].disk.inventory() else { return Vec::new() };
         if !inventory.has_decayed() {
             return Vec::new();
         }
-        let intact: BTreeSet<_> =
-            self.hosts.iter().filter_map(|host| host.disk.inventory()).flat_map(Inventory::intact).collect();
+        let intact: BTreeSet<_> = self
+            .hosts
+            .iter()
+            .filter_map(|host| host.disk.inventory())
+            .flat_map(Inventory::intact_batches)
+            .collect();
         let restore = |(partition, first): (PartitionId, Offset)| {
-            let original = inventory.originals.get(&(partition, first))?;
+            let original = inventory.original_batches.get(&(partition, first))?;
             Some(Upkeep::Repair { partition, batches: vec![original.clone()] })
         };
-        inventory.lost().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
+        inventory.lost_batches().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
     }
 
     /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
-    pub(super) fn unrepaired(&self, present: &BTreeSet<u64>) -> Option<String> {
+    pub(super) fn unrepaired(&self, present_nodes: &BTreeSet<u64>) -> Option<String> {
         let node_ids = (1..).map(|host_number| self.roster.id(host_number));
-        let hosts = node_ids.zip(&self.hosts).filter(|(id, _)| present.contains(id));
+        let hosts = node_ids.zip(&self.hosts).filter(|(id, _)| present_nodes.contains(id));
         if let Some((node, _)) = hosts.clone().find(|(_, host)| host.disk.has_damaged_snapshot()) {
             return Some(format!(
                 "the snapshot of node {node} is still damaged, so it could not start again"
             ));
         }
         let inventories: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.inventory()?))).collect();
-        let mut damaged = inventories
+        let mut damaged_stores = inventories
             .iter()
             .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.suspects(*id));
         let is_repairable = |inventory: &Inventory| {
-            let intact: BTreeSet<_> = inventories.iter().flat_map(|(_, other)| other.intact()).collect();
-            inventory.lost().all(|batch| intact.contains(&batch))
+            let intact: BTreeSet<_> =
+                inventories.iter().flat_map(|(_, other)| other.intact_batches()).collect();
+            inventory.lost_batches().all(|batch| intact.contains(&batch))
         };
-        let (node, inventory) = damaged.find(|(_, inventory)| is_repairable(inventory))?;
+        let (node, inventory) = damaged_stores.find(|(_, inventory)| is_repairable(inventory))?;
         Some(format!(
             "the store of node {node} is still damaged, and has lost {:?}",
-            Vec::from_iter(inventory.lost())
+            Vec::from_iter(inventory.lost_batches())
         ))
     }
 }

@@ -31,7 +31,7 @@ const SLOW_SNAPSHOT_MICROS_MAX: u64 = 1_500_000;
 impl<A: Application> World<A> {
     /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any.
     pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
-        let process_number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         match output {
             Some(Output::Write(batch)) => self.write(node, &batch, Some(task)),
             Some(Output::SaveSnapshot(snapshot)) => {
@@ -54,10 +54,11 @@ impl<A: Application> World<A> {
                     return self.end_maintenance(node, result);
                 };
                 let (_, write_micros_max) = self.scenario.shape.write_micros;
-                let done = Box::new(CompletedUpkeep { task: upkeep, result: upkeep_result, input: result });
+                let completed =
+                    Box::new(CompletedUpkeep { task: upkeep, result: upkeep_result, input: result });
                 self.queue.push(
                     self.now + write_micros_max * MICROSECOND,
-                    Event::UpkeepDone { node, process_number, done },
+                    Event::UpkeepDone { node, process_number, completed },
                 );
             }
         }
@@ -69,7 +70,7 @@ impl<A: Application> World<A> {
             return self.feed(node, result);
         }
         // A node that halts drops its replicas, so the checkers must see the end of this step first.
-        let process_number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         self.queue.push(self.now, Event::Input { node, process_number, input: result.into() });
     }
 
@@ -88,13 +89,13 @@ impl<A: Application> World<A> {
 
     /// Runs a task other than a write.
     pub(super) fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
-        let before = self.record_write_faults(node);
+        let faults_before = self.record_write_faults(node);
         if self.host(node).node().is_some_and(Node::accepts_only_deletions) {
             reachable!(self.marks, OnlyDeletions);
         }
         let result = self.host(node).disk.run(task);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
-            self.explain_failure(node, before, reason);
+            self.explain_failure(node, faults_before, reason);
         }
         result
     }
@@ -109,40 +110,40 @@ impl<A: Application> World<A> {
             micros += stream.below(shape.slow_write * 1000);
         }
         let is_deferred = stream.chance(1, 4);
-        let index = super::index_of(node);
-        if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[index].slow_sync {
+        let host_index = super::index_of(node);
+        if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[host_index].slow_sync {
             let window = &self.scenario.faults[fault_index];
             micros += self.choices.choose(Draw::Fault, fault_key(window.id), extra_millis_max * 1000);
             self.effects.count(window.id, FaultKind::SlowSync);
         }
-        let done = self.delay_write(node, self.now + micros * MICROSECOND);
-        let host = &mut self.hosts[index];
+        let completes_at = self.delay_write(node, self.now + micros * MICROSECOND);
+        let host = &mut self.hosts[host_index];
         let id = batch.id;
-        let process_number = host.started;
+        let process_number = host.last_process_number;
         // A power loss that waits for this write is to hit in the middle of it.
         let is_deferred = is_deferred && host.pending_crash.is_none();
-        let before = host.disk.disk_faults();
-        host.faults_at_write = before;
-        host.wrote_at = host.clock.local(self.now);
+        let faults_before = host.disk.disk_faults();
+        host.faults_at_write = faults_before;
+        host.write_started_at = host.clock.local(self.now);
         if (batch.snapshot.is_some() || batch.compact.is_some())
             && let Some(segment) = host.disk.current_segment()
         {
             // This write may begin one more segment.
-            let used = (segment + 1).saturating_sub(host.compacted_in);
-            host.compacted_in = segment;
-            host.segments_per_snapshot = host.segments_per_snapshot.max(used);
+            let segments_used = (segment + 1).saturating_sub(host.last_compaction_segment);
+            host.last_compaction_segment = segment;
+            host.segments_per_snapshot = host.segments_per_snapshot.max(segments_used);
         }
         if let Some(task) = task {
             host.disk.submit(task, is_deferred);
         } else if let Some(released_process) = &mut host.process {
             released_process.is_writing = true;
         }
-        self.detect_misdirection(node, before);
-        self.queue.push(done, Event::WriteDone { node, process_number, id });
+        self.detect_misdirection(node, faults_before);
+        self.queue.push(completes_at, Event::WriteDone { node, process_number, id });
         // A power loss waits for any write, and a restart for one that renames files.
-        if let Some(fault_index) = self.hosts[index].pending_crash
+        if let Some(fault_index) = self.hosts[host_index].pending_crash
             && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
-                || self.hosts[index].disk.is_renaming())
+                || self.hosts[host_index].disk.is_renaming())
         {
             // The power fails while the write is in progress, where it does the most harm.
             let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);
@@ -153,24 +154,24 @@ impl<A: Application> World<A> {
     /// Returns whether the write in progress has had no result for the 30 s that a node allows, by its clock.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
         let host = &self.hosts[super::index_of(node)];
-        host.disk.is_busy() && host.wrote_at + Duration::from_secs(30) <= host.clock.local(self.now)
+        host.disk.is_busy() && host.write_started_at + Duration::from_secs(30) <= host.clock.local(self.now)
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.
     fn save(&mut self, node: u64, snapshot: &Snapshot, run: impl FnOnce(&mut Self) -> NodeInput) {
         // A node cannot detect that it runs the wrong program until its log has the rules of the right one.
-        let is_unnamed =
+        let lacks_rules =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
-        if self.host(node).is_impostor && is_unnamed() {
+        if self.host(node).is_impostor && lacks_rules() {
             self.checkers.stop_checking(Exemption::WrongProgramSnapshot);
         }
         self.checkers.saves(&self.app, self.roster.id(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
-        let before = self.record_write_faults(node);
+        let faults_before = self.record_write_faults(node);
         let result = run(self);
-        self.detect_misdirection(node, before);
+        self.detect_misdirection(node, faults_before);
         if let Some(Input::SnapshotFailed { reason }) = result.observed() {
-            self.explain_failure(node, before, reason);
+            self.explain_failure(node, faults_before, reason);
         } else if result.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.begin_save(snapshot);
         }
@@ -194,7 +195,7 @@ impl<A: Application> World<A> {
         let input = input.into();
         let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
         let at = self.now + self.random_disk_delay(node, is_snapshot);
-        let process_number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         self.queue.push(at, Event::Input { node, process_number, input });
     }
 
@@ -215,13 +216,13 @@ impl<A: Application> World<A> {
     /// begin after the deadline of the run, which would not wait for its end.
     pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
         let shape = &self.scenario.shape;
-        let now = self.now / MILLISECOND;
-        let may_be_slow = !shape.is_liveness_mode_at(now) && now < shape.ends;
+        let now_millis = self.now / MILLISECOND;
+        let may_be_slow = !shape.is_liveness_mode_at(now_millis) && now_millis < shape.ends;
         let stream = self.choices.stream(Draw::Plan, node);
         let millis_max = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(millis_max) * MILLISECOND;
-        self.phases.delay_result(shape, now, (self.now + delay) / MILLISECOND);
-        let process_number = self.host(node).started;
+        self.phases.record_delayed_result(shape, now_millis, (self.now + delay) / MILLISECOND);
+        let process_number = self.host(node).last_process_number;
         self.queue.push(self.now + delay, Event::Input { node, process_number, input: result.into() });
     }
 
@@ -239,8 +240,9 @@ impl<A: Application> World<A> {
     }
 
     /// Records that a write was misdirected: the fault was set before the write and is cleared after it.
-    pub(super) fn detect_misdirection(&mut self, node: u64, before: DiskFaults) {
-        if before.misdirects_by.is_some() && self.host(node).disk.disk_faults().misdirects_by.is_none() {
+    pub(super) fn detect_misdirection(&mut self, node: u64, faults_before: DiskFaults) {
+        if faults_before.misdirects_by.is_some() && self.host(node).disk.disk_faults().misdirects_by.is_none()
+        {
             self.checkers.suspect(self.roster.id(node));
             self.count_effect(node, FaultKind::Misdirection);
         }
@@ -248,14 +250,14 @@ impl<A: Application> World<A> {
 
     pub(super) fn on_write_done(&mut self, node: u64, id: WriteId) {
         let host = self.host(node);
-        let before = core::mem::take(&mut host.faults_at_write).or(host.disk.disk_faults());
+        let faults_before = core::mem::take(&mut host.faults_at_write).or(host.disk.disk_faults());
         if let Some(process) = &mut host.process {
             process.is_writing = false;
         }
         let result = host.disk.complete().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
-        self.detect_misdirection(node, before);
+        self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
-            self.explain_failure(node, before, reason);
+            self.explain_failure(node, faults_before, reason);
         }
         self.deliver(node, result);
     }
@@ -297,23 +299,23 @@ impl<A: Application> World<A> {
 
     /// Counts the fault that made a write fail. A failed write on a disk without faults is a violation. Further
     /// failures in the same process follow from the first one and are ignored.
-    fn explain_failure(&mut self, node: u64, before: DiskFaults, reason: &str) {
-        if self.host(node).has_failed {
+    fn explain_failure(&mut self, node: u64, faults_before: DiskFaults, reason: &str) {
+        if self.host(node).has_write_failed {
             return;
         }
-        self.host(node).has_failed = true;
-        if before.is_full {
+        self.host(node).has_write_failed = true;
+        if faults_before.is_full {
             self.count_effect(node, FaultKind::FullDisk);
-        } else if before.is_unreadable {
+        } else if faults_before.is_unreadable {
             self.count_effect(node, FaultKind::ReadErrors);
-        } else if before.fails_next_sync {
+        } else if faults_before.fails_next_sync {
             self.host(node).may_have_unsynced_data = true;
             self.count_effect(node, FaultKind::FailedSync);
         } else if self.host(node).disk.has_run_out_of_space() {
             self.count_effect(node, FaultKind::DiskFills);
         } else if !self.checkers.suspects(self.roster.id(node)) {
-            let what = format!("node {node} halts: a write failed on a sound disk: {reason}");
-            self.checkers.broken(Rule::Invariant, what);
+            let description = format!("node {node} halts: a write failed on a sound disk: {reason}");
+            self.checkers.broken(Rule::Invariant, description);
         }
     }
 }

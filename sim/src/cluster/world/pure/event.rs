@@ -34,7 +34,7 @@ pub(super) enum Event {
     /// A read that later tasks may have overtaken reaches the store.
     Read { node: u64, process_number: u64, task: StoreTask },
     /// The store of a node has completed a task of the scrub or the repair.
-    UpkeepDone { node: u64, process_number: u64, done: Box<CompletedUpkeep> },
+    UpkeepDone { node: u64, process_number: u64, completed: Box<CompletedUpkeep> },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
     /// A gossip request arrives.
@@ -46,11 +46,11 @@ pub(super) enum Event {
     /// The request of a client arrives at a node.
     Request { node: u64, attempt: Attempt, request: Request },
     /// A client learns the outcome of an attempt.
-    Answer { attempt: Attempt, outcome: Result<Reply, Failure> },
+    ClientOutcome { attempt: Attempt, outcome: Result<Reply, Failure> },
     /// The timer of a client fires.
     ClientTimer { client: u64 },
     /// The process of a node starts.
-    Start { node: u64 },
+    StartProcess { node: u64 },
     /// A fault of the plan begins or ends.
     ToggleFault { fault_index: usize, begins: bool },
     /// The disk of a node is copied. A fault puts the copy back later.
@@ -62,23 +62,23 @@ pub(super) enum Event {
     /// A faulty member sends a forged message.
     Forge { fault_index: usize },
     /// An operator carries out a step of an operation on the whole cluster.
-    Operation { fault_index: usize },
+    OperationStep { fault_index: usize },
     /// The programs take a turn.
-    Programs,
+    RunPrograms,
     /// A node is restarted with another version.
-    Version { node: u64 },
+    ChangeVersion { node: u64 },
     /// A node has finished the work of its last step.
     WorkDone { node: u64, process_number: u64 },
     /// The executor of a node has carried out its task, for at most `count` entries or queries.
-    Executed { node: u64, process_number: u64, count: u64 },
+    Executed { node: u64, process_number: u64, steps_max: u64 },
     /// The leader receives the next commands of the backlog.
-    Flood,
+    ProposeBacklog,
     /// The flight recordings of the nodes are replayed.
-    Flights,
+    ReplayFlights,
     /// The world checks whether a quiet phase can end.
-    Phase,
+    CheckPhase,
     /// The world checks whether the run is over.
-    Check,
+    CheckEnd,
 }
 
 impl Event {

@@ -60,10 +60,10 @@ impl<A: Application> World<A> {
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.install_impostor(*node),
             Fault::Divergence { node } => {
-                let silent =
+                let silent_command =
                     if self.scenario.shape.diverges_silently { self.app.silent_command(*node) } else { None };
-                if let Some(machine) = self.host(*node).node() {
-                    machine.state_machine().diverge(silent);
+                if let Some(running_node) = self.host(*node).node() {
+                    running_node.state_machine().diverge(silent_command);
                     self.checkers.expect_divergence();
                 }
             }
@@ -71,7 +71,7 @@ impl<A: Application> World<A> {
             Fault::DiskWiped { node } => {
                 self.host(*node).is_off = true;
                 self.end_process(*node, Cut::Killed);
-                let had_data = self.host(*node).disk.empty();
+                let had_data = self.host(*node).disk.wipe();
                 if had_data {
                     self.effects.count(window.id, FaultKind::DiskWiped);
                 }
@@ -85,7 +85,7 @@ impl<A: Application> World<A> {
                 }
                 let host = self.host(*node);
                 host.is_paused = true;
-                host.waiting.get_or_insert_default();
+                host.deferred_events.get_or_insert_default();
             }
             Fault::WallClock { node, ahead } => self.set_wall_clock(*node, *ahead, window.id),
             Fault::ClockJump { node, ahead } => {
@@ -99,7 +99,7 @@ impl<A: Application> World<A> {
             Fault::ClockDrift { node, ppm } => {
                 self.checkers.on_uneven_clocks();
                 self.host(*node).clock.drift(now, *ppm);
-                self.host(*node).clock_drift = Some(fault_index);
+                self.host(*node).clock_drift_fault = Some(fault_index);
             }
             Fault::SlowSync { node, most } => {
                 self.host(*node).slow_sync = Some(SlowSync { extra_millis_max: *most, fault_index })
@@ -113,7 +113,7 @@ impl<A: Application> World<A> {
                 let shift = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
                 self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(shift));
             }
-            Fault::Ailment { node, what } => self.begin_gray_failure(fault_index, *node, *what),
+            Fault::Ailment { node, what: failure } => self.begin_gray_failure(fault_index, *node, *failure),
             Fault::Strike { .. } => self.armed_faults.push(ArmedFault { fault_index, steps_passed: 0 }),
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { fault_index }),
             _ => self.begin_operation(fault_index, &window.fault),
@@ -122,7 +122,7 @@ impl<A: Application> World<A> {
 
     fn limit_disk(&mut self, node: u64, window: &Window) {
         let free_space = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
-        self.host(node).disk.limit(Some(free_space));
+        self.host(node).disk.limit_free_space(Some(free_space));
         self.checkers.on_out_of_space(self.roster.id(node));
     }
 
@@ -150,8 +150,8 @@ impl<A: Application> World<A> {
                 self.start(*node);
             }
             Fault::Divergence { node } => {
-                let Some(machine) = self.host(*node).node() else { return };
-                let divergence_count = machine.state_machine().converge();
+                let Some(running_node) = self.host(*node).node() else { return };
+                let divergence_count = running_node.state_machine().converge();
                 if divergence_count > 0 {
                     self.effects.count(window.id, FaultKind::Divergence);
                     self.checkers.check_divergence_reported(self.roster.id(*node));
@@ -161,7 +161,7 @@ impl<A: Application> World<A> {
                 if self.host(*node).disk.has_run_out_of_space() {
                     self.effects.count(window.id, FaultKind::DiskFills);
                 }
-                self.host(*node).disk.limit(None);
+                self.host(*node).disk.limit_free_space(None);
             }
             Fault::Pause { node } => {
                 self.host(*node).is_paused = false;
@@ -170,7 +170,7 @@ impl<A: Application> World<A> {
             Fault::WallClock { node, .. } => self.set_wall_clock(*node, 0, window.id),
             Fault::ClockDrift { node, .. } => {
                 self.host(*node).clock.drift(now, 0);
-                self.host(*node).clock_drift = None;
+                self.host(*node).clock_drift_fault = None;
             }
             Fault::SlowSync { node, .. } => self.host(*node).slow_sync = None,
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
@@ -183,22 +183,22 @@ impl<A: Application> World<A> {
                 if self.effects.had(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.end_process(*node, Cut::Killed);
-                    self.start_within(*node, 50, 300);
+                    self.schedule_start(*node, 50, 300);
                 }
             }
             Fault::Strike { .. } => self.armed_faults.retain(|armed| armed.fault_index != fault_index),
-            Fault::Ailment { node, what } => self.end_gray_failure(*node, *what),
+            Fault::Ailment { node, what: failure } => self.end_gray_failure(*node, *failure),
             _ => self.end_operation(fault_index, window),
         }
     }
 
     /// Counts an effect of the latest fault of this kind at a node.
     pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) {
-        let now = self.now / MILLISECOND;
+        let now_millis = self.now / MILLISECOND;
         let windows = self.scenario.faults.iter();
-        let mut matching =
+        let mut matching_windows =
             windows.filter(|window| window.fault.target() == Some(node) && window.fault.kind() == kind);
-        if let Some(window) = matching.rfind(|window| window.begins <= now) {
+        if let Some(window) = matching_windows.rfind(|window| window.begins <= now_millis) {
             self.effects.count(window.id, kind);
         }
     }
@@ -206,7 +206,8 @@ impl<A: Application> World<A> {
     /// Restarts a node with the program of another application. Its log must have the rules of the right program,
     /// or the node could not detect the wrong one.
     fn install_impostor(&mut self, node: u64) {
-        let has_rules = self.host(node).node().is_some_and(|machine| machine.rules_in_force().is_some());
+        let has_rules =
+            self.host(node).node().is_some_and(|running_node| running_node.rules_in_force().is_some());
         if has_rules && self.app.impostor().is_some() {
             self.end_process(node, Cut::Killed);
             self.host(node).is_impostor = true;
@@ -252,7 +253,7 @@ impl<A: Application> World<A> {
             // Between 256 µs and 131 ms, with each order of magnitude equally likely.
             let micros_max = 1 << stream.between(8, 18);
             let at = self.now + stream.below(micros_max) * MICROSECOND;
-            let process_number = self.host(node).started;
+            let process_number = self.host(node).last_process_number;
             self.queue.push(at, Event::Outage { node, process_number });
         }
     }
@@ -260,7 +261,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_outage(&mut self, node: u64, process_number: u64) {
         if self.host(node).runs(process_number) {
             self.end_process(node, Cut::Lost);
-            self.start_within(node, 50, 300);
+            self.schedule_start(node, 50, 300);
         }
     }
 
@@ -268,7 +269,7 @@ impl<A: Application> World<A> {
         if let Some(node) = self.scenario.faults[fault_index].fault.target() {
             let host = self.host(node);
             let image = host.disk.image();
-            host.images.insert(fault_index, image);
+            host.disk_images.insert(fault_index, image);
         }
     }
 
@@ -277,7 +278,7 @@ impl<A: Application> World<A> {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
         let host = self.host(node);
-        let Some(image) = host.images.remove(&fault_index) else { return };
+        let Some(image) = host.disk_images.remove(&fault_index) else { return };
         let has_changed = host.disk.replace(image);
         if has_changed {
             self.effects.count(window.id, FaultKind::OldDisk);
@@ -288,8 +289,8 @@ impl<A: Application> World<A> {
     fn inject_bit_rot(&mut self, node: u64, window: &Window) {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
-        let mut random = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
-        let flip_count = self.host(node).disk.rot(&mut random);
+        let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
+        let flip_count = self.host(node).disk.rot(&mut rng);
         if flip_count > 0 {
             self.effects.count(window.id, FaultKind::BitRot);
             self.checkers.on_damage(node);

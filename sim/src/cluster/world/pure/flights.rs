@@ -18,6 +18,6 @@ impl<A: Application> World<A> {
             flights.check(tape, &mut self.checkers, &mut self.marks);
         }
         let delay = self.random_delay(DELAY_KEY, 100, 1000);
-        self.queue.push(self.now + delay, Event::Flights);
+        self.queue.push(self.now + delay, Event::ReplayFlights);
     }
 }

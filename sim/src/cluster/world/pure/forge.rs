@@ -30,7 +30,7 @@ struct Victim {
     soft_state: SoftState,
     indexes: Indexes,
     /// A node other than the sender and the victim.
-    third: NodeId,
+    third_node: NodeId,
 }
 
 /// The state of a node that a dropped message leaves unchanged.
@@ -85,20 +85,20 @@ impl<A: Application> World<A> {
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
         if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
-        } else if victim != forger && self.host(victim).waiting.is_none() {
-            let before = self.drop_counts(victim);
+        } else if victim != forger && self.host(victim).deferred_events.is_none() {
+            let drops_before = self.drop_counts(victim);
             let intake = self.intake(victim);
             let raft_before = self.raft_state(victim);
             let sent = self.send_forged_message(forger, victim, &mut rng);
-            let after = self.drop_counts(victim);
-            if after.refused > before.refused {
+            let drops_after = self.drop_counts(victim);
+            if drops_after.refused > drops_before.refused {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
                 self.checkers.count(Rule::Lies);
             } else if let Some(forged) = sent {
                 let is_dropped_silently =
                     intake.may_drop(&forged.body) && self.raft_state(victim) == raft_before;
-                if after != before || is_dropped_silently {
+                if drops_after != drops_before || is_dropped_silently {
                     self.checkers.exempt(Exemption::ForgeryDropped);
                 } else {
                     self.checkers.broken(
@@ -113,13 +113,13 @@ impl<A: Application> World<A> {
     }
 
     fn intake(&mut self, node: u64) -> Intake {
-        let Some(machine) = self.host(node).node() else {
+        let Some(running_node) = self.host(node).node() else {
             return Intake::Open;
         };
         let is_ahead_of_log =
-            machine.indexes().is_some_and(|log| machine.machine_status().applied > log.commit);
-        let has_task_without_entries = machine.pending_task() == Some(false);
-        if machine.status().halted.is_some() {
+            running_node.indexes().is_some_and(|log| running_node.machine_status().applied > log.commit);
+        let has_task_without_entries = running_node.pending_task() == Some(false);
+        if running_node.status().halted.is_some() {
             Intake::Halted
         } else if has_task_without_entries || is_ahead_of_log {
             // The node does not distinguish a restore from the other tasks that apply no entries.
@@ -140,23 +140,24 @@ impl<A: Application> World<A> {
     }
 
     fn drop_counts(&mut self, node: u64) -> DropCounts {
-        let Some(machine) = self.host(node).node() else { return DropCounts::default() };
-        let stats = machine.status().stats;
+        let Some(running_node) = self.host(node).node() else { return DropCounts::default() };
+        let stats = running_node.status().stats;
         DropCounts { refused: stats.refused.values().sum(), stalled: stats.stalled }
     }
 
     /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
     /// state.
     fn send_forged_message(&mut self, forger: u64, victim: u64, rng: &mut Stream) -> Option<Message> {
-        let nodes = self.scenario.shape.nodes;
+        let node_count = self.scenario.shape.nodes;
         let process = self.host(victim).process.as_ref()?;
         let soft_state = process.standing()?;
         let indexes = process.indexes()?;
-        let third_host = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
+        let third_host =
+            (1..=node_count).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
         let from = node_id(self.roster.id(forger));
         let id = node_id(self.roster.id(victim));
-        let third = node_id(self.roster.id(third_host));
-        let (from, message) = random_forgery(from, &Victim { id, soft_state, indexes, third }, rng);
+        let third_node = node_id(self.roster.id(third_host));
+        let (from, message) = random_forgery(from, &Victim { id, soft_state, indexes, third_node }, rng);
         let sent = message.clone();
         self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });
         Some(sent)
@@ -167,37 +168,42 @@ impl<A: Application> World<A> {
 fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId, Message) {
     let to = victim.id;
     let term = victim.soft_state.term;
-    let later = Term::new(term.value() + 1);
+    let next_term = Term::new(term.value() + 1);
     let message_in = |term: Term, body: Body| Message { to, term, body };
-    let granted = Verdict { granted: true, commit: Position::default() };
+    let vote_granted = Verdict { granted: true, commit: Position::default() };
     let is_leader = victim.soft_state.role == Role::Leader;
     let message = match rng.below(18) {
         // A message for another node.
-        0 => Message { to: victim.third, term, body: Body::VoteResponse(granted) },
+        0 => Message { to: victim.third_node, term, body: Body::VoteResponse(vote_granted) },
         // A vote from a node that is not a member.
-        1 => return (node_id(UNKNOWN_NODE), message_in(later, Body::VoteResponse(granted))),
+        1 => return (node_id(UNKNOWN_NODE), message_in(next_term, Body::VoteResponse(vote_granted))),
         // A message from the victim itself.
-        2 => return (to, message_in(later, heartbeat(0))),
+        2 => return (to, message_in(next_term, heartbeat(0))),
         // Term 0, which has no leader.
         3 => message_in(Term::new(0), append(Position::default(), vec![])),
         // A term that is about to overflow.
         4 => message_in(Term::new(u64::MAX - rng.below(3)), heartbeat(0)),
         // Entries with a gap.
-        5 => message_in(later, append(Position::default(), vec![entry(1, later), entry(3, later)])),
+        5 => {
+            message_in(next_term, append(Position::default(), vec![entry(1, next_term), entry(3, next_term)]))
+        }
         6 => message_in(
-            later,
-            append(at(victim.indexes.last, term), entries_with_falling_terms(victim.indexes.last, later)),
+            next_term,
+            append(at(victim.indexes.last, term), entries_with_falling_terms(victim.indexes.last, next_term)),
         ),
         // An index that is about to overflow.
-        7 => message_in(later, append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, later)])),
+        7 => message_in(
+            next_term,
+            append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, next_term)]),
+        ),
         // A previous entry of term 0.
         8 => {
-            let beyond = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
-            message_in(later, append(at(beyond, Term::new(0)), vec![]))
+            let index_beyond_log = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
+            message_in(next_term, append(at(index_beyond_log, Term::new(0)), vec![]))
         }
-        9 => message_in(later, contradiction(victim, later)),
+        9 => message_in(next_term, append_over_committed_entry(victim, next_term)),
         // A commit index beyond the end of the log.
-        10 => message_in(later, heartbeat(victim.indexes.last.value() + 1 + rng.below(5))),
+        10 => message_in(next_term, heartbeat(victim.indexes.last.value() + 1 + rng.below(5))),
         // An acknowledgment of entries that the leader does not have.
         11 if is_leader => {
             let index = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(5));
@@ -215,19 +221,19 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
         14 if victim.soft_state.leader != Some(forger) => message_in(term, Body::TimeoutNow),
         // A vote that the victim cannot have requested, because its log is not durable yet.
         15 if !is_leader && victim.indexes.persisted < victim.indexes.last => {
-            message_in(term, Body::VoteResponse(granted))
+            message_in(term, Body::VoteResponse(vote_granted))
         }
         // A heartbeat with a malformed read context.
         16 => {
             let commit = LogIndex::default();
             let context = bytes::Bytes::from_static(b"a read");
-            message_in(later, Body::Heartbeat { commit, context })
+            message_in(next_term, Body::Heartbeat { commit, context })
         }
         // A candidate whose last entry has term 0.
         _ => {
             let last = at(victim.indexes.last, Term::new(0));
             let ballot = Ballot { last, commit: Position::default(), transfer: false };
-            message_in(later, Body::Vote(ballot))
+            message_in(next_term, Body::Vote(ballot))
         }
     };
     (forger, message)
@@ -251,12 +257,12 @@ fn append(previous: Position, entries: Vec<Entry>) -> Body {
 
 /// Returns two entries that follow the log but have decreasing terms.
 fn entries_with_falling_terms(last: LogIndex, term: Term) -> Vec<Entry> {
-    let earlier = Term::new(term.value() - 1);
-    vec![entry(last.value() + 1, term), entry(last.value() + 2, earlier)]
+    let previous_term = Term::new(term.value() - 1);
+    vec![entry(last.value() + 1, term), entry(last.value() + 2, previous_term)]
 }
 
 /// Replaces the last committed entry. Earlier entries may be compacted already.
-fn contradiction(victim: &Victim, term: Term) -> Body {
+fn append_over_committed_entry(victim: &Victim, term: Term) -> Body {
     let commit = victim.indexes.commit.value();
     if commit <= BIRTH.index.value() {
         return append(at(LogIndex::new(9), Term::new(0)), vec![]);

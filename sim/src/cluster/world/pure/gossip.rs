@@ -44,17 +44,17 @@ impl<A: Application> World<A> {
 
     pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
         let true_seconds = i64::try_from(WALL_START_SECONDS + self.now / SECOND).unwrap_or(i64::MAX);
-        let shown_seconds = true_seconds.saturating_add(self.host(node).wall_ahead).max(0);
+        let shown_seconds = true_seconds.saturating_add(self.host(node).wall_clock_error_seconds).max(0);
         Input::WallClock(WallSeconds(saturating_u32(shown_seconds)))
     }
 
     /// Sets the error of a node's wall clock, and lets the node read the clock.
-    pub(super) fn set_wall_clock(&mut self, node: u64, ahead: i64, fault_id: u64) {
-        self.host(node).wall_ahead = ahead;
+    pub(super) fn set_wall_clock(&mut self, node: u64, error_seconds: i64, fault_id: u64) {
+        self.host(node).wall_clock_error_seconds = error_seconds;
         self.checkers.on_wall_clock_change(self.roster.id(node));
         let host = self.host(node);
         if host.process.is_some() && !host.is_paused {
-            let process_number = host.started;
+            let process_number = host.last_process_number;
             self.effects.count(fault_id, FaultKind::WallClock);
             let input = self.read_wall_clock(node);
             self.dispatch(Event::Input { node, process_number, input: input.into() });
@@ -62,7 +62,7 @@ impl<A: Application> World<A> {
     }
 
     /// Carries out a gossip output of a node.
-    pub(super) fn gossip(&mut self, node: u64, output: swim::Output) {
+    pub(super) fn carry_out_gossip(&mut self, node: u64, output: swim::Output) {
         match output {
             swim::Output::Datagram { to, bytes } => self.send_datagram(node, to, bytes),
             swim::Output::Ask { call, to, question } => self.send_gossip_request(node, call, to, question),
@@ -74,7 +74,7 @@ impl<A: Application> World<A> {
                 };
                 let input = swim::Input::Answered {
                     call: requester.call,
-                    from: node_id(self.identity(node)),
+                    from: node_id(self.node_id_of(node)),
                     answer,
                 };
                 self.schedule_gossip_input(delay, requester.node, requester.process_number, input);
@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
     }
 
     fn send_gossip_request(&mut self, node: u64, call: CallId, target: Target, question: Question) {
-        let process_number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         self.schedule_gossip_input(
             REQUEST_TIMEOUT / MICROSECOND,
             node,
@@ -113,15 +113,15 @@ impl<A: Application> World<A> {
     }
 
     fn resolve(&mut self, node: u64, name: PeerName) {
-        let process_number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         // Every other host resolves its own name as Debian does.
         let is_debian = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
         let addresses = if name.as_str().parse() == Ok(WILDCARD) {
             reachable!(self.marks, OwnAddressFound);
             vec![address(node)]
         } else {
-            let named = Address::of(&name).node;
-            vec![if is_debian && named == node { LOOPBACK } else { address(named) }]
+            let named_host = Address::of(&name).node;
+            vec![if is_debian && named_host == node { LOOPBACK } else { address(named_host) }]
         };
         self.schedule_gossip_input(
             LOCAL_DELAY_MICROS,
@@ -162,7 +162,7 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn on_datagram(&mut self, from: u64, to: u64, bytes: Vec<u8>) {
-        let input = swim::Input::Datagram { from: node_id(self.identity(from)), via: address(from), bytes };
+        let input = swim::Input::Datagram { from: node_id(self.node_id_of(from)), via: address(from), bytes };
         self.deliver(to, Input::Gossip(input));
     }
 
@@ -177,7 +177,7 @@ impl<A: Application> World<A> {
             );
         };
         let call = process.admit_gossip_request(requester);
-        let input = swim::Input::Asked { call, from: node_id(self.identity(requester.node)), question };
+        let input = swim::Input::Asked { call, from: node_id(self.node_id_of(requester.node)), question };
         self.deliver(node, Input::Gossip(input));
     }
 }

@@ -21,24 +21,24 @@ const DIAGNOSIS_TIMEOUTS: u64 = 14;
 
 impl<A: Application> World<A> {
     /// Returns the window of this gray failure and its host, while it lasts.
-    fn active_gray_failure(&self, wanted: Ailment) -> Option<(&Window, u64)> {
-        let window = &self.scenario.faults[self.gray_failure?];
+    fn active_gray_failure(&self, wanted_failure: Ailment) -> Option<(&Window, u64)> {
+        let window = &self.scenario.faults[self.gray_failure_index?];
         let Fault::Ailment { node, what: failure } = window.fault else { return None };
-        (failure == wanted).then_some((window, node))
+        (failure == wanted_failure).then_some((window, node))
     }
 
     fn has_gray_failure(&self, host: u64, failure: Ailment) -> bool {
         self.active_gray_failure(failure).is_some_and(|(_, node)| node == host)
     }
 
-    /// Returns when a write of a host completes that would otherwise complete at `done`.
-    pub(super) fn delay_write(&mut self, host: u64, done: u64) -> u64 {
+    /// Returns when a write of a host completes that would otherwise complete at `completes_at`.
+    pub(super) fn delay_write(&mut self, host: u64, completes_at: u64) -> u64 {
         if self.active_gray_failure(Ailment::SlowDisks).is_some() {
-            return done + self.scenario.shape.election_max * MILLISECOND;
+            return completes_at + self.scenario.shape.election_max * MILLISECOND;
         }
         match self.active_gray_failure(Ailment::HungDisk) {
-            Some((window, node)) if node == host => done.max((window.ends + 1) * MILLISECOND),
-            _ => done,
+            Some((window, node)) if node == host => completes_at.max((window.ends + 1) * MILLISECOND),
+            _ => completes_at,
         }
     }
 
@@ -48,7 +48,7 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the host that `from` reaches when it dials the name of `host`, if any.
-    pub(super) fn host_at(&self, from: u64, host: u64) -> Option<u64> {
+    pub(super) fn dialed_host(&self, from: u64, host: u64) -> Option<u64> {
         if let Some((window, node)) = self.active_gray_failure(Ailment::StaleName)
             && node == host
             && self.now < (window.begins + STALE_NAME_DURATION) * MILLISECOND
@@ -60,16 +60,16 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
-    pub(super) fn receiver(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
+    pub(super) fn receiving_host(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
         // On this lane, a leader receives only the requests and acknowledgements of its followers.
         let has_snapshot = message.lane() == Lane::Snapshot && !self.is_leader(host);
         if self.has_gray_failure(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }
-        let is_misled =
-            self.has_gray_failure(host, Ailment::StaleName) && id == self.identity(self.neighbor(host));
-        Some(if is_misled { self.neighbor(host) } else { host })
+        let follows_stale_name =
+            self.has_gray_failure(host, Ailment::StaleName) && id == self.node_id_of(self.neighbor(host));
+        Some(if follows_stale_name { self.neighbor(host) } else { host })
     }
 
     /// Returns the host to which the stale name of `host` leads.
@@ -83,11 +83,11 @@ impl<A: Application> World<A> {
 
     /// Begins a gray failure, if all nodes have recovered from the earlier faults.
     pub(super) fn begin_gray_failure(&mut self, fault_index: usize, host: u64, failure: Ailment) {
-        let ready = self.nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
-        if u64::try_from(ready) != Ok(self.scenario.shape.nodes) {
+        let ready_count = self.nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
+        if u64::try_from(ready_count) != Ok(self.scenario.shape.nodes) {
             return;
         }
-        self.gray_failure = Some(fault_index);
+        self.gray_failure_index = Some(fault_index);
         self.effects.count(self.scenario.faults[fault_index].id, FaultKind::Ailment);
         let leader =
             self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(leader, _)| leader);
@@ -108,15 +108,15 @@ impl<A: Application> World<A> {
 
     fn restart_host(&mut self, host: u64) {
         self.end_process(host, Cut::Killed);
-        self.start_within(host, 50, 300);
+        self.schedule_start(host, 50, 300);
     }
 
     fn break_links_to(&mut self, host: u64) {
         for other in (1..=self.scenario.shape.nodes).filter(|other| *other != host) {
             let Some(process) = &mut self.host(other).process else { continue };
-            let lost: Vec<Address> =
+            let lost_links: Vec<Address> =
                 process.links.extract_if(.., |to, _| to.node == host).map(|(to, _)| to).collect();
-            for address in lost {
+            for address in lost_links {
                 self.deliver(other, link_down(address));
                 self.schedule_dial(other, address);
             }
@@ -124,7 +124,7 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
-        if self.gray_failure.is_some() {
+        if self.gray_failure_index.is_some() {
             if failure == Ailment::SlowDisks && self.is_handing_over() {
                 self.checkers.exempt(Exemption::SlowHandOver);
             }
@@ -132,7 +132,7 @@ impl<A: Application> World<A> {
                 self.check_diagnosis(host, failure).or_else(|reason| broken(Rule::Diagnosis, reason));
             self.checkers.record_check(Rule::Diagnosis, verdict);
         }
-        self.gray_failure = None;
+        self.gray_failure_index = None;
     }
 
     /// Checks for an operator's handover on slow disks. It takes three writes, each as long as an election timeout.
@@ -144,20 +144,22 @@ impl<A: Application> World<A> {
         let id = NodeId::new(self.roster.id(host));
         let problems: Vec<_> = self
             .nodes()
-            .flat_map(|(at, node)| node.health().problems.into_iter().map(move |problem| (at, problem)))
+            .flat_map(|(reporter, node)| {
+                node.health().problems.into_iter().map(move |problem| (reporter, problem))
+            })
             .collect();
         let is_reported_by_host =
-            |kind| problems.iter().any(|(at, problem)| *at == host && problem.kind() == kind);
+            |kind| problems.iter().any(|(reporter, problem)| *reporter == host && problem.kind() == kind);
         let is_reported_about_host =
             |kind| problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == id);
-        let affected = self.nodes().find(|(at, _)| *at == host).map(|(_, node)| node);
+        let affected_node = self.nodes().find(|(reporter, _)| *reporter == host).map(|(_, node)| node);
         let leader = self.nodes().map(|(_, node)| node).find(|node| node.has_committed_in_its_term());
         let hung_after_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
         let is_diagnosed = match failure {
             Ailment::HungDisk => {
                 let is_too_early =
                     |node: &Node<_>| node.health().write_time.as_millis() < hung_after_millis.into();
-                is_reported_by_host("disk_hung") || affected.is_none_or(is_too_early)
+                is_reported_by_host("disk_hung") || affected_node.is_none_or(is_too_early)
             }
             Ailment::SlowDisks => {
                 (leader.is_some() || self.is_handing_over())
@@ -168,10 +170,10 @@ impl<A: Application> World<A> {
                 is_reported_by_host("gossip_blocked") || is_reported_about_host("gossip_blocked")
             }
             Ailment::Starved => {
-                is_reported_about_host("follower_behind") || !self.has_lagged(affected, leader)
+                is_reported_about_host("follower_behind") || !self.has_lagged(affected_node, leader)
             }
             Ailment::StaleName => {
-                (1..=self.scenario.shape.nodes).all(|other| other == host || self.reaches(other, host))
+                (1..=self.scenario.shape.nodes).all(|other| other == host || self.is_connected(other, host))
             }
         };
         let is_false_alarm = |kind| match kind {
@@ -202,8 +204,8 @@ impl<A: Application> World<A> {
     }
 
     /// Checks that `from` is connected to the node on `host`, or does not run.
-    fn reaches(&self, from: u64, host: u64) -> bool {
-        let id = self.identity(host);
+    fn is_connected(&self, from: u64, host: u64) -> bool {
+        let id = self.node_id_of(host);
         self.hosts[index_of(from)]
             .process
             .as_ref()

@@ -20,13 +20,13 @@ use crate::kit::runtime::clock::Skew;
 pub(super) struct Host<M> {
     pub(super) process: Option<Process<M>>,
     /// Number of the last process that has started. They are numbered from 1.
-    pub(super) started: u64,
+    pub(super) last_process_number: u64,
     /// Feature level that the last process supports.
-    pub(super) features: u16,
+    pub(super) feature_level: u16,
     pub(super) disk: NodeDisk,
     pub(super) clock: Skew,
     /// Error of the wall clock in seconds; positive if the clock is ahead.
-    pub(super) wall_ahead: i64,
+    pub(super) wall_clock_error_seconds: i64,
     /// Whether a fault of the plan keeps the node from starting.
     pub(super) is_off: bool,
     /// Whether a fault has installed the program of another application.
@@ -34,11 +34,11 @@ pub(super) struct Host<M> {
     /// Whether its node has reported that a later generation has stopped it.
     pub(super) is_superseded: bool,
     /// Whether its snapshot was damaged after the workload had ended.
-    pub(super) has_decayed_at_rest: bool,
+    pub(super) has_decayed_after_workload: bool,
     /// Whether the process is receiving a batch of inputs.
     pub(super) is_batching: bool,
     /// Events that wait until the process resumes. `Some` while the process is paused or busy.
-    pub(super) waiting: Option<Vec<Event>>,
+    pub(super) deferred_events: Option<Vec<Event>>,
     /// Whether a fault pauses the process.
     pub(super) is_paused: bool,
     /// End of the work of the last step, in the world's time.
@@ -57,20 +57,20 @@ pub(super) struct Host<M> {
     /// Disk faults that were active when the write in progress began.
     pub(super) faults_at_write: DiskFaults,
     /// Whether a write of this process has failed.
-    pub(super) has_failed: bool,
+    pub(super) has_write_failed: bool,
     pub(super) slow_sync: Option<SlowSync>,
     /// Index of the fault that makes the clock drift.
-    pub(super) clock_drift: Option<usize>,
+    pub(super) clock_drift_fault: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
-    pub(super) images: SortedMap<usize, Image>,
+    pub(super) disk_images: SortedMap<usize, Image>,
     /// The segment in which the log was last compacted.
-    pub(super) compacted_in: u64,
+    pub(super) last_compaction_segment: u64,
     /// Highest number of segments that the log has used between two compactions.
     pub(super) segments_per_snapshot: u64,
     /// An old copy of the database.
     pub(super) old_database: DatabaseImage,
     /// Time on its clock at which the last write began.
-    pub(super) wrote_at: Instant,
+    pub(super) write_started_at: Instant,
 }
 
 /// A fault that slows down the syncs of a disk.
@@ -83,21 +83,21 @@ pub(super) struct SlowSync {
 impl<M: StateMachine> Host<M> {
     pub(super) fn new(store: Store, tidies: bool) -> Host<M> {
         let mut disk = NodeDisk::new(store);
-        disk.tidies = tidies;
+        disk.is_compaction_enabled = tidies;
         Host {
             process: None,
-            started: 0,
-            features: FEATURE_LEVEL,
+            last_process_number: 0,
+            feature_level: FEATURE_LEVEL,
             disk,
             clock: Skew::start(0),
-            wall_ahead: 0,
-            wrote_at: Instant::ORIGIN,
+            wall_clock_error_seconds: 0,
+            write_started_at: Instant::ORIGIN,
             is_off: false,
             is_impostor: false,
             is_superseded: false,
-            has_decayed_at_rest: false,
+            has_decayed_after_workload: false,
             is_batching: false,
-            waiting: None,
+            deferred_events: None,
             is_paused: false,
             busy_until: 0,
             partitions_checked_at: 0,
@@ -106,11 +106,11 @@ impl<M: StateMachine> Host<M> {
             pending_crash: None,
             may_have_unsynced_data: false,
             faults_at_write: DiskFaults::default(),
-            has_failed: false,
+            has_write_failed: false,
             slow_sync: None,
-            clock_drift: None,
-            images: SortedMap::new(),
-            compacted_in: 0,
+            clock_drift_fault: None,
+            disk_images: SortedMap::new(),
+            last_compaction_segment: 0,
             segments_per_snapshot: 0,
             old_database: DatabaseImage::default(),
         }
@@ -122,9 +122,9 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// Returns the addresses at which the process wants to be connected to `peer`.
-    pub(super) fn dials(&self, peer: u64) -> Vec<Address> {
+    pub(super) fn dialed_addresses(&self, peer: u64) -> Vec<Address> {
         let Some(process) = &self.process else { return Vec::new() };
-        process.dials.iter().filter(|address| address.node == peer).copied().collect()
+        process.dialed_addresses.iter().filter(|address| address.node == peer).copied().collect()
     }
 
     /// Returns the number of the process that runs, if one does.

@@ -17,7 +17,7 @@ use crate::reachable;
 const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
 
 impl<A: Application> World<A> {
-    pub(super) fn carry_out(&mut self, node: u64, command: HostCommand) {
+    pub(super) fn run_host_command(&mut self, node: u64, command: HostCommand) {
         let id = self.roster.id(node);
         match command {
             HostCommand::Stop => self.stop(node),
@@ -29,7 +29,7 @@ impl<A: Application> World<A> {
             HostCommand::Wipe(is_planned) => {
                 self.roster.stop(node);
                 self.end_process(node, Cut::Killed);
-                self.host(node).disk.empty();
+                self.host(node).disk.wipe();
                 self.checkers.on_operator_wipe(id, is_planned);
             }
             HostCommand::Join(id, peers) => {
@@ -42,23 +42,23 @@ impl<A: Application> World<A> {
     fn stop(&mut self, node: u64) {
         self.checkers.on_operator_stop(self.roster.id(node));
         self.roster.stop(node);
-        let until = self.now + LEAVE_TIMEOUT;
+        let deadline = self.now + LEAVE_TIMEOUT;
         let Some(process) = &mut self.host(node).process else { return self.workload.has_stopped(node) };
-        process.shutdown_deadline = Some(until);
+        process.shutdown_deadline = Some(deadline);
         let process_number = process.number;
         self.queue.push(self.now, Event::Input { node, process_number, input: Input::Leave.into() });
-        self.queue.push(until, Event::Timer { node, process_number });
+        self.queue.push(deadline, Event::Timer { node, process_number });
     }
 
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
-    pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
+    pub(super) fn finish_shutdown(&mut self, node: u64) -> bool {
         let now = self.now;
         let is_graceful = self.scenario.shape.trial == Some(Trial::Graceful);
         let Some(process) = &self.hosts[super::index_of(node)].process else { return false };
         if process.shutdown_deadline.is_none() || !process.has_stopped(now) {
             return false;
         }
-        let has_left = process.node().is_some_and(|machine| machine.has_left());
+        let has_left = process.node().is_some_and(|running_node| running_node.has_left());
         // A transfer that has begun may take longer than the driver waits.
         if is_graceful
             && let Some(soft_state) = process.standing()

@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 /// Something that the world does for a node.
-pub(super) enum Duty {
+pub(super) enum DriverAction {
     Output(Output),
     /// A task of the store, with the form in which it was observed, if it has one.
     Task(StoreTask, Option<Output>),
@@ -52,24 +52,24 @@ impl From<NodeInput> for Arrival {
 }
 
 /// A node, and what its driver remembers.
-pub(super) struct Driven<S> {
+pub(super) struct DrivenNode<S> {
     pub(super) machine: NodeMachine<S>,
     /// Whether messages and requests arrive as opaque values, or else as the QUIC transport passes them.
-    is_custom: bool,
+    has_custom_driver: bool,
     /// The last sender that was announced.
     sender: Option<Sender>,
     /// How the node has stopped, once it has: gracefully, or with a halt.
-    pub(super) stop: Option<Result<(), Halt>>,
+    pub(super) stop_result: Option<Result<(), Halt>>,
 }
 
-impl<S: StateMachine> Driven<S> {
-    pub(super) fn new(machine: NodeMachine<S>, is_custom: bool) -> Driven<S> {
-        Driven { machine, is_custom, sender: None, stop: None }
+impl<S: StateMachine> DrivenNode<S> {
+    pub(super) fn new(machine: NodeMachine<S>, is_custom: bool) -> DrivenNode<S> {
+        DrivenNode { machine, has_custom_driver: is_custom, sender: None, stop_result: None }
     }
 
     pub(super) fn handle(&mut self, now: Instant, arrival: Arrival) {
         let input = match arrival {
-            Arrival::Input(input) if self.is_custom => self.as_custom_driver(input),
+            Arrival::Input(input) if self.has_custom_driver => self.as_custom_driver(input),
             Arrival::Input(input) => input.into(),
             Arrival::Result(result) => result,
         };
@@ -93,11 +93,11 @@ impl<S: StateMachine> Driven<S> {
         }
     }
 
-    /// Returns the next duty. `observe` sees the outputs that a flight recording has.
+    /// Returns the next action. `observe` sees the outputs that a flight recording has.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the others")]
-    pub(super) fn poll(&mut self, mut observe: impl FnMut(&Output)) -> Option<Duty> {
+    pub(super) fn poll(&mut self, mut observe: impl FnMut(&Output)) -> Option<DriverAction> {
         loop {
-            let mut work = None;
+            let mut observed_output = None;
             let output = self.machine.poll_observed(|output| {
                 observe(output);
                 if let Output::Write(_)
@@ -105,22 +105,22 @@ impl<S: StateMachine> Driven<S> {
                 | Output::BuildSnapshot
                 | Output::SaveSnapshot(_) = output
                 {
-                    work = Some(output.clone());
+                    observed_output = Some(output.clone());
                 }
             })?;
-            return Some(Duty::Output(match output {
+            return Some(DriverAction::Output(match output {
                 NodeOutput::Send { to, message } => Output::Send { to, message: message.into() },
                 NodeOutput::Dial(name) => Output::Dial(name),
                 NodeOutput::HangUp(name) => Output::HangUp(name),
                 NodeOutput::Reply { id, reply } => Output::Reply { id, reply: reply.into() },
                 NodeOutput::Gossip(output) => Output::Gossip(output),
                 NodeOutput::Event(event) => Output::Event(event),
-                NodeOutput::Store(task) => return Some(Duty::Task(task, work)),
-                NodeOutput::Job(job) => return Some(Duty::Job(job, work)),
-                NodeOutput::ReadWallClock => return Some(Duty::ReadWallClock),
-                NodeOutput::Settled => return Some(Duty::Settled),
+                NodeOutput::Store(task) => return Some(DriverAction::Task(task, observed_output)),
+                NodeOutput::Job(job) => return Some(DriverAction::Job(job, observed_output)),
+                NodeOutput::ReadWallClock => return Some(DriverAction::ReadWallClock),
+                NodeOutput::Settled => return Some(DriverAction::Settled),
                 NodeOutput::Stop(result) => {
-                    self.stop = Some(result);
+                    self.stop_result = Some(result);
                     continue;
                 }
                 // This includes the policy, because the network of this world has no certificates.

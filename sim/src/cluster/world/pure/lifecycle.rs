@@ -31,7 +31,7 @@ const PRIORITY_REQUEST: RequestId = RequestId::new(1 << 58);
 
 impl<A: Application> World<A> {
     /// Returns the IDs of the nodes whose processes run.
-    pub(super) fn running(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn running_node_ids(&self) -> impl Iterator<Item = u64> {
         (1..)
             .zip(&self.hosts)
             .filter(|(_, host)| host.process.is_some())
@@ -41,29 +41,30 @@ impl<A: Application> World<A> {
     /// Starts the process of a node on its disk. Does nothing if the process runs, if a fault or an operator keeps the
     /// node off, or if the node has not arrived yet.
     pub(super) fn start(&mut self, node: u64) {
-        let may_start = self.now >= self.roster.arrives(node) * MILLISECOND && self.roster.is_enabled(node);
+        let may_start =
+            self.now >= self.roster.arrival_time(node) * MILLISECOND && self.roster.is_enabled(node);
         let host = self.host(node);
         if host.process.is_some() || host.is_off || !may_start {
             return;
         }
-        host.started += 1;
-        let number = host.started;
-        host.has_failed = false;
+        host.last_process_number += 1;
+        let process_number = host.last_process_number;
+        host.has_write_failed = false;
         host.faults_at_write = DiskFaults::default();
         host.has_partition_output = true;
-        if let Some(old_release) = self.release_of(node) {
-            return self.start_released(node, number, &old_release);
+        if let Some(old_release) = self.old_release_of(node) {
+            return self.start_old_release(node, process_number, &old_release);
         }
         let Some(durable) = self.open_disk(node) else { return };
-        let at = self.now / MILLISECOND;
+        let at_millis = self.now / MILLISECOND;
         let now = self.now;
-        let installed = self.original(node);
-        let features = self.roster.features(installed, at);
-        let release = self.roster.release(installed, at);
-        self.checkers.record_feature_level(self.roster.id(node), features);
-        let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
-        let config = self.roster.config(installed, features, self.names, gossips_at);
-        let seed = self.seed.child("node", process_key(node, number));
+        let installed_host = self.original_host(node);
+        let feature_level = self.roster.features(installed_host, at_millis);
+        let release = self.roster.release(installed_host, at_millis);
+        self.checkers.record_feature_level(self.roster.id(node), feature_level);
+        let gossip_address = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
+        let config = self.roster.config(installed_host, feature_level, self.names, gossip_address);
+        let seed = self.seed.child("node", process_key(node, process_number));
         self.check_as_survivor(node, release, &durable);
         let machine = match self.new_machine(node, release) {
             Ok(machine) => machine,
@@ -73,20 +74,20 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         let may_be_foreign = host.disk.database.may_be_foreign;
         host.clock.restart(now);
-        host.features = features;
+        host.feature_level = feature_level;
         let knows_rules =
             |state: &[u8]| ClusterState::restore(state).is_ok_and(|(state, _)| state.rules().is_some());
         let is_impostor = host.is_impostor;
         let may_predate_rules =
-            is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
+            is_impostor && !durable.snapshot.as_ref().is_some_and(|snapshot| knows_rules(&snapshot.state));
         let local_now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let is_lax = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
         let mut options = StartOptions::default();
-        options.founding = self.roster.founding(installed);
+        options.founding = self.roster.founding(installed_host);
         let start =
             Start { options, config, seed, durable, now: local_now, release, has_custom_driver, is_lax };
-        match Process::start(number, start, machine) {
+        match Process::start(process_number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
@@ -133,13 +134,13 @@ impl<A: Application> World<A> {
             self.checkers.on_database_replaced(self.roster.id(node));
         }
         self.end_process(node, Cut::Killed);
-        self.start_within(node, 300, 700);
+        self.schedule_start(node, 300, 700);
     }
 
     /// Opens the disk of a node, and passes the durable state to the checkers.
     fn open_disk(&mut self, node: u64) -> Option<Durable> {
         let id = self.roster.id(node);
-        let owner = owner(self.identity(node));
+        let owner = owner(self.node_id_of(node));
         let disk = &mut self.host(node).disk;
         let disk_faults = disk.disk_faults();
         let opened = disk.open(&owner);
@@ -152,19 +153,19 @@ impl<A: Application> World<A> {
             }
         };
         let has_no_partitions = durable.logs.iter().next().is_none();
-        if has_no_partitions && self.host(node).wall_ahead != 0 {
+        if has_no_partitions && self.host(node).wall_clock_error_seconds != 0 {
             // A new machine starts with a correct clock: it holds no record that could prove the clock wrong.
-            self.host(node).wall_ahead = 0;
+            self.host(node).wall_clock_error_seconds = 0;
             self.checkers.exempt(Exemption::ClockAtFirstRecord);
         }
-        let had_forgiven = self.checkers.has_stopped_checking();
+        let had_stopped_checking = self.checkers.has_stopped_checking();
         if starts_after_quarantine(&durable) {
             self.checkers.starts_after_quarantine(id);
             reachable!(self.marks, StoreSetAside);
         } else {
             self.checkers.started(id, &durable);
         }
-        if self.checkers.has_stopped_checking() && !had_forgiven {
+        if self.checkers.has_stopped_checking() && !had_stopped_checking {
             reachable!(self.marks, RolledBack);
         }
         Some(durable)
@@ -173,15 +174,15 @@ impl<A: Application> World<A> {
     /// Connects a process that has started, and carries out its first outputs. Only an earlier release needs its `peers`.
     pub(super) fn on_started(&mut self, node: u64, peers: Vec<Address>) {
         let now = self.now;
-        let number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         self.marks.started(node);
-        if number > 1 {
+        if process_number > 1 {
             self.restart_count += 1;
         }
-        self.trace.record(now, &Record::Start { node, process: number, refused: None });
+        self.trace.record(now, &Record::Start { node, process: process_number, refused: None });
         self.connect(node, peers);
-        if self.is_released(node) {
-            self.update_wall_clock(node, number);
+        if self.runs_old_release(node) {
+            self.update_wall_clock(node, process_number);
         }
         self.speed_up_scrub(node);
         self.set_priority(node);
@@ -190,8 +191,8 @@ impl<A: Application> World<A> {
     }
 
     fn set_priority(&mut self, node: u64) {
-        let priority = self.scenario.shape.priority(self.identity(node));
-        if priority > 0 && !self.is_released(node) {
+        let priority = self.scenario.shape.priority(self.node_id_of(node));
+        if priority > 0 && !self.runs_old_release(node) {
             let request = Request::priority(priority);
             self.feed(node, Input::Request { id: PRIORITY_REQUEST, from: Caller::Operator, request });
         }
@@ -202,8 +203,8 @@ impl<A: Application> World<A> {
         for peer in peers {
             self.schedule_dial(node, peer);
         }
-        for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
-            for address in self.host(peer).dials(node) {
+        for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
+            for address in self.host(peer).dialed_addresses(node) {
                 self.schedule_dial(peer, address);
             }
         }
@@ -217,7 +218,7 @@ impl<A: Application> World<A> {
             if disk_faults.is_unreadable {
                 self.count_effect(node, FaultKind::ReadErrors);
             }
-            return self.start_within(node, 300, 700);
+            return self.schedule_start(node, 300, 700);
         }
         if self.scenario.shape.store == Store::Segments {
             // A log that cannot be read is quarantined, whatever is wrong with it.
@@ -227,15 +228,15 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn on_start_refused(&mut self, node: u64, error: &str) {
-        let number = self.host(node).started;
-        self.trace.record(self.now, &Record::Start { node, process: number, refused: Some(error) });
+        let process_number = self.host(node).last_process_number;
+        self.trace.record(self.now, &Record::Start { node, process: process_number, refused: Some(error) });
         self.roster.retire(node);
         self.checkers.on_start_refused(self.roster.id(node), error);
     }
 
     /// Records that the program of a node does not support the rules in force.
     fn on_unsupported_rules(&mut self, node: u64, error: &OtherRules) {
-        let was_downgraded = self.roster.was_downgraded(self.original(node), self.now / MILLISECOND);
+        let was_downgraded = self.roster.was_downgraded(self.original_host(node), self.now / MILLISECOND);
         self.checkers.on_unsupported_rules(self.roster.id(node), was_downgraded, &error.to_string());
     }
 
@@ -246,9 +247,9 @@ impl<A: Application> World<A> {
     }
 
     /// Schedules the start of a node after a random delay from a range of milliseconds.
-    pub(super) fn start_within(&mut self, node: u64, millis_min: u64, millis_max: u64) {
+    pub(super) fn schedule_start(&mut self, node: u64, millis_min: u64, millis_max: u64) {
         let delay = self.random_delay(node, millis_min, millis_max);
-        self.queue.push(self.now + delay, Event::Start { node });
+        self.queue.push(self.now + delay, Event::StartProcess { node });
     }
 
     /// Restarts a node that has halted, unless it was removed.
@@ -260,7 +261,7 @@ impl<A: Application> World<A> {
             Halt::Superseded(_) => {
                 reachable!(self.marks, Superseded);
                 // A disk that has failed may not have recorded it. The node must then stop again.
-                self.host(node).is_superseded = !self.host(node).has_failed;
+                self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
             Halt::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
             Halt::OtherRules(error) => self.on_unsupported_rules(node, error),
@@ -268,39 +269,39 @@ impl<A: Application> World<A> {
             Halt::StateMachineFailed(failure) => self.on_machine_failure(node, failure),
             _ => {}
         }
-        self.start_within(node, 100, 1000);
+        self.schedule_start(node, 100, 1000);
     }
 
     /// Ends the process of a node. Returns what happened to the write in progress.
     pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> InterruptedWrite {
-        let key = process_key(node, self.host(node).started);
-        let mut random = self.choices.stream(Draw::PowerLoss, key).clone();
+        let key = process_key(node, self.host(node).last_process_number);
+        let mut rng = self.choices.stream(Draw::PowerLoss, key).clone();
         let host = self.host(node);
         host.pending_crash = None;
-        let before = host.disk.disk_faults();
-        let ended = host.disk.cut(cut, &mut random);
-        self.detect_misdirection(node, before);
-        let has_changed_failed_store = core::mem::take(&mut self.host(node).disk.is_misused);
+        let faults_before = host.disk.disk_faults();
+        let interrupted_write = host.disk.cut(cut, &mut rng);
+        self.detect_misdirection(node, faults_before);
+        let has_changed_failed_store = core::mem::take(&mut self.host(node).disk.was_changed_after_failure);
         if has_changed_failed_store {
             self.checkers
                 .broken(Rule::Invariant, format!("node {node} has changed its store after that had failed"));
         }
-        let Some(process) = self.remove_process(node) else { return ended };
-        let is_lost = process.is_writing && random.chance(1, 2);
-        if let Some(files) = process.into_files(is_lost) {
+        let Some(process) = self.remove_process(node) else { return interrupted_write };
+        let is_write_lost = process.is_writing && rng.chance(1, 2);
+        if let Some(files) = process.into_files(is_write_lost) {
             self.host(node).disk.replace_files(files);
         }
-        match ended {
+        match interrupted_write {
             InterruptedWrite::Kept => reachable!(self.marks, BatchKept),
             InterruptedWrite::Lost { .. } => reachable!(self.marks, BatchLost),
             InterruptedWrite::Idle => {}
         }
-        ended
+        interrupted_write
     }
 
     /// Ends the process of a node after the last task of its store.
     pub(super) fn close_process(&mut self, node: u64) {
-        if !self.is_released(node)
+        if !self.runs_old_release(node)
             && let Some(task) = self.remove_process(node).and_then(Process::finish)
         {
             drop(self.host(node).disk.run(task));
@@ -315,9 +316,9 @@ impl<A: Application> World<A> {
         self.disconnect(node, &process);
         let host = self.host(node);
         host.busy_until = 0;
-        let lost_events = host.waiting.take().unwrap_or_default();
+        let lost_events = host.deferred_events.take().unwrap_or_default();
         if host.is_paused {
-            host.waiting = Some(Vec::new());
+            host.deferred_events = Some(Vec::new());
         }
         for event in lost_events {
             if let Event::Request { attempt, .. } = event {
@@ -328,23 +329,23 @@ impl<A: Application> World<A> {
     }
 
     /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.
-    fn disconnect(&mut self, node: u64, ended: &Process<A::Machine>) {
-        for &attempt in ended.requests.values() {
+    fn disconnect(&mut self, node: u64, ended_process: &Process<A::Machine>) {
+        for &attempt in ended_process.requests.values() {
             self.break_connection_soon(attempt);
         }
         self.clear_links(node);
-        if ended.shutdown_deadline.is_some() {
+        if ended_process.shutdown_deadline.is_some() {
             self.workload.has_stopped(node);
         }
-        for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
-            let is_graceful = ended.shutdown_deadline.is_some();
+        for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
+            let is_graceful = ended_process.shutdown_deadline.is_some();
             let millis_max = if is_graceful { 20 } else { 2000 };
             let delay = self.random_delay(link_key(peer, node), 5, millis_max);
-            let Some(other) = &self.hosts[super::index_of(peer)].process else { continue };
-            for address in other.links.keys().filter(|address| address.node == node) {
+            let Some(peer_process) = &self.hosts[super::index_of(peer)].process else { continue };
+            for address in peer_process.links.keys().filter(|address| address.node == node) {
                 self.queue.push(
                     self.now + delay,
-                    Event::LinkLost { node: peer, process_number: other.number, peer: *address },
+                    Event::LinkLost { node: peer, process_number: peer_process.number, peer: *address },
                 );
             }
         }

@@ -142,7 +142,7 @@ impl LinkMessage {
 }
 
 /// What happens to a message that is handed to a link.
-pub(super) enum Sent {
+pub(super) enum SendOutcome {
     /// It does not have to wait.
     Leaves(Departure),
     /// It waits. If it is the first one to, [`Link::fill_window`] is due at `window_at`.
@@ -184,34 +184,34 @@ pub(super) struct Link {
     /// Bytes of these chunks, with one copy of each.
     distinct_bytes: u64,
     /// A batch that waits for a follower too many times.
-    repeated: Option<(PartitionId, Offset)>,
+    repeated_batch: Option<(PartitionId, Offset)>,
 }
 
 /// A message that waits for a link.
 #[derive(Debug)]
 struct Queued {
     /// Time that its remaining bytes take.
-    remaining: u64,
+    remaining_time: u64,
     message: LinkMessage,
 }
 
 /// Returns the time that bytes take at a bandwidth in kbit/s.
-fn transmission_time(bytes: u64, kbits: u64) -> u64 {
-    bytes * 8 * MILLISECOND / kbits
+fn transmission_time(bytes: u64, kbits_per_second: u64) -> u64 {
+    bytes * 8 * MILLISECOND / kbits_per_second
 }
 
 impl Link {
-    pub(super) fn send(&mut self, now: u64, kbits: u64, message: LinkMessage) -> Sent {
-        let duration = transmission_time(message.length(), kbits);
+    pub(super) fn send(&mut self, now: u64, kbits_per_second: u64, message: LinkMessage) -> SendOutcome {
+        let duration = transmission_time(message.length(), kbits_per_second);
         self.busy_until = self.busy_until.max(now);
         if !self.is_scheduled && self.busy_until + duration <= now + WINDOW {
             self.busy_until += duration;
-            return Sent::Leaves(Departure { at: self.busy_until, message });
+            return SendOutcome::Leaves(Departure { at: self.busy_until, message });
         }
         let lane = self.lane_for(&message);
         let queue = self.lanes.entry(lane).or_default();
         if queue.len() >= MESSAGES_MAX {
-            return Sent::Dropped(message);
+            return SendOutcome::Dropped(message);
         }
         for (chunk, length) in message.chunks() {
             let copies = self.copies.entry(chunk).or_default();
@@ -219,19 +219,19 @@ impl Link {
             if *copies > REPETITIONS_MAX
                 && let PayloadId::Batch(partition, first) = chunk
             {
-                self.repeated = Some((partition, first));
+                self.repeated_batch = Some((partition, first));
             }
             self.waiting_bytes += to_u64(length);
             if *copies == 1 {
                 self.distinct_bytes += to_u64(length);
             }
         }
-        queue.push_back(Queued { remaining: duration, message });
+        queue.push_back(Queued { remaining_time: duration, message });
         if self.is_scheduled {
-            return Sent::Waits { window_at: None };
+            return SendOutcome::Waits { window_at: None };
         }
         self.is_scheduled = true;
-        Sent::Waits { window_at: Some(self.busy_until) }
+        SendOutcome::Waits { window_at: Some(self.busy_until) }
     }
 
     /// Returns the lane in which a message waits.
@@ -242,7 +242,7 @@ impl Link {
         if let LinkMessage::Reply(_, reply) = message
             && answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
             && let Some(records) = self.lanes.get(&Lane::Records)
-            && records.iter().map(|queued| queued.remaining).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
+            && records.iter().map(|queued| queued.remaining_time).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
         {
             return Lane::Log;
         }
@@ -259,12 +259,12 @@ impl Link {
         // In every other window, the records go last.
         lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
         for (_, queue) in lanes {
-            while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining <= window_end) {
-                at += queued.remaining;
+            while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= window_end) {
+                at += queued.remaining_time;
                 departures.push(Departure { at, message: queued.message });
             }
             if let Some(queued) = queue.front_mut() {
-                queued.remaining -= window_end - at;
+                queued.remaining_time -= window_end - at;
                 at = window_end;
                 break;
             }
@@ -290,8 +290,8 @@ impl Link {
         let Some(queue) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
         let mut departures = Vec::new();
         let mut at = self.busy_until;
-        while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining <= deadline) {
-            at += queued.remaining;
+        while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= deadline) {
+            at += queued.remaining_time;
             departures.push(Departure { at, message: queued.message });
         }
         departures
@@ -305,26 +305,28 @@ impl Link {
     }
 
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
-    pub(super) fn waste(&self, kbits: u64, is_reordered: bool) -> Option<String> {
-        let when = if is_reordered { " while messages are out of order" } else { "" };
-        let Link { waiting_bytes: waiting, distinct_bytes: distinct, .. } = self;
-        if let Some((partition, first)) = self.repeated {
+    pub(super) fn waste(&self, kbits_per_second: u64, is_reordered: bool) -> Option<String> {
+        let reorder_note = if is_reordered { " while messages are out of order" } else { "" };
+        let Link { waiting_bytes, distinct_bytes, .. } = self;
+        if let Some((partition, first)) = self.repeated_batch {
             return Some(format!(
-                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times{when}"
+                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times{reorder_note}"
             ));
         }
-        let is_wasteful =
-            *waiting > distinct * COPIES_MAX && transmission_time(waiting - distinct, kbits) > SECOND;
+        let is_wasteful = *waiting_bytes > distinct_bytes * COPIES_MAX
+            && transmission_time(waiting_bytes - distinct_bytes, kbits_per_second) > SECOND;
         if !is_wasteful {
             return None;
         }
         let (chunk, _) = self.copies.iter().max_by_key(|(_, copies)| **copies)?;
-        let (what, when) = match chunk {
-            PayloadId::Entry { .. } => ("log entries", when),
+        let (payload_kind, reorder_note) = match chunk {
+            PayloadId::Entry { .. } => ("log entries", reorder_note),
             PayloadId::SnapshotPart { .. } => ("snapshot parts", ""),
             PayloadId::Batch(..) | PayloadId::Consumed { .. } | PayloadId::Produced { .. } => ("records", ""),
         };
-        Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct{when}"))
+        Some(format!(
+            "{waiting_bytes} bytes of {payload_kind} wait, of which only {distinct_bytes} are distinct{reorder_note}"
+        ))
     }
 }
 
@@ -355,11 +357,11 @@ mod tests {
     #[test]
     fn heartbeat_overtakes_a_long_message_which_takes_its_time() {
         let mut link = Link::default();
-        assert!(matches!(link.send(0, 1000, append(1)), Sent::Waits { window_at: Some(0) }));
+        assert!(matches!(link.send(0, 1000, append(1)), SendOutcome::Waits { window_at: Some(0) }));
         let FilledWindow { departures: mut left, next_window_at: mut next } = link.fill_window(0);
         let heartbeat =
             of_raft(Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() });
-        assert!(matches!(link.send(1, 1000, heartbeat), Sent::Waits { window_at: None }));
+        assert!(matches!(link.send(1, 1000, heartbeat), SendOutcome::Waits { window_at: None }));
         while let Some(now) = next {
             let window = link.fill_window(now);
             next = window.next_window_at;
@@ -414,6 +416,6 @@ mod tests {
             link.waste(1000, false)
         };
         assert_eq!(waste([1, 2, 3, 4, 5]), None);
-        assert!(waste([1; 5]).is_some_and(|what| what.contains("log entries")));
+        assert!(waste([1; 5]).is_some_and(|payload_kind| payload_kind.contains("log entries")));
     }
 }

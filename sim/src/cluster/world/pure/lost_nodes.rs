@@ -19,9 +19,9 @@ const STOPS_WITHIN: u64 = RETURNS_WITHIN + 4000;
 
 impl<A: Application> World<A> {
     /// Lets the members return that a survivor has left behind. Its disk had `survivor_state` before.
-    pub(super) fn bring_back(&mut self, survivor: u64, held: &Durable) {
+    pub(super) fn bring_back(&mut self, survivor: u64, survivor_state: &Durable) {
         let end_of_log = LogIndex::new(u64::MAX);
-        let has_lineage = has_lineage_in(held, end_of_log);
+        let has_lineage = has_lineage_in(survivor_state, end_of_log);
         for node in 1..=self.scenario.shape.nodes {
             if node == survivor || self.scenario.shape.is_successor(node) || !self.checkers.is_member(node) {
                 continue;
@@ -33,7 +33,7 @@ impl<A: Application> World<A> {
             {
                 self.checkers.ignore(node);
                 self.roster.bring_back(node);
-                self.start_within(node, 0, RETURNS_WITHIN);
+                self.schedule_start(node, 0, RETURNS_WITHIN);
             } else {
                 self.checkers.exempt(Exemption::LostNodesStayAway);
             }
@@ -59,19 +59,19 @@ impl<A: Application> World<A> {
                 .as_ref()
                 .and_then(Process::standing)
                 .map(|state| state.role);
-            let what =
+            let description =
                 format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");
-            self.checkers.broken(Rule::OneCluster, what);
+            self.checkers.broken(Rule::OneCluster, description);
         }
         false
     }
 }
 
 /// Checks whether the snapshot and the entries up to `last_index` have assigned a lineage (cluster ID).
-fn has_lineage_in(durable: &Durable, until: LogIndex) -> bool {
+fn has_lineage_in(durable: &Durable, last_index: LogIndex) -> bool {
     let restored = durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
     let Some((mut state, _)) = restored else { return false };
-    for entry in durable.entries.iter().filter(|entry| entry.at.index <= until) {
+    for entry in durable.entries.iter().filter(|entry| entry.at.index <= last_index) {
         if let Some(command) = entry.command()
             && !command.is_empty()
         {

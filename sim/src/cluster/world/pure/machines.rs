@@ -21,7 +21,7 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 /// Time after which the driver ends a batch, in nanoseconds.
 const BATCH_TIME_SLICE: u64 = 10 * MILLISECOND;
 /// One in this many calls that apply no command is slow, during the fault.
-const SLOW_IN: u64 = 10;
+const SLOW_ONE_IN: u64 = 10;
 
 /// A fault that slows down a state machine. Times are in nanoseconds.
 struct Slowdown {
@@ -41,8 +41,8 @@ enum Mismatch {
 impl<A: Application> World<A> {
     /// Iterates over the faults that are in effect.
     fn active_faults(&self) -> impl Iterator<Item = &Window> {
-        let now = self.now / MILLISECOND;
-        self.scenario.faults.iter().filter(move |window| (window.begins..window.ends).contains(&now))
+        let now_millis = self.now / MILLISECOND;
+        self.scenario.faults.iter().filter(move |window| (window.begins..window.ends).contains(&now_millis))
     }
 
     /// Returns what is wrong with an initial member, if a fault has misconfigured it.
@@ -80,11 +80,12 @@ impl<A: Application> World<A> {
     pub(super) fn update_machines(&self) {
         let is_poisoned = self.active_faults().any(|window| window.fault == Fault::Poison);
         for (node, host) in (1..).zip(&self.hosts) {
-            let fails = self.active_faults().any(|window| window.fault == Fault::FailingRestore { node });
-            if let Some(running) = host.node() {
-                running.state_machine().update(|condition| {
+            let fails_to_restore =
+                self.active_faults().any(|window| window.fault == Fault::FailingRestore { node });
+            if let Some(running_node) = host.node() {
+                running_node.state_machine().update(|condition| {
                     condition.is_poisoned = is_poisoned;
-                    condition.fails_to_restore = fails;
+                    condition.fails_to_restore = fails_to_restore;
                 });
             }
         }
@@ -108,7 +109,7 @@ impl<A: Application> World<A> {
         }
         self.effects.count(window.id, FaultKind::WrongFounder);
         self.end_process(node, Cut::Killed);
-        self.host(node).disk.empty();
+        self.host(node).disk.wipe();
         self.checkers.on_disk_wiped(node);
         self.start(node);
     }
@@ -123,7 +124,7 @@ impl<A: Application> World<A> {
             self.checkers
                 .broken(Rule::Application, format!("node {} halts: {failure}", self.roster.id(node)));
         }
-        self.count_kind(FaultKind::Poison);
+        self.count_effect_of_kind(FaultKind::Poison);
     }
 
     /// Schedules the job that has the state machine of a node.
@@ -138,14 +139,12 @@ impl<A: Application> World<A> {
             self.effects.count(fault_id, FaultKind::SlowMachine);
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
             steps_max = backlog.clamp(1, commands_per_slice);
-            let query_time = if stream.chance(1, SLOW_IN) { stream.below(query_time_max) } else { 0 };
+            let query_time = if stream.chance(1, SLOW_ONE_IN) { stream.below(query_time_max) } else { 0 };
             let extra_time = if backlog > 0 { steps_max * command_time } else { query_time };
             duration += extra_time.min(ends_at - self.now);
         }
-        self.queue.push(
-            self.now + duration,
-            Event::Executed { node, process_number: process.number, count: steps_max },
-        );
+        self.queue
+            .push(self.now + duration, Event::Executed { node, process_number: process.number, steps_max });
     }
 
     /// Returns the fault that slows down the state machine of a node, if one is active.
@@ -167,15 +166,15 @@ impl<A: Application> World<A> {
 
     /// Passes the calls that a node has made to a state on disk to the checkers.
     pub(super) fn record_database_changes(&mut self, node: u64) {
-        if let Some(machine) = self.hosts[super::index_of(node)].node() {
-            self.checkers.record_database_calls(self.roster.id(node), machine);
+        if let Some(running_node) = self.hosts[super::index_of(node)].node() {
+            self.checkers.record_database_calls(self.roster.id(node), running_node);
         }
     }
 
-    /// Makes the calls of a task, for at most `count` entries or queries, and passes the result to the node.
-    pub(super) fn execute(&mut self, node: u64, count: u64) {
+    /// Makes the calls of a task, for at most `steps_max` entries or queries, and passes the result to the node.
+    pub(super) fn execute(&mut self, node: u64, steps_max: u64) {
         let Some(process) = &mut self.host(node).process else { return };
-        let Some(result) = process.run_job(count) else { return };
+        let Some(result) = process.run_job(steps_max) else { return };
         let host = self.host(node);
         if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
             && let Some(stored) = machine.stored()

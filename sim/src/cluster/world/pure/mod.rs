@@ -10,7 +10,7 @@
 //!   Datagram ┤► gossip:   same faults, own random draws         │
 //!   Timer ───┤► nodes:    skewed clock ─► Node ─► outputs ──────┤► more events
 //!   WriteDone┤► disks:    batches, or a faulty real store       │
-//!   Answer ──┤► clients:  the client machine, the history       │
+//!   Outcome ─┤► clients:  the client machine, the history       │
 //!   Programs ┤► programs: the async client, on a paused clock   │
 //!   Toggle ──┤► faults:   the plan of faults                    │
 //!            └──────────────────────────────────────────────────┘
@@ -98,7 +98,7 @@ use crate::kit::runtime::event_queue::Queue;
 use crate::kit::trace::Trace;
 
 /// Time at which the leader gets the first commands of the backlog, in nanoseconds.
-const FLOOD_START: u64 = 6000 * MILLISECOND;
+const BACKLOG_START: u64 = 6000 * MILLISECOND;
 
 /// Runs a scenario with an application, to its end or to the first violation.
 ///
@@ -157,14 +157,14 @@ pub struct World<A: Application> {
     hosts: Vec<Host<A::Machine>>,
     clients: Vec<Client<A::Memory>>,
     /// `None` without programs, and once all have ended.
-    programs: Option<program_runtime::Running>,
+    programs: Option<program_runtime::RunningPrograms>,
     workload: WorldHandle,
     /// The open connections, each as the numbers of a client and of a host.
-    connected: BTreeSet<(u64, u64)>,
+    client_connections: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
     links: SortedMap<Path, Link>,
     /// Index in the plan of the gray failure that is in effect.
-    gray_failure: Option<usize>,
+    gray_failure_index: Option<usize>,
     /// The targeted faults that wait for their steps.
     armed_faults: Vec<ArmedFault>,
     /// Time of the last election.
@@ -182,14 +182,14 @@ pub struct World<A: Application> {
     /// Host names that are valid at this time.
     names: Names,
     /// The host of which the spare one is a clone.
-    cloned: Option<u64>,
+    cloned_host: Option<u64>,
     /// Backups, by the index of the restore in the plan of faults.
     backups: SortedMap<usize, OfflineBackup>,
     event_count: u64,
     election_count: u64,
     restart_count: u64,
     /// Number of commands of the backlog that were proposed.
-    flooded: u64,
+    backlog_proposed: u64,
     is_over: bool,
     /// Whether the application keeps its state on disk.
     is_on_disk: bool,
@@ -220,9 +220,9 @@ impl<A: Application> World<A> {
             phases: Phases::default(),
             programs: None,
             workload: WorldHandle::new(shape, &scenario.faults),
-            connected: BTreeSet::new(),
+            client_connections: BTreeSet::new(),
             links: SortedMap::new(),
-            gray_failure: None,
+            gray_failure_index: None,
             armed_faults: Vec::new(),
             elected_at: 0,
             transferred_at: 0,
@@ -242,12 +242,12 @@ impl<A: Application> World<A> {
             marks: Coverage::default(),
             forced_recoveries: BTreeSet::new(),
             names: Names::default(),
-            cloned: None,
+            cloned_host: None,
             backups: SortedMap::new(),
             event_count: 0,
             election_count: 0,
             restart_count: 0,
-            flooded: 0,
+            backlog_proposed: 0,
             is_on_disk,
             is_over: false,
             undecided: false,
@@ -270,11 +270,11 @@ impl<A: Application> World<A> {
 
     /// Returns what was recorded of each running node since the last call. Starts to record the other nodes, each
     /// in a ring from `new_ring`.
-    fn take_tapes(&mut self, new: impl Fn() -> Ring) -> Vec<Tape> {
+    fn take_tapes(&mut self, new_ring: impl Fn() -> Ring) -> Vec<Tape> {
         let _knobs = self.knobs.enter();
         let processes =
             self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
-        processes.filter_map(|process| process.take_tape(&new)).collect()
+        processes.filter_map(|process| process.take_tape(&new_ring)).collect()
     }
 
     /// Runs the world to the end of the scenario, or to the first violation.
@@ -351,26 +351,26 @@ impl<A: Application> World<A> {
     fn schedule_initial_events(&mut self) {
         for node in 1..=self.scenario.shape.nodes {
             let delay = self.random_delay(node, 0, 200);
-            let arrives = self.scenario.shape.arrives(node) * MILLISECOND;
-            self.queue.push(arrives + delay, Event::Start { node });
+            let arrival_time = self.scenario.shape.arrives(node) * MILLISECOND;
+            self.queue.push(arrival_time + delay, Event::StartProcess { node });
         }
         for client in 1..=self.scenario.shape.clients {
             self.add_client(client);
         }
         self.start_programs();
         if self.scenario.shape.backlog > 0 {
-            self.queue.push(FLOOD_START, Event::Flood);
+            self.queue.push(BACKLOG_START, Event::ProposeBacklog);
         }
         if self.scenario.shape.records_flights && self.release.is_none() {
-            self.queue.push(0, Event::Flights);
+            self.queue.push(0, Event::ReplayFlights);
         }
         for (at, node) in self.roster.version_changes() {
-            self.queue.push(at * MILLISECOND, Event::Version { node });
+            self.queue.push(at * MILLISECOND, Event::ChangeVersion { node });
         }
         self.schedule_faults();
-        self.queue.push(self.scenario.shape.work_until * MILLISECOND, Event::Check);
+        self.queue.push(self.scenario.shape.work_until * MILLISECOND, Event::CheckEnd);
         if self.scenario.shape.ends_early {
-            self.queue.push(self.scenario.shape.faults_until * MILLISECOND, Event::Phase);
+            self.queue.push(self.scenario.shape.faults_until * MILLISECOND, Event::CheckPhase);
         }
     }
 
@@ -382,8 +382,8 @@ impl<A: Application> World<A> {
             if has_process_ended {
                 return;
             }
-            if let Some(waiting) = &mut host.waiting {
-                return waiting.push(event);
+            if let Some(deferred_events) = &mut host.deferred_events {
+                return deferred_events.push(event);
             }
         }
         match event {
@@ -397,8 +397,8 @@ impl<A: Application> World<A> {
                 let result = self.run_task(node, task);
                 self.deliver(node, result);
             }
-            Event::UpkeepDone { node, done, .. } => {
-                let CompletedUpkeep { task, result, input } = *done;
+            Event::UpkeepDone { node, completed, .. } => {
+                let CompletedUpkeep { task, result, input } = *completed;
                 self.end_upkeep(node, &task, &result);
                 self.deliver(node, input);
             }
@@ -412,23 +412,23 @@ impl<A: Application> World<A> {
             }
             Event::Timer { node, .. } => self.on_timer(node),
             Event::Request { node, attempt, request } => self.on_request(node, attempt, request),
-            Event::Answer { attempt, outcome } => self.on_client_outcome(attempt, outcome),
+            Event::ClientOutcome { attempt, outcome } => self.on_client_outcome(attempt, outcome),
             Event::ClientTimer { client } => self.on_client_timer(client),
-            Event::Start { node } => self.start(node),
+            Event::StartProcess { node } => self.start(node),
             Event::ToggleFault { fault_index, begins } => self.toggle_fault(fault_index, begins),
             Event::CopyDisk { fault_index } => self.copy_disk(fault_index),
             Event::PowerCut { fault_index } => self.cut_power(fault_index),
             Event::Outage { node, process_number } => self.on_outage(node, process_number),
             Event::Forge { fault_index } => self.forge(fault_index),
-            Event::Operation { fault_index } => self.continue_operation(fault_index),
-            Event::Programs => self.run_programs(),
-            Event::Version { node } => self.change_version(node),
+            Event::OperationStep { fault_index } => self.continue_operation(fault_index),
+            Event::RunPrograms => self.run_programs(),
+            Event::ChangeVersion { node } => self.change_version(node),
             Event::WorkDone { node, process_number } => self.on_work_done(node, process_number),
-            Event::Executed { node, count, .. } => self.execute(node, count),
-            Event::Flood => self.flood(),
-            Event::Flights => self.replay_flights(),
-            Event::Phase => self.end_phase(),
-            Event::Check => self.check_end(),
+            Event::Executed { node, steps_max, .. } => self.execute(node, steps_max),
+            Event::ProposeBacklog => self.propose_backlog(),
+            Event::ReplayFlights => self.replay_flights(),
+            Event::CheckPhase => self.end_phase(),
+            Event::CheckEnd => self.check_end(),
         }
     }
 

@@ -4,7 +4,7 @@ use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
 use super::event::{CLIENT_HOST, Envelope, Event, Path};
-use super::links::{Departure, LinkMessage, Sent};
+use super::links::{Departure, LinkMessage, SendOutcome};
 use super::{World, link_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Rule, level_of};
@@ -22,55 +22,57 @@ impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
     pub(super) fn send(&mut self, from: u64, to: &Peer, message: Message) -> Option<u64> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
-        let is_reported = message.lane() != Lane::Records;
-        let sender = self.identity(from);
+        let reports_unreachable = message.lane() != Lane::Records;
+        let sender = self.node_id_of(from);
         let lineage = self.host(from).node().and_then(|node| node.lineage());
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
         let mut is_sent = route.is_some();
         if let Some((dialed_host, id)) = route
-            && let Some(receiving_host) = self.receiver(dialed_host, id, &message)
+            && let Some(receiving_host) = self.receiving_host(dialed_host, id, &message)
         {
             let envelope = Envelope { sender, receiver: id, lineage };
             is_sent =
                 self.transmit(Path { from, to: receiving_host }, LinkMessage::Message(envelope, message));
         }
         match to {
-            Peer::Node(id) if is_reported && !is_sent => Some(id.value()),
+            Peer::Node(id) if reports_unreachable && !is_sent => Some(id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
 
     /// Hands a message to the link between two hosts. Returns `false` if its queue is full.
     pub(super) fn transmit(&mut self, path: Path, link_message: LinkMessage) -> bool {
-        let kbits = self.scenario.shape.link_kbits;
-        let is_unlimited = kbits == 0;
+        let kbits_per_second = self.scenario.shape.link_kbits;
+        let is_unlimited = kbits_per_second == 0;
         if is_unlimited {
             self.depart(path, self.now, link_message);
             return true;
         }
         let Path { from, to } = path;
         // An earlier release has the flow control of its time, which this tree cannot change.
-        let is_released = from != CLIENT_HOST && self.is_released(from);
+        let runs_old_release = from != CLIENT_HOST && self.runs_old_release(from);
         let link = self.links.entry(path).or_default();
-        match link.send(self.now, kbits, link_message) {
-            Sent::Leaves(Departure { at, message }) => self.depart(path, at, message),
-            Sent::Waits { window_at } => {
+        match link.send(self.now, kbits_per_second, link_message) {
+            SendOutcome::Leaves(Departure { at, message }) => self.depart(path, at, message),
+            SendOutcome::Waits { window_at } => {
                 reachable!(self.marks, LinkQueued);
                 if let Some(at) = window_at {
                     self.queue.push(at, Event::LinkFree { path });
                 }
-                let reorders = |window: &Window| {
+                let causes_reordering = |window: &Window| {
                     matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
                 };
-                if !is_released
-                    && let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(reorders))
+                if !runs_old_release
+                    && let Some(description) = link
+                        .waste(kbits_per_second, self.network_faults.active().iter().any(causes_reordering))
                 {
                     let receiver =
                         if to == CLIENT_HOST { "the clients".to_owned() } else { format!("host {to}") };
-                    self.checkers.broken(Rule::Efficiency, format!("from host {from} to {receiver}, {what}"));
+                    self.checkers
+                        .broken(Rule::Efficiency, format!("from host {from} to {receiver}, {description}"));
                 }
             }
-            Sent::Dropped(link_message) => {
+            SendOutcome::Dropped(link_message) => {
                 self.discard(&link_message);
                 return false;
             }
@@ -105,8 +107,8 @@ impl<A: Application> World<A> {
 
     /// Drops the messages that wait for the links of a host whose process has ended.
     pub(super) fn clear_links(&mut self, node: u64) {
-        let own = self.links.iter_mut().filter(|(path, _)| path.from == node || path.to == node);
-        let link_messages: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
+        let node_links = self.links.iter_mut().filter(|(path, _)| path.from == node || path.to == node);
+        let link_messages: Vec<LinkMessage> = node_links.flat_map(|(_, link)| link.clear()).collect();
         for link_message in link_messages.iter() {
             self.discard(link_message);
         }
@@ -124,20 +126,25 @@ impl<A: Application> World<A> {
         let LinkMessage::Message(envelope, message) = link_message else {
             return self.deliver_client_message(path, at, link_message);
         };
-        let fate = self.fate(from, to, || length_of(&message));
-        let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
+        let fate = self.decide_fate(from, to, || length_of(&message));
+        let Fate::Delivered { delay, overtakes, again: duplicate_delay, damage, misdelivered_to } = fate
+        else {
+            return;
+        };
         // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
         if let Some(Host(wrong_host)) = misdelivered_to
-            && level_of(&message) <= self.host(wrong_host).features
+            && level_of(&message) <= self.host(wrong_host).feature_level
         {
-            let envelope = Envelope { receiver: self.identity(wrong_host), ..envelope };
+            let envelope = Envelope { receiver: self.node_id_of(wrong_host), ..envelope };
             let event = Event::Message { envelope, to: wrong_host, message: message.clone() };
             self.queue.push(at + delay * MICROSECOND, event);
         }
-        let Some(message) = damaged(message, damage) else { return };
-        if let Some(again) = again {
-            self.queue
-                .push(at + again * MICROSECOND, Event::Message { envelope, to, message: message.clone() });
+        let Some(message) = apply_damage(message, damage) else { return };
+        if let Some(duplicate_delay) = duplicate_delay {
+            self.queue.push(
+                at + duplicate_delay * MICROSECOND,
+                Event::Message { envelope, to, message: message.clone() },
+            );
         }
         let at = self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes);
         self.queue.push(at, Event::Message { envelope, to, message });
@@ -151,7 +158,7 @@ impl<A: Application> World<A> {
         at: u64,
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
-        match self.fate(from, to, length) {
+        match self.decide_fate(from, to, length) {
             Fate::Delivered { delay, overtakes, damage: None, .. } => {
                 Some(self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes))
             }
@@ -159,7 +166,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn fate(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
+    fn decide_fate(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
         let needs_length = self
             .network_faults
             .active()
@@ -175,14 +182,14 @@ impl<A: Application> World<A> {
 
     pub(super) fn on_message(&mut self, envelope: Envelope, to: u64, message: Message) {
         let Envelope { sender, receiver, lineage } = envelope;
-        if receiver != self.identity(to) {
+        if receiver != self.node_id_of(to) {
             // The connection was to the node that had this address before.
             return;
         }
-        let needed = level_of(&message);
+        let required_level = level_of(&message);
         let input = Input::Message { from: node_id(sender), message };
-        let understood = self.host(to).features;
-        if needed > understood {
+        let supported_level = self.host(to).feature_level;
+        if required_level > supported_level {
             // The receiver drops a message that its version cannot decode.
             if self.host(to).process.is_some() {
                 self.checkers.input(self.roster.id(to), &input);
@@ -203,10 +210,15 @@ impl<A: Application> World<A> {
     /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
     /// Otherwise it retries later.
     pub(super) fn dial(&mut self, node: u64, process_number: u64, address: Address) {
-        if !self.host(node).process.as_ref().is_some_and(|process| process.dials.contains(&address)) {
+        if !self
+            .host(node)
+            .process
+            .as_ref()
+            .is_some_and(|process| process.dialed_addresses.contains(&address))
+        {
             return;
         }
-        let reached_host = self.host_at(node, address.node);
+        let reached_host = self.dialed_host(node, address.node);
         let now = self.now;
         let peer = reached_host.unwrap_or(address.node);
         let is_listening =
@@ -219,13 +231,14 @@ impl<A: Application> World<A> {
             let delay = self.random_delay(link_key(node, peer), 100, 500);
             return self.queue.push(now + delay, Event::Dial { node, process_number, peer: address });
         }
-        let id = self.identity(peer);
-        let before = self.host(node).process.as_mut().and_then(|process| process.links.insert(address, id));
-        if before.is_some_and(|before| before != id) {
+        let id = self.node_id_of(peer);
+        let previous_id =
+            self.host(node).process.as_mut().and_then(|process| process.links.insert(address, id));
+        if previous_id.is_some_and(|previous_id| previous_id != id) {
             self.feed(node, link_down(address));
         }
         if address.is_alias() {
-            self.count_kind(FaultKind::TwoNames);
+            self.count_effect_of_kind(FaultKind::TwoNames);
         }
         self.deliver(node, Input::Link { name: address.name(), state: LinkState::Up { node: node_id(id) } });
     }
@@ -233,7 +246,7 @@ impl<A: Application> World<A> {
     /// Schedules the first attempt of a node to connect to an address. The node retries until it hangs up.
     pub(super) fn schedule_dial(&mut self, node: u64, address: Address) {
         let Some(process) = &mut self.host(node).process else { return };
-        process.dials.insert(address);
+        process.dialed_addresses.insert(address);
         let process_number = process.number;
         let delay = self.random_delay(link_key(node, address.node), 1, 60);
         self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
@@ -242,7 +255,7 @@ impl<A: Application> World<A> {
     /// Closes the connection of a node to an address and stops dialling it.
     pub(super) fn hang_up(&mut self, node: u64, address: Address) {
         if let Some(process) = &mut self.host(node).process {
-            process.dials.remove(&address);
+            process.dialed_addresses.remove(&address);
             process.links.remove(&address);
         }
     }
@@ -274,7 +287,7 @@ fn length_of(message: &Message) -> usize {
 }
 
 /// Damages the bytes of a message and decodes them again. Usually that fails, and the receiver drops the message.
-fn damaged(message: Message, damage: Option<Damage>) -> Option<Message> {
+fn apply_damage(message: Message, damage: Option<Damage>) -> Option<Message> {
     let Some(damage) = damage else { return Some(message) };
     let mut bytes = Frame::Message(message).encode().ok()?.to_vec();
     damage.apply(&mut bytes);

@@ -8,7 +8,7 @@ use rivven_cluster::swim;
 use super::checks::concerns_partitions;
 use super::event::Event;
 use super::host::Host;
-use super::interface::{Arrival, Duty};
+use super::interface::{Arrival, DriverAction};
 use super::process::Process;
 use super::{World, index_of};
 use crate::cluster::app::Application;
@@ -44,40 +44,40 @@ impl<A: Application> World<A> {
 
     /// Passes an input to a node, if it runs.
     pub(super) fn feed(&mut self, node: u64, input: impl Into<Arrival>) {
-        self.pass(node, input.into());
+        self.pass_arrival(node, input.into());
     }
 
-    fn pass(&mut self, node: u64, arrival: Arrival) {
-        let at = self.now;
+    fn pass_arrival(&mut self, node: u64, arrival: Arrival) {
+        let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let now = host.clock.local(at);
+        let now = host.clock.local(world_now);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = arrival.observed() {
             if matches!(
                 input,
                 Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }
             ) {
-                self.transferred_at = at;
+                self.transferred_at = world_now;
             }
             self.checkers.input(self.roster.id(node), input);
-            self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
+            self.trace.record(world_now, &Record::Input { node, now: now.as_nanos(), input });
         }
         process.handle(now, arrival);
     }
 
     /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
     fn fire_due_timers(&mut self, node: u64) {
-        let at = self.now;
+        let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let now = host.clock.local(at);
+        let now = host.clock.local(world_now);
         let Some(process) = &mut host.process else { return };
         let is_due = process.deadline().is_some_and(|deadline| deadline <= now);
         if !is_due {
             return;
         }
-        self.trace.record(at, &Record::Timeout { node, now: now.as_nanos() });
+        self.trace.record(world_now, &Record::Timeout { node, now: now.as_nanos() });
         process.handle_timeout(now);
-        if let Some(fault_index) = host.clock_drift {
+        if let Some(fault_index) = host.clock_drift_fault {
             let window = &self.scenario.faults[fault_index];
             self.effects.count(window.id, window.fault.kind());
         }
@@ -85,22 +85,25 @@ impl<A: Application> World<A> {
 
     /// Carries out all outputs of a node.
     pub(super) fn drain(&mut self, node: u64) {
-        let mut undelivered = Vec::new();
-        let mut outputs = 0;
+        let mut unreachable_peers = Vec::new();
+        let mut output_count = 0;
         loop {
-            while let Some(duty) = self.host(node).process.as_mut().and_then(Process::poll) {
-                if matches!(duty, Duty::Output(_) | Duty::Task(_, Some(_)) | Duty::Job(_, Some(_))) {
-                    outputs += 1;
+            while let Some(action) = self.host(node).process.as_mut().and_then(Process::poll) {
+                if matches!(
+                    action,
+                    DriverAction::Output(_) | DriverAction::Task(_, Some(_)) | DriverAction::Job(_, Some(_))
+                ) {
+                    output_count += 1;
                 }
-                self.perform(node, duty, &mut undelivered);
+                self.perform(node, action, &mut unreachable_peers);
             }
             let is_lax = self.host(node).process.as_ref().is_some_and(|process| process.is_lax);
             if is_lax {
                 // Reporting an unreachable peer is optional for a driver.
                 break;
             }
-            let Some(peer) = undelivered.pop() else { break };
-            undelivered.retain(|other| *other != peer);
+            let Some(peer) = unreachable_peers.pop() else { break };
+            unreachable_peers.retain(|other| *other != peer);
             self.feed(node, Input::Unreachable(node_id(peer)));
         }
         while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_released_result) {
@@ -114,28 +117,28 @@ impl<A: Application> World<A> {
         let effort = process.take_effort();
         self.charge_effort(node, effort);
         self.draw_node_state(node);
-        self.check_step(node, outputs);
-        self.finish_step(node);
+        self.check_step(node, output_count);
+        self.schedule_timer_or_stop(node);
     }
 
-    fn perform(&mut self, node: u64, duty: Duty, undelivered: &mut Vec<u64>) {
-        match duty {
-            Duty::Output(output) => {
+    fn perform(&mut self, node: u64, action: DriverAction, unreachable_peers: &mut Vec<u64>) {
+        match action {
+            DriverAction::Output(output) => {
                 self.observe(node, &output);
                 let is_lost = self.trigger_at_output(node, &output);
                 if !is_lost {
-                    self.carry_out_output(node, output, undelivered);
+                    self.carry_out_output(node, output, unreachable_peers);
                 }
             }
-            Duty::Task(task, output) => {
+            DriverAction::Task(task, output) => {
                 self.observe_work(node, output.as_ref());
                 self.start_task(node, task, output);
             }
-            Duty::Job(job, output) => {
+            DriverAction::Job(job, output) => {
                 self.observe_work(node, output.as_ref());
                 self.start_job(node, job, output);
             }
-            Duty::ReadWallClock => {
+            DriverAction::ReadWallClock => {
                 let input = self.read_wall_clock(node);
                 if self.host(node).process.as_ref().is_some_and(|process| process.is_lax) {
                     self.finish_later(node, input);
@@ -143,7 +146,7 @@ impl<A: Application> World<A> {
                     self.feed(node, input);
                 }
             }
-            Duty::Settled => {
+            DriverAction::Settled => {
                 if let Some(process) = &mut self.host(node).process {
                     process.settled();
                 }
@@ -165,24 +168,24 @@ impl<A: Application> World<A> {
         self.trace.record(self.now, &Record::Output { node, output });
     }
 
-    fn carry_out_output(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
+    fn carry_out_output(&mut self, node: u64, output: Output, unreachable_peers: &mut Vec<u64>) {
         match output {
             // Only a node of an earlier release has these four. It has its own disk.
             Output::Write(batch) => self.write(node, &batch, None),
             Output::BuildSnapshot | Output::Read { .. } => {}
             Output::SaveSnapshot(_) => self.finish_later(node, Input::SnapshotSaved),
-            Output::Send { to, message } => undelivered.extend(self.send(node, &to, message)),
+            Output::Send { to, message } => unreachable_peers.extend(self.send(node, &to, message)),
             Output::Reply { id, reply } => self.send_reply(node, id, reply),
             Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
-            Output::Gossip(output) => self.gossip(node, output),
+            Output::Gossip(output) => self.carry_out_gossip(node, output),
             Output::Event(NodeEvent::Standing(soft_state)) => {
                 if soft_state.role == Role::Leader {
                     self.on_elected(node, soft_state.term);
                 }
             }
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
-                self.count_kind(FaultKind::Clone);
+                self.count_effect_of_kind(FaultKind::Clone);
             }
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
                 self.count_effect(node, FaultKind::FailingRestore)
@@ -218,11 +221,11 @@ impl<A: Application> World<A> {
     }
 
     /// Sets the timer for the next deadline of a node, unless it has halted or left.
-    fn finish_step(&mut self, node: u64) {
+    fn schedule_timer_or_stop(&mut self, node: u64) {
         if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
             return self.on_halted(node, &halt);
         }
-        let has_shut_down = self.finish_leaving(node);
+        let has_shut_down = self.finish_shutdown(node);
         if has_shut_down {
             return;
         }
@@ -230,7 +233,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut host.process else { return };
         let Some(deadline) = process.deadline() else { return };
         let at = host.clock.world(deadline).max(self.now);
-        if process.timer_at.is_none_or(|timer| timer > at) {
+        if process.timer_at.is_none_or(|timer_at| timer_at > at) {
             process.timer_at = Some(at);
             self.queue.push(at, Event::Timer { node, process_number: process.number });
         }

@@ -37,14 +37,14 @@ impl<A: Application> World<A> {
                 let is_graceful =
                     self.choices.choose(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
                 if is_graceful {
-                    let process_number = self.host(*node).started;
+                    let process_number = self.host(*node).last_process_number;
                     self.dispatch(Event::Input { node: *node, process_number, input: Input::Leave.into() });
                 }
                 let delay = if is_graceful { LEAVE_DURATION } else { 0 };
-                self.queue.push(self.now + delay, Event::Operation { fault_index });
+                self.queue.push(self.now + delay, Event::OperationStep { fault_index });
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
-                self.queue.push(self.now, Event::Operation { fault_index });
+                self.queue.push(self.now, Event::OperationStep { fault_index });
             }
             Fault::SplitBrain { node } if self.can_spare(*node) => {
                 let window = self.scenario.faults[fault_index].clone();
@@ -52,10 +52,11 @@ impl<A: Application> World<A> {
                 self.replace_disk(*node, &window);
             }
             Fault::WrongFounder { .. } => {
-                let half = self.scenario.faults[fault_index].ends / 2;
-                self.queue.push(self.now.max(half * MILLISECOND), Event::Operation { fault_index });
+                let midpoint_millis = self.scenario.faults[fault_index].ends / 2;
+                self.queue
+                    .push(self.now.max(midpoint_millis * MILLISECOND), Event::OperationStep { fault_index });
             }
-            Fault::Clone { node } => self.clone_machine(*node),
+            Fault::Clone { node } => self.clone_host(*node),
             Fault::WrongDatabase { node, .. } => {
                 self.host(*node).old_database = self.host(*node).disk.database.image()
             }
@@ -82,22 +83,26 @@ impl<A: Application> World<A> {
                     self.is_over = true;
                     return;
                 }
-                let held = self.host(*node).disk.recover(&owner(*node), wall);
-                self.continue_alone(*node, window, held);
+                let survivor = self.host(*node).disk.recover(&owner(*node), wall);
+                self.continue_alone(*node, window, survivor);
             }
             Fault::Restore { node } => {
-                let Some(copy) = self.backups.remove(&fault_index) else { return };
+                let Some(backup) = self.backups.remove(&fault_index) else { return };
                 self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
                 let wall = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                let held =
-                    self.hosts[super::index_of(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
-                self.continue_alone(*node, window, held);
+                let survivor = self.hosts[super::index_of(*node)].disk.restore_with(
+                    binary,
+                    &owner(*node),
+                    &backup,
+                    wall,
+                );
+                self.continue_alone(*node, window, survivor);
             }
             Fault::Clone { .. } => {
-                self.end_process(self.roster.spare(), Cut::Killed);
-                self.roster.stop(self.roster.spare());
+                self.end_process(self.roster.spare_host(), Cut::Killed);
+                self.roster.stop(self.roster.spare_host());
             }
             Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
@@ -129,8 +134,8 @@ impl<A: Application> World<A> {
             Fault::Restore { node } => {
                 self.end_process(*node, Cut::Killed);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                match self.hosts[super::index_of(*node)].disk.back_up_as(binary, &owner(*node)) {
-                    Some(Ok(copy)) => _ = self.backups.insert(fault_index, copy),
+                match self.hosts[super::index_of(*node)].disk.back_up_with(binary, &owner(*node)) {
+                    Some(Ok(backup)) => _ = self.backups.insert(fault_index, backup),
                     Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
                     None => self.checkers.exempt(Exemption::SurvivorLacksState),
                 }
@@ -167,29 +172,29 @@ impl<A: Application> World<A> {
             self.roster.retire(node);
             let host = self.host(node);
             host.is_paused = false;
-            host.waiting = None;
+            host.deferred_events = None;
         }
     }
 
     pub(super) fn start_soon(&mut self, node: u64) {
-        self.start_within(node, 10, 300);
+        self.schedule_start(node, 10, 300);
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<SurvivorState, BackupError>) {
+    fn continue_alone(&mut self, node: u64, window: &Window, survivor: Result<SurvivorState, BackupError>) {
         let binary = Binary { app: &self.app, release: self.installed_release(node) };
         let disk = &mut self.hosts[super::index_of(node)].disk;
-        let read = held.and_then(|held| {
-            let rows = disk.rows_not_from_log(binary, &held)?;
+        let recovered = survivor.and_then(|survivor| {
+            let rows = disk.rows_not_from_log(binary, &survivor)?;
             let durable = disk.read_all(&owner(node))?;
-            Ok((rows, held, durable))
+            Ok((rows, survivor, durable))
         });
-        match read {
-            Ok((rows, held, durable)) => {
+        match recovered {
+            Ok((rows, survivor, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
-                self.bring_back(node, &held.durable);
+                self.bring_back(node, &survivor.durable);
                 self.checkers.adopt_rows(&self.app, rows, &durable);
-                self.checkers.on_recovery(node, &held, &durable);
+                self.checkers.on_recovery(node, &survivor, &durable);
                 self.start_soon(node);
             }
             Err(error) => self.checkers.on_operation_failure(node, &error),
@@ -215,7 +220,7 @@ impl<A: Application> World<A> {
                 self.checkers.on_operation_failure(node, &error.into());
             }
         } else {
-            self.host(node).disk.empty();
+            self.host(node).disk.wipe();
             self.checkers.on_disk_wiped(node);
         }
         self.effects.count(window.id, window.fault.kind());
@@ -223,40 +228,40 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the host whose software a host runs: itself, unless it is a clone.
-    pub(super) fn original(&self, host: u64) -> u64 {
-        match self.cloned {
-            Some(original) if host == self.roster.spare() => original,
+    pub(super) fn original_host(&self, host: u64) -> u64 {
+        match self.cloned_host {
+            Some(original) if host == self.roster.spare_host() => original,
             _ => host,
         }
     }
 
     /// Returns the node ID that a host uses. The checkers know a clone by the number of its host instead.
-    pub(super) fn identity(&self, host: u64) -> u64 {
-        self.roster.id(self.original(host))
+    pub(super) fn node_id_of(&self, host: u64) -> u64 {
+        self.roster.id(self.original_host(host))
     }
 
     /// Clones the machine of a stopped node and starts both copies. Both vote under one ID, which Raft does not
     /// tolerate. The only requirement is that one of them reports the conflict.
-    fn clone_machine(&mut self, node: u64) {
+    fn clone_host(&mut self, node: u64) {
         self.end_process(node, Cut::Killed);
-        let copy = self.roster.spare();
+        let spare_host = self.roster.spare_host();
         let image = self.host(node).disk.image();
-        let started = self.host(node).started;
+        let last_process_number = self.host(node).last_process_number;
         let database = self.host(node).disk.database.image();
-        let host = self.host(copy);
+        let host = self.host(spare_host);
         host.disk.replace(image);
         host.disk.database.replace(database);
-        host.started = started;
-        self.roster.start(copy);
-        self.cloned = Some(node);
-        self.checkers.ignore(copy);
+        host.last_process_number = last_process_number;
+        self.roster.start(spare_host);
+        self.cloned_host = Some(node);
+        self.checkers.ignore(spare_host);
         self.checkers.stop_checking(Exemption::ClonedHost);
         self.start_soon(node);
-        self.start_soon(copy);
+        self.start_soon(spare_host);
     }
 
     /// Counts an effect of the fault of this kind. A plan has at most one of each such kind.
-    pub(super) fn count_kind(&mut self, kind: FaultKind) {
+    pub(super) fn count_effect_of_kind(&mut self, kind: FaultKind) {
         if let Some(window) = self.scenario.faults.iter().find(|window| window.fault.kind() == kind) {
             self.effects.count(window.id, kind);
         }

@@ -17,28 +17,28 @@ impl<A: Application> World<A> {
     pub(super) fn end_phase(&mut self) {
         self.watch_awaited_state();
         self.unblock_bootstrap();
-        let now = self.now / MILLISECOND;
+        let now_millis = self.now / MILLISECOND;
         let shape = &mut self.scenario.shape;
-        if now >= shape.work_until {
+        if now_millis >= shape.work_until {
             return;
         }
-        let planned = shape.quorum_until;
-        self.phases.advance(shape, now, &self.history, &self.workload, &mut self.checkers);
-        if shape.work_until == now {
+        let planned_quorum_until = shape.quorum_until;
+        self.phases.advance(shape, now_millis, &self.history, &self.workload, &mut self.checkers);
+        if shape.work_until == now_millis {
             self.wake_clients();
             return self.check_end();
         }
-        if shape.quorum_until < planned {
-            self.heal_minority(planned);
+        if shape.quorum_until < planned_quorum_until {
+            self.heal_minority(planned_quorum_until);
         }
-        self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::Phase);
+        self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::CheckPhase);
     }
 
-    /// Ends the faults that only a minority still has. They were planned to end at `until`.
-    fn heal_minority(&mut self, until: u64) {
+    /// Ends the faults that only a minority still has. They were planned to end at `planned_end`.
+    fn heal_minority(&mut self, planned_end: u64) {
         for fault_index in 0..self.scenario.faults.len() {
             let window = &mut self.scenario.faults[fault_index];
-            if window.ends == until {
+            if window.ends == planned_end {
                 window.ends = self.now / MILLISECOND;
                 let begins = false;
                 self.toggle_fault(fault_index, begins);
@@ -49,41 +49,42 @@ impl<A: Application> World<A> {
     /// Ends the run when every client has its answer and every node that is not lost has caught up.
     pub(super) fn check_end(&mut self) {
         self.watch_awaited_state();
-        let now = self.now / MILLISECOND;
+        let now_millis = self.now / MILLISECOND;
         let shape = &self.scenario.shape;
-        if now < shape.work_until {
-            return self.queue.push(shape.work_until * MILLISECOND, Event::Check);
+        if now_millis < shape.work_until {
+            return self.queue.push(shape.work_until * MILLISECOND, Event::CheckEnd);
         }
         let is_idle = self.clients.iter().all(|client| client.worker.is_idle());
         if self.has_settled(is_idle) {
             self.finish();
         } else {
-            self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::Check);
+            self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::CheckEnd);
         }
     }
 
     /// Checks all nodes once more, and returns whether the run can end.
     fn has_settled(&mut self, are_clients_idle: bool) -> bool {
-        for node in 1..=self.roster.spare() {
+        for node in 1..=self.roster.spare_host() {
             self.host(node).has_partition_output = true;
             self.check_node(node, 0);
         }
-        let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
-        let all_run = present.is_subset(&self.running().collect());
-        let mut fetching = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
+        let present_nodes = self.roster.present_nodes(&self.scenario, &self.effects, &self.checkers);
+        let all_run = present_nodes.is_subset(&self.running_node_ids().collect());
+        let mut fetching_nodes = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
         self.checkers.fetched_bytes =
-            fetching.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
+            fetching_nodes.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
         let is_work_done = are_clients_idle && self.programs.is_none();
-        let has_caught_up =
-            is_work_done && all_run && !fetching.any(|node| present.contains(&node.status().node.value()));
+        let has_caught_up = is_work_done
+            && all_run
+            && !fetching_nodes.any(|node| present_nodes.contains(&node.status().node.value()));
         let have_lost_nodes_stopped = self.have_lost_nodes_stopped();
         let is_idle = have_lost_nodes_stopped && has_caught_up;
-        self.decay_at_rest();
-        self.checkers.set_unrepaired(self.unrepaired(&present));
+        self.decay_after_workload();
+        self.checkers.set_unrepaired(self.unrepaired(&present_nodes));
         self.phases.can_end(
             &self.scenario.shape,
             self.now / MILLISECOND,
-            &present,
+            &present_nodes,
             is_idle,
             &mut self.checkers,
         )
@@ -100,11 +101,11 @@ impl<A: Application> World<A> {
     }
 
     fn compare_states(&mut self) {
-        let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
+        let present_nodes = self.roster.present_nodes(&self.scenario, &self.effects, &self.checkers);
         let mut states = Vec::new();
         for (host_number, host) in (1..).zip(&self.hosts) {
             let id = self.roster.id(host_number);
-            if present.contains(&id)
+            if present_nodes.contains(&id)
                 && let Some(node) = host.node()
                 && let Some(indexes) = node.indexes()
             {

@@ -22,7 +22,7 @@ use rivven_cluster::wire::codec;
 
 use super::claims::Claims;
 use super::event::{Attempt, Requester};
-use super::interface::{Arrival, Driven, Duty};
+use super::interface::{Arrival, DrivenNode, DriverAction};
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::ReplicaState;
 use crate::cluster::releases::ReleasedNode;
@@ -32,7 +32,7 @@ use crate::cluster::world::names::Address;
 /// What a process runs.
 enum Program<M> {
     /// A node of this build.
-    Present(Box<Driven<Recorded<M>>>),
+    Present(Box<DrivenNode<Recorded<M>>>),
     /// A node of an earlier release, in a child process.
     Released(Box<ReleasedProgram>),
 }
@@ -57,7 +57,7 @@ pub(super) struct Process<M> {
     pub(super) requests: SortedMap<RequestId, Attempt>,
     pub(super) claims: Claims,
     /// The last sender that was announced to the node.
-    pub(super) announced: Option<Sender>,
+    pub(super) announced_sender: Option<Sender>,
     /// The last lineage of a peer that was announced to it.
     pub(super) lineage: Option<Lineage>,
     /// The job that has the state machine, until it runs.
@@ -66,12 +66,12 @@ pub(super) struct Process<M> {
     pub(super) is_lax: bool,
     /// End of a graceful shutdown at the latest, in the world's time.
     pub(super) shutdown_deadline: Option<u64>,
-    last_request: RequestId,
+    last_request_id: RequestId,
     /// Gossip requests that the node has not responded to.
     pub(super) gossip_requests: SortedMap<CallId, Requester>,
-    last_call: u64,
+    last_call_id: u64,
     /// Addresses that the process wants to be connected to.
-    pub(super) dials: BTreeSet<Address>,
+    pub(super) dialed_addresses: BTreeSet<Address>,
     /// Addresses that the process is connected to, with the ID of the node there.
     pub(super) links: SortedMap<Address, u64>,
     /// Time of the next timer, in the world's time.
@@ -106,7 +106,7 @@ impl<M: StateMachine> Process<M> {
             machine,
             start.now,
         )?;
-        let program = Program::Present(Box::new(Driven::new(node, start.has_custom_driver)));
+        let program = Program::Present(Box::new(DrivenNode::new(node, start.has_custom_driver)));
         Ok(Process { release: start.release, is_lax: start.is_lax, ..Process::new(number, program) })
     }
 
@@ -124,15 +124,15 @@ impl<M: StateMachine> Process<M> {
             ring: None,
             requests: SortedMap::new(),
             claims: Claims::default(),
-            announced: None,
+            announced_sender: None,
             lineage: None,
             job: None,
             is_lax: false,
             shutdown_deadline: None,
-            last_request: RequestId::default(),
+            last_request_id: RequestId::default(),
             gossip_requests: SortedMap::new(),
-            last_call: 0,
-            dials: BTreeSet::new(),
+            last_call_id: 0,
+            dialed_addresses: BTreeSet::new(),
             links: SortedMap::new(),
             timer_at: None,
             is_writing: false,
@@ -148,12 +148,12 @@ impl<M: StateMachine> Process<M> {
             return 0;
         }
         let Some(image) = node.image() else { return 0 };
-        let Some(machine) = same_machine(node, app.machine_of(self.release)) else { return 0 };
-        let written = encode_image(&image);
-        node.replace_node(decode_image(&written).restore(machine));
-        let again = node.image().expect("a restored node has nothing to say");
-        assert_eq!(encode_image(&again), written, "a restored node has the same image");
-        written.len()
+        let Some(machine) = copy_of_state_machine(node, app.machine_of(self.release)) else { return 0 };
+        let encoded_image = encode_image(&image);
+        node.replace_node(decode_image(&encoded_image).restore(machine));
+        let restored_image = node.image().expect("a restored node has nothing to say");
+        assert_eq!(encode_image(&restored_image), encoded_image, "a restored node has the same image");
+        encoded_image.len()
     }
 
     /// Returns the node, unless it runs an earlier release.
@@ -164,14 +164,14 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    /// Ends the process. Returns the files of a node that runs an earlier release, without the last write if it `is_lost`.
-    pub(super) fn into_files(self, is_lost: bool) -> Option<Files> {
+    /// Ends the process. Returns the files of a node that runs an earlier release, without the last write if it `is_write_lost`.
+    pub(super) fn into_files(self, is_write_lost: bool) -> Option<Files> {
         match self.program {
             Program::Present(_) => None,
             Program::Released(released) => {
                 // A batch that the world has not taken yet was never written.
                 let is_write = |output: &Output| matches!(output, Output::Write(_));
-                Some(released.node.stop(is_lost || released.turn.outputs.iter().any(is_write)))
+                Some(released.node.stop(is_write_lost || released.turn.outputs.iter().any(is_write)))
             }
         }
     }
@@ -185,7 +185,7 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn halted(&self) -> Option<&Halt> {
         match &self.program {
-            Program::Present(driven) => match &driven.stop {
+            Program::Present(driven) => match &driven.stop_result {
                 Some(Err(halt)) => Some(halt),
                 Some(Ok(())) | None => None,
             },
@@ -284,7 +284,7 @@ impl<M: StateMachine> Process<M> {
             ring.input(now, input);
         }
         match (&mut self.program, arrival) {
-            (Program::Present(_), arrival) => self.work(|driven| driven.handle(now, arrival)),
+            (Program::Present(_), arrival) => self.with_node(|driven| driven.handle(now, arrival)),
             (Program::Released(released), Arrival::Input(input)) => {
                 let turn = released.node.handle(now, input);
                 released.turn.merge(turn);
@@ -300,7 +300,7 @@ impl<M: StateMachine> Process<M> {
             ring.timeout(now);
         }
         match &mut self.program {
-            Program::Present(_) => self.work(|driven| driven.machine.handle_timeout(now)),
+            Program::Present(_) => self.with_node(|driven| driven.machine.handle_timeout(now)),
             Program::Released(released) => {
                 let turn = released.node.handle_timeout(now);
                 released.turn.merge(turn);
@@ -308,15 +308,15 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    pub(super) fn poll(&mut self) -> Option<Duty> {
+    pub(super) fn poll(&mut self) -> Option<DriverAction> {
         if let Program::Released(released) = &mut self.program {
-            return released.turn.outputs.pop_front().map(Duty::Output);
+            return released.turn.outputs.pop_front().map(DriverAction::Output);
         }
         // The ring leaves `self` while the node is polled, so that both can be borrowed.
-        let Some(mut ring) = self.ring.take() else { return self.work(|driven| driven.poll(|_| {})) };
-        let duty = self.work(|driven| driven.poll(|output| ring.output(output)));
+        let Some(mut ring) = self.ring.take() else { return self.with_node(|driven| driven.poll(|_| {})) };
+        let action = self.with_node(|driven| driven.poll(|output| ring.output(output)));
         self.ring = Some(ring);
-        duty
+        action
     }
 
     /// Takes the next result of a job that a node of an earlier release has run.
@@ -337,7 +337,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns whether the graceful shutdown has completed or timed out by `now`, in the world's time.
     pub(super) fn has_stopped(&self, now: u64) -> bool {
         match &self.program {
-            Program::Present(driven) => driven.stop.is_some(),
+            Program::Present(driven) => driven.stop_result.is_some(),
             Program::Released(_) => self.shutdown_deadline.is_some_and(|until| until <= now),
         }
     }
@@ -361,34 +361,34 @@ impl<M: StateMachine> Process<M> {
         0
     }
 
-    /// Runs the queued job, for at most `count` entries or queries.
-    pub(super) fn run_job(&mut self, count: u64) -> Option<NodeInput> {
+    /// Runs the queued job, for at most `steps_max` entries or queries.
+    pub(super) fn run_job(&mut self, steps_max: u64) -> Option<NodeInput> {
         // The first step needs no permission.
-        let mut remaining_steps = 1..count;
+        let mut remaining_steps = 1..steps_max;
         let Program::Present(driven) = &mut self.program else { return None };
         Some(driven.machine.run_local(self.job.take()?, || remaining_steps.next().is_some()))
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
     /// before.
-    pub(super) fn take_tape(&mut self, new: impl FnOnce() -> Ring) -> Option<Tape> {
+    pub(super) fn take_tape(&mut self, new_ring: impl FnOnce() -> Ring) -> Option<Tape> {
         let Program::Present(driven) = &self.program else { return None };
-        let ring = self.ring.get_or_insert_with(new);
+        let ring = self.ring.get_or_insert_with(new_ring);
         let tape = ring.take(Reason::Asked);
         ring.settled(&driven.machine);
         tape
     }
 
     /// Calls the node and counts its work. Does nothing if it runs an earlier release.
-    fn work<T: Default>(&mut self, work: impl FnOnce(&mut Driven<Recorded<M>>) -> T) -> T {
+    fn with_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
         let Program::Present(driven) = &mut self.program else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
         driven.machine.state_machine().update(|condition| condition.is_on_task = true);
-        let done = work(driven);
+        let result = call(driven);
         driven.machine.state_machine().update(|condition| condition.is_on_task = false);
         self.effort += effort::take();
-        done
+        result
     }
 
     /// Returns the work of the node since the last call.
@@ -397,28 +397,28 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Assigns an ID to the request of a client and records who waits for the answer.
-    pub(super) fn admit(&mut self, attempt: Attempt) -> RequestId {
-        self.last_request = self.last_request.next();
-        self.requests.insert(self.last_request, attempt);
-        self.last_request
+    pub(super) fn admit_request(&mut self, attempt: Attempt) -> RequestId {
+        self.last_request_id = self.last_request_id.next();
+        self.requests.insert(self.last_request_id, attempt);
+        self.last_request_id
     }
 
     /// Assigns an ID to a gossip request and records its sender.
     pub(super) fn admit_gossip_request(&mut self, requester: Requester) -> CallId {
-        self.last_call += 1;
-        self.gossip_requests.insert(CallId(self.last_call), requester);
-        CallId(self.last_call)
+        self.last_call_id += 1;
+        self.gossip_requests.insert(CallId(self.last_call_id), requester);
+        CallId(self.last_call_id)
     }
 }
 
 /// Brings a new state machine into the state of the one in `node`, unless that is on disk or of another application.
-fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M) -> Option<Recorded<M>> {
+fn copy_of_state_machine<M: StateMachine>(node: &Node<Recorded<M>>, new_machine: M) -> Option<Recorded<M>> {
     let state = node.state_machine();
     let is_in_memory = state.stored().is_none();
-    if !is_in_memory || new.rules() != state.rules() {
+    if !is_in_memory || new_machine.rules() != state.rules() {
         return None;
     }
-    let mut machine = Recorded::new(new, true);
+    let mut machine = Recorded::new(new_machine, true);
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state.snapshot()).expect("a state machine reads what it has written");
     Some(machine.with_records_of(state))

@@ -28,7 +28,7 @@ use crate::cluster::world::names::{Address, Names};
 pub(super) type Outcome = Result<Reply, Failure>;
 
 /// The programs of a run, while any of them runs.
-pub(super) struct Running {
+pub(super) struct RunningPrograms {
     pub(super) runtime: Runtime,
     /// Time on the clock of the runtime at the start of the run.
     pub(super) origin: Instant,
@@ -37,11 +37,11 @@ pub(super) struct Running {
     /// Programs that wait for a reply, by the number of the request.
     pub(super) waiting: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Outcomes for the next turn, each with the number of its request.
-    pub(super) arrived: Vec<(u64, Outcome)>,
+    pub(super) arrived_outcomes: Vec<(u64, Outcome)>,
     /// Tickets of those requests that are commands in a session.
     pub(super) tickets: SortedMap<u64, Ticket>,
     /// Time of the next turn, in milliseconds.
-    pub(super) due: u64,
+    pub(super) next_turn_millis: u64,
 }
 
 /// The requests of all clients of the programs.
@@ -51,9 +51,9 @@ pub(super) struct Outbox(pub(super) Arc<Mutex<RequestQueues>>);
 #[derive(Default)]
 pub(super) struct RequestQueues {
     /// ID of the node on each host, without the spare one.
-    pub(super) ids: Vec<u64>,
-    pub(super) clients: u64,
-    pub(super) requests: u64,
+    pub(super) node_ids: Vec<u64>,
+    pub(super) client_count: u64,
+    pub(super) request_count: u64,
     pub(super) unsent: Vec<UnsentRequest>,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct UnsentRequest {
     pub(super) attempt: Attempt,
     pub(super) request: Request,
     /// Time by which the client needs a connection.
-    pub(super) connected_by: Instant,
+    pub(super) connect_deadline: Instant,
     pub(super) reply_to: oneshot::Sender<Outcome>,
 }
 
@@ -74,14 +74,14 @@ struct Transport {
 }
 
 impl SimulatedTransport for Transport {
-    fn ask(&self, to: &PeerName, request: Request, connected_by: Instant) -> BoxFuture<Outcome> {
+    fn ask(&self, to: &PeerName, request: Request, connect_deadline: Instant) -> BoxFuture<Outcome> {
         let (reply_to, receiver) = oneshot::channel();
         if !self.is_closed.load(Ordering::Relaxed) {
             let mut queues = lock(&self.outbox.0);
-            queues.requests += 1;
-            let attempt = Attempt::new(self.client, queues.requests, 1, Address::of(to).node);
+            queues.request_count += 1;
+            let attempt = Attempt::new(self.client, queues.request_count, 1, Address::of(to).node);
             let attempt = Attempt { sender: self.sender, ..attempt };
-            queues.unsent.push(UnsentRequest { attempt, request, connected_by, reply_to });
+            queues.unsent.push(UnsentRequest { attempt, request, connect_deadline, reply_to });
         }
         Box::pin(async {
             receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
@@ -94,14 +94,22 @@ impl SimulatedTransport for Transport {
 }
 
 impl WorkloadEnvironment for Outbox {
-    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
+    fn client_of(
+        &self,
+        only_address: Option<PeerName>,
+        holder: Holder,
+        timeout: Duration,
+        seed: Seed,
+    ) -> Client {
         let mut queues = lock(&self.0);
-        let client = FIRST_CLIENT + queues.clients;
-        queues.clients += 1;
+        let client = FIRST_CLIENT + queues.client_count;
+        queues.client_count += 1;
         // Each client begins with another node.
-        let count = to_u64(queues.ids.len());
-        let all = (0..count).map(|step| Names::default().own((client + step) % count + 1).name());
-        let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
+        let node_count = to_u64(queues.node_ids.len());
+        let all_addresses =
+            (0..node_count).map(|step| Names::default().own((client + step) % node_count + 1).name());
+        let addresses =
+            only_address.map_or_else(|| all_addresses.collect(), |only_address| vec![only_address]);
         let credentials = credentials(holder, 0);
         let role = holder.principal.role();
         let sender = if holder.principal.name().is_some() { credentials.sender() } else { role.into() };
@@ -115,22 +123,28 @@ impl WorkloadEnvironment for Outbox {
         // The random key also chooses the member that is asked.
         let member_index = usize::from(key[0]) % config.members.len();
         let host = Address::of(&config.members[member_index]).node;
-        let member_id = node_id(lock(&self.0).ids[to_usize(host - 1)]);
+        let member_id = node_id(lock(&self.0).node_ids[to_usize(host - 1)]);
         let member_client = self.client(Caller::Node(member_id), Duration::from_secs(2), seed);
         Box::pin(async move { config.enroll_simulated(&member_client, key).await })
     }
 }
 
-impl Running {
+impl RunningPrograms {
     /// Records the ticket of a request.
     ///
     /// Returns the number of a command that is still awaited, if the ticket lets the cluster discard its result.
-    pub(super) fn discarded_by(&mut self, request: u64, ticket: Ticket, is_renewal: bool) -> Option<u64> {
+    pub(super) fn record_ticket(
+        &mut self,
+        request_number: u64,
+        ticket: Ticket,
+        is_renewal: bool,
+    ) -> Option<u64> {
         if !is_renewal {
-            self.tickets.insert(request, ticket);
+            self.tickets.insert(request_number, ticket);
         }
-        self.tickets
-            .retain(|request, _| self.waiting.get(request).is_some_and(|program| !program.is_closed()));
+        self.tickets.retain(|request_number, _| {
+            self.waiting.get(request_number).is_some_and(|program| !program.is_closed())
+        });
         if ticket.number == Ticket::END {
             return None;
         }
@@ -140,13 +154,13 @@ impl Running {
 
     /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
     pub(super) fn take_turn(&mut self, now_millis: u64) -> bool {
-        let Running { runtime, origin, task, waiting, arrived, .. } = self;
+        let RunningPrograms { runtime, origin, task, waiting, arrived_outcomes: arrived, .. } = self;
         let now = *origin + Duration::from_millis(now_millis);
         runtime.block_on(async {
             // The clock jumps, so that no task sees a time that is long past.
             advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
-            for (request, outcome) in arrived.drain(..) {
-                if let Some(reply_to) = waiting.remove(&request) {
+            for (request_number, outcome) in arrived.drain(..) {
+                if let Some(reply_to) = waiting.remove(&request_number) {
                     // The program may have cancelled the request.
                     let _ = reply_to.send(outcome);
                 }

@@ -1,7 +1,7 @@
 //! Runs the [programs](crate::cluster::workload) in the pure world: the production async client, on a runtime whose clock is paused.
 //!
 //! ```text
-//!   Event::Programs ─► set the clock ─► pass the replies on ─► run all tasks until they wait ─► requests, events
+//!   Event::RunPrograms ─► set the clock ─► pass the replies on ─► run all tasks until they wait ─► requests, events
 //! ```
 //!
 //! The runtime has one thread and no I/O, so its tasks run in a fixed order. It takes a turn in the millisecond after a reply
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::World;
 use super::event::{Attempt, Event};
-use super::program_runtime::{Outbox, Outcome, RequestQueues, Running, UnsentRequest};
+use super::program_runtime::{Outbox, Outcome, RequestQueues, RunningPrograms, UnsentRequest};
 use crate::cluster::app::Application;
 use crate::cluster::app::names::PROGRAMS;
 use crate::cluster::checkers::Rule;
@@ -33,11 +33,11 @@ impl<A: Application> World<A> {
     /// Starts the programs of the scenario, if it has any.
     pub(super) fn start_programs(&mut self) {
         let outbox = Outbox(Arc::new(Mutex::new(RequestQueues {
-            ids: (1..=self.scenario.shape.nodes).collect(),
+            node_ids: (1..=self.scenario.shape.nodes).collect(),
             ..RequestQueues::default()
         })));
-        let site: Arc<dyn WorkloadEnvironment> = Arc::new(outbox.clone());
-        let programs = Programs::of(&self.scenario, &self.app, &self.workload, &site);
+        let environment: Arc<dyn WorkloadEnvironment> = Arc::new(outbox.clone());
+        let programs = Programs::of(&self.scenario, &self.app, &self.workload, &environment);
         if programs.is_empty() {
             return;
         }
@@ -45,37 +45,40 @@ impl<A: Application> World<A> {
         let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
         let origin = runtime.block_on(async { Instant::now() });
         let task = runtime.spawn(programs.run());
-        self.programs = Some(Running {
+        self.programs = Some(RunningPrograms {
             runtime,
             origin,
             task,
             outbox,
             waiting: SortedMap::new(),
-            arrived: Vec::new(),
+            arrived_outcomes: Vec::new(),
             tickets: SortedMap::new(),
-            due: 1,
+            next_turn_millis: 1,
         });
-        self.queue.push(MILLISECOND, Event::Programs);
+        self.queue.push(MILLISECOND, Event::RunPrograms);
     }
 
     /// Passes the outcome of a request to its program, at the next turn.
     pub(super) fn on_program_outcome(&mut self, attempt: Attempt, outcome: Outcome) {
         let Some(programs) = &mut self.programs else { return };
-        programs.arrived.push((attempt.request_number, outcome));
-        let next = self.now / MILLISECOND + 1;
-        if next < programs.due {
-            programs.due = next;
-            self.queue.push(next * MILLISECOND, Event::Programs);
+        programs.arrived_outcomes.push((attempt.request_number, outcome));
+        let next_millis = self.now / MILLISECOND + 1;
+        if next_millis < programs.next_turn_millis {
+            programs.next_turn_millis = next_millis;
+            self.queue.push(next_millis * MILLISECOND, Event::RunPrograms);
         }
     }
 
     /// Lets the programs take a turn, and carries out what they want.
     pub(super) fn run_programs(&mut self) {
-        let now = self.now / MILLISECOND;
+        let now_millis = self.now / MILLISECOND;
         // An event whose turn was moved to another time does nothing.
-        let Some(mut programs) = self.programs.take_if(|programs| programs.due == now) else { return };
-        self.workload.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
-        let have_ended = programs.take_turn(now);
+        let Some(mut programs) = self.programs.take_if(|programs| programs.next_turn_millis == now_millis)
+        else {
+            return;
+        };
+        self.workload.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now_millis));
+        let have_ended = programs.take_turn(now_millis);
         for event in self.workload.take_events() {
             if let WorkloadEvent::BackedUp(file, report) = &event {
                 self.check_backup(file, report);
@@ -83,31 +86,31 @@ impl<A: Application> World<A> {
             if let Some((host, command)) =
                 event.record(&mut self.checkers, &mut self.effects, &mut self.marks)
             {
-                self.carry_out(host, command);
-                for (host, id) in (1..).zip(&mut lock(&programs.outbox.0).ids) {
+                self.run_host_command(host, command);
+                for (host, id) in (1..).zip(&mut lock(&programs.outbox.0).node_ids) {
                     *id = self.roster.id(host);
                 }
             }
         }
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
-        for UnsentRequest { attempt, request, connected_by, reply_to } in unsent {
+        for UnsentRequest { attempt, request, connect_deadline, reply_to } in unsent {
             programs.waiting.insert(attempt.request_number, reply_to);
             // Tenants send raw requests, for each other's sessions, too.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
                 && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS)
                 && let Some(number) =
-                    programs.discarded_by(attempt.request_number, *ticket, command.is_empty())
+                    programs.record_ticket(attempt.request_number, *ticket, command.is_empty())
             {
-                let what =
+                let description =
                     format!("{ticket:?} discards the result of command {number}, which is still awaited");
-                self.checkers.broken(Rule::Clients, what);
+                self.checkers.broken(Rule::Clients, description);
             }
-            let connected_by = connected_by.saturating_duration_since(programs.origin).as_nanos();
-            self.send_request(attempt, request, saturating_u64(connected_by));
+            let connect_deadline = connect_deadline.saturating_duration_since(programs.origin).as_nanos();
+            self.send_request(attempt, request, saturating_u64(connect_deadline));
         }
         if !have_ended {
-            programs.due = now + TURN_INTERVAL;
-            self.queue.push(programs.due * MILLISECOND, Event::Programs);
+            programs.next_turn_millis = now_millis + TURN_INTERVAL;
+            self.queue.push(programs.next_turn_millis * MILLISECOND, Event::RunPrograms);
             self.programs = Some(programs);
         }
     }

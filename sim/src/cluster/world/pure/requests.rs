@@ -22,11 +22,11 @@ pub(super) const IDLE_TIMEOUT: u64 = 2000 * MILLISECOND;
 const RETRANSMISSION_DELAYS: [u64; 4] = [0, 100, 300, 700];
 
 /// While the network has a fault, the stream of one in this many commands stalls.
-const STALL_IN: u64 = 16;
+const STALL_ONE_IN: u64 = 16;
 
 impl<A: Application> World<A> {
-    /// Sends a request. The client gives up at `connected_by` if it has no connection by then.
-    pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connected_by: u64) {
+    /// Sends a request. The client gives up at `connect_deadline` if it has no connection by then.
+    pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connect_deadline: u64) {
         let now = self.now;
         let node = attempt.node;
         self.trace
@@ -34,7 +34,7 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
         } else {
-            let message = LinkMessage::Request { attempt, request, connect_deadline: connected_by };
+            let message = LinkMessage::Request { attempt, request, connect_deadline };
             self.transmit(Path { from: CLIENT_HOST, to: node }, message);
         }
     }
@@ -61,15 +61,15 @@ impl<A: Application> World<A> {
                 self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
             }
             (LinkMessage::Reply(attempt, reply), Some(at)) => {
-                self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
+                self.queue.push(at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
             }
             (LinkMessage::Request { attempt, connect_deadline, .. }, None)
-                if is_lasting_fault || !self.connected.contains(&(attempt.client, attempt.node)) =>
+                if is_lasting_fault || !self.client_connections.contains(&(attempt.client, attempt.node)) =>
             {
                 let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
                 self.queue.push(
                     connect_deadline.clamp(self.now, self.now + IDLE_TIMEOUT),
-                    Event::Answer { attempt, outcome },
+                    Event::ClientOutcome { attempt, outcome },
                 );
             }
             (LinkMessage::Request { attempt, .. } | LinkMessage::Reply(attempt, _), None) => {
@@ -103,15 +103,15 @@ impl<A: Application> World<A> {
         let key = client_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
             && !self.network_faults.active().is_empty()
-            && self.choices.stream(Draw::Stall, key).chance(1, STALL_IN);
+            && self.choices.stream(Draw::Stall, key).chance(1, STALL_ONE_IN);
         if stalls { self.random_delay(key, 20, 500) } else { 0 }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
-    fn break_connection(&mut self, attempt: Attempt, after: u64) {
-        self.connected.remove(&(attempt.client, attempt.node));
+    fn break_connection(&mut self, attempt: Attempt, delay: u64) {
+        self.client_connections.remove(&(attempt.client, attempt.node));
         let outcome = Err(Failure::Lost("the connection broke".to_owned()));
-        self.queue.push(self.now + after, Event::Answer { attempt, outcome });
+        self.queue.push(self.now + delay, Event::ClientOutcome { attempt, outcome });
     }
 
     /// Lets a client learn that the node of its request has closed the connection.
@@ -124,7 +124,7 @@ impl<A: Application> World<A> {
     fn refuse_connection(&mut self, attempt: Attempt) {
         let delay = self.random_delay(client_key(attempt.client), 1, 100);
         let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
-        self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
+        self.queue.push(self.now + delay, Event::ClientOutcome { attempt, outcome });
     }
 
     pub(super) fn on_request(&mut self, node: u64, attempt: Attempt, request: Request) {
@@ -136,15 +136,17 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.hosts[super::index_of(node)].process else {
             return self.refuse_connection(attempt);
         };
-        let id = process.admit(attempt);
+        let id = process.admit_request(attempt);
         let from = attempt.sender.principal.role();
-        let key = self.roster.id(node);
-        process.claims.note(id, &request, |partition| self.checkers.leader_epoch(key, partition));
-        let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;
+        let node_id = self.roster.id(node);
+        process
+            .claims
+            .record_request(id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
+        let is_announced = process.announced_sender.unwrap_or_else(|| from.into()) == attempt.sender;
         if !is_announced {
-            process.announced = Some(attempt.sender);
+            process.announced_sender = Some(attempt.sender);
         }
-        self.connected.insert((attempt.client, node));
+        self.client_connections.insert((attempt.client, node));
         let may_trigger_fault = !self.armed_faults.is_empty() && request.is_export();
         let is_reply_lost = may_trigger_fault && self.trigger_targeted_faults(node, Transition::Backup, None);
         if is_reply_lost {
@@ -163,15 +165,15 @@ impl<A: Application> World<A> {
 
     /// Passes the reply of a node to the checkers and the client.
     pub(super) fn send_reply(&mut self, node: u64, id: RequestId, reply: Reply) {
-        let key = self.roster.id(node);
+        let node_id = self.roster.id(node);
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
         let Some(attempt) = process.requests.remove(&id) else { return };
-        for answer in process.claims.of_reply(id, &reply) {
-            self.checkers.on_node_response(key, answer);
+        for response in process.claims.take_responses(id, &reply) {
+            self.checkers.on_node_response(node_id, response);
         }
         self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.request_id()));
         if attempt.is_local {
-            self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
+            self.queue.push(self.now + MICROSECOND, Event::ClientOutcome { attempt, outcome: Ok(reply) });
         } else {
             self.transmit(Path { from: attempt.node, to: CLIENT_HOST }, LinkMessage::Reply(attempt, reply));
         }

@@ -51,10 +51,10 @@ impl<A: Application> World<A> {
             return false;
         };
         let peer = match to {
-            Peer::Node(id) => (1..=self.roster.spare()).find(|host| self.roster.id(*host) == id.value()),
+            Peer::Node(id) => (1..=self.roster.spare_host()).find(|host| self.roster.id(*host) == id.value()),
             Peer::Address(name) => {
                 let host = Address::of(name).node;
-                (host <= self.roster.spare()).then_some(host)
+                (host <= self.roster.spare_host()).then_some(host)
             }
         };
         self.trigger_targeted_faults(host, transition, peer)
@@ -88,7 +88,7 @@ impl<A: Application> World<A> {
                 Victim::Node => self.cut_power_soon(host),
                 Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),
                 Victim::Leader => {
-                    let leader = (1..=self.roster.spare()).find(|host| self.is_leader(*host));
+                    let leader = (1..=self.roster.spare_host()).find(|host| self.is_leader(*host));
                     self.cut_power_soon(leader.unwrap_or(host));
                 }
                 Victim::Message => is_lost = true,
@@ -99,7 +99,7 @@ impl<A: Application> World<A> {
 
     fn cut_power_soon(&mut self, node: u64) {
         let at = self.now + self.random_delay(node, 0, 3);
-        let process_number = self.host(node).started;
+        let process_number = self.host(node).last_process_number;
         self.queue.push(at, Event::Outage { node, process_number });
     }
 }

@@ -20,40 +20,40 @@ use crate::reachable;
 
 impl<A: Application> World<A> {
     /// Returns the release that a node runs if it starts now. `None` is the present one.
-    pub(super) fn release_of(&self, node: u64) -> Option<Release> {
+    pub(super) fn old_release_of(&self, node: u64) -> Option<Release> {
         let is_old = self.roster.features(node, self.now / MILLISECOND) < FEATURE_LEVEL;
         if is_old { self.release.clone() } else { None }
     }
 
     /// Checks whether a node runs an earlier release.
-    pub(super) fn is_released(&self, node: u64) -> bool {
+    pub(super) fn runs_old_release(&self, node: u64) -> bool {
         let host = &self.hosts[super::index_of(node)];
         host.process.as_ref().is_some_and(|process| process.node().is_none())
     }
 
     /// Starts a process of an earlier release on the disk of a node.
-    pub(super) fn start_released(&mut self, node: u64, number: u64, release: &Release) {
+    pub(super) fn start_old_release(&mut self, node: u64, process_number: u64, release: &Release) {
         let now = self.now;
         let config = self.roster.config(node, release.feature_level, self.names, address(node));
         let peers: Vec<Address> = config.peers.iter().map(Address::of).collect();
-        let seed = self.seed.child("node", process_key(node, number)).stream("release", 0).draw();
+        let seed = self.seed.child("node", process_key(node, process_number)).stream("release", 0).draw();
         let host = self.host(node);
         host.clock.restart(now);
-        host.features = release.feature_level;
-        let local = host.clock.local(now);
+        host.feature_level = release.feature_level;
+        let local_now = host.clock.local(now);
         let files = host.disk.files();
         // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
         host.disk.replace_files(files.clone());
         // The present release must be able to read whatever the earlier one has written.
-        let found = match host.disk.read_copy(&owner(node)) {
-            Ok(found) => found,
+        let durable = match host.disk.read_copy(&owner(node)) {
+            Ok(durable) => durable,
             Err(error) => return self.on_start_refused(node, &error.to_string()),
         };
-        self.checkers.started(node, &found);
+        self.checkers.started(node, &durable);
         self.checkers.record_feature_level(node, release.feature_level);
-        match release.start(config, seed, local, files, SEGMENT_BYTES) {
+        match release.start(config, seed, local_now, files, SEGMENT_BYTES) {
             Ok((released, turn)) => {
-                self.host(node).process = Some(Process::released(number, released, turn));
+                self.host(node).process = Some(Process::released(process_number, released, turn));
                 self.on_started(node, peers);
             }
             Err(Refusal::Removed) => self.roster.retire(node),
@@ -76,7 +76,7 @@ impl<A: Application> World<A> {
     pub(super) fn change_version(&mut self, node: u64) {
         if self.roster.is_enabled(node) && !self.host(node).is_off {
             self.end_process(node, Cut::Killed);
-            self.start_within(node, 100, 500);
+            self.schedule_start(node, 100, 500);
         }
     }
 }

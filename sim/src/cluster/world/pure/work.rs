@@ -23,11 +23,11 @@ use crate::reachable;
 /// Shortest work that keeps a node busy, in nanoseconds. Shorter steps take no time.
 const BUSY_TIME_MIN: u64 = MILLISECOND;
 /// A node is descheduled after one in this many steps.
-const STALL_IN: u64 = 8;
+const STALL_ONE_IN: u64 = 8;
 /// Maximum number of inputs in a batch, as in the driver.
 const BATCH_MAX: usize = 1024;
 /// Number of commands that are proposed together. The next ones follow after [`BURST_INTERVAL`] nanoseconds.
-const BURST: u64 = 500;
+const BURST_COMMANDS: u64 = 500;
 const BURST_INTERVAL: u64 = 30 * MILLISECOND;
 /// First request ID of the backlog. No client waits for the answers.
 const FIRST_REQUEST_ID: u64 = 1 << 59;
@@ -36,28 +36,29 @@ impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
     pub(super) fn charge_effort(&mut self, node: u64, effort: u64) {
         self.checkers.check_effort(self.roster.id(node), effort);
-        let unit = saturating_u64(effort::UNIT.as_nanos());
-        let work_time = effort.saturating_mul(unit);
-        let mut cost = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };
+        let unit_nanos = saturating_u64(effort::UNIT.as_nanos());
+        let work_time = effort.saturating_mul(unit_nanos);
+        let mut busy_time = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };
         let stall_micros_max = self.scenario.shape.stall_micros;
-        if stall_micros_max > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
-            cost += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND);
+        if stall_micros_max > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_ONE_IN) {
+            busy_time += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND);
         }
         // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
-        let lags = indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
+        let has_unapplied_entries =
+            indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
         let may_stall = stall_micros_max > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
-        if lags && may_stall && !self.is_leader(node) {
-            cost += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
+        if has_unapplied_entries && may_stall && !self.is_leader(node) {
+            busy_time += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
         }
-        if cost == 0 {
+        if busy_time == 0 {
             return;
         }
-        let until = self.now + cost;
+        let until = self.now + busy_time;
         let host = self.host(node);
         let Some(process_number) = host.process_number() else { return };
         host.busy_until = until;
-        host.waiting.get_or_insert_default();
+        host.deferred_events.get_or_insert_default();
         self.queue.push(until, Event::WorkDone { node, process_number });
     }
 
@@ -75,11 +76,11 @@ impl<A: Application> World<A> {
         if host.is_paused || host.busy_until > now {
             return;
         }
-        let mut batch = host.waiting.take().unwrap_or_default();
+        let mut batch = host.deferred_events.take().unwrap_or_default();
         if batch.is_empty() {
             return;
         }
-        let rest = batch.split_off(batch.len().min(BATCH_MAX));
+        let later_events = batch.split_off(batch.len().min(BATCH_MAX));
         host.is_batching = true;
         if batch.len() > 1 {
             reachable!(self.marks, InputsBatched);
@@ -89,32 +90,32 @@ impl<A: Application> World<A> {
         }
         self.host(node).is_batching = false;
         self.complete_step(node);
-        for event in rest {
+        for event in later_events {
             self.dispatch(event);
         }
     }
 
     /// Sends the leader hundreds of commands that change nothing. A follower that is away for a moment then lacks
     /// thousands of entries.
-    pub(super) fn flood(&mut self) {
-        if self.flooded >= self.scenario.shape.backlog {
+    pub(super) fn propose_backlog(&mut self) {
+        if self.backlog_proposed >= self.scenario.shape.backlog {
             return;
         }
-        self.queue.push(self.now + BURST_INTERVAL, Event::Flood);
+        self.queue.push(self.now + BURST_INTERVAL, Event::ProposeBacklog);
         let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.is_leader(*node)) else { return };
-        for number in self.flooded..self.flooded + BURST {
+        for number in self.backlog_proposed..self.backlog_proposed + BURST_COMMANDS {
             let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
             let id = RequestId::new(FIRST_REQUEST_ID + number);
             self.feed(node, Input::Request { id, from: Caller::Client, request });
         }
-        self.flooded += BURST;
+        self.backlog_proposed += BURST_COMMANDS;
         self.complete_step(node);
     }
 
     pub(super) fn is_leader(&self, node: u64) -> bool {
         let host = &self.hosts[index_of(node)];
-        host.waiting.is_none()
+        host.deferred_events.is_none()
             && host.process.as_ref().is_some_and(|process| process.has_committed_in_its_term())
     }
 }

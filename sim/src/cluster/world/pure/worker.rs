@@ -34,7 +34,15 @@ impl<M: Default> Worker<M> {
     pub(super) fn new(number: u64, rng: Stream, lifetime: Duration) -> Worker<M> {
         let ticket = Ticket { client: number, operation: 0 };
         let memory = M::default();
-        Worker { ticket, memory, rng, pending_call: None, session: None, next_call_at: 0, lifetime }
+        Worker {
+            ticket,
+            memory,
+            rng,
+            pending_call: None,
+            session: None,
+            next_call_at: 0,
+            session_lifetime: lifetime,
+        }
     }
 }
 
@@ -44,7 +52,7 @@ impl<M> Worker<M> {
     }
 
     /// Returns the ID of the pending request: the number of its call, followed by [`OPENS_SESSION_BIT`].
-    fn request(&self) -> u64 {
+    fn request_id(&self) -> u64 {
         let is_opening = self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening);
         let call_bits = self.ticket.operation << 1;
         if is_opening { call_bits | OPENS_SESSION_BIT } else { call_bits }
@@ -60,7 +68,7 @@ impl<M> Worker<M> {
     }
 
     /// Returns the request that sends a command, or opens or renews a session for it.
-    fn command(&mut self, may_reuse_session: bool, has_faults: bool) -> ClientInput {
+    fn command_input(&mut self, may_reuse_session: bool, has_faults: bool) -> ClientInput {
         let renews = has_faults && self.rng.chance(1, 8);
         let uses_sessions = self.uses_sessions();
         let Some(PendingCall { call, is_opening, deadline, .. }) = &mut self.pending_call else {
@@ -70,7 +78,7 @@ impl<M> Worker<M> {
         let until = *deadline;
         let session = if may_reuse_session { self.session } else { None };
         *is_opening = uses_sessions && (session.is_none() || renews);
-        let id = self.request();
+        let id = self.request_id();
         match session {
             // An empty command only renews the session.
             Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
@@ -78,7 +86,7 @@ impl<M> Worker<M> {
             None if uses_sessions => {
                 // Half of the workers with sessions use brief ones during the faults.
                 let is_brief = has_faults && self.ticket.client.is_multiple_of(4);
-                let lifetime = if is_brief { BRIEF_LIFETIME } else { self.lifetime };
+                let lifetime = if is_brief { BRIEF_LIFETIME } else { self.session_lifetime };
                 ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
             }
             None => ClientInput::Ask { id, request: Request::Propose(Proposal::Command(command)), until },
@@ -90,15 +98,15 @@ impl<A: Application> World<A> {
     /// Lets a worker send its next call, or cancel the present one. Returns the time of its next timer.
     pub(super) fn run_worker(&mut self, index: usize, has_faults: bool, is_over: bool) -> u64 {
         let now = self.now;
-        let at = self.instant();
+        let instant = self.instant();
         let client = &mut self.clients[index];
         let worker = &mut client.worker;
         if let Some(pending_call) = &worker.pending_call {
             if now < pending_call.cancels_at {
                 return pending_call.cancels_at;
             }
-            client.machine.handle(at, ClientInput::Cancel { id: worker.request() });
-            client.attempts.abandon(at);
+            client.machine.handle(instant, ClientInput::Cancel { id: worker.request_id() });
+            client.attempts.abandon(instant);
             let may_be_executed = matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening;
             let outcome = if may_be_executed {
                 Outcome::Unknown
@@ -128,24 +136,24 @@ impl<A: Application> World<A> {
         let timeout_millis = if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout };
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
-        let cancels = has_faults && worker.rng.chance(1, 50);
-        let cancels_at = if cancels { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
-        let until = at + Duration::from_millis(timeout_millis);
+        let is_cancelled = has_faults && worker.rng.chance(1, 50);
+        let cancels_at = if is_cancelled { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
+        let until = instant + Duration::from_millis(timeout_millis);
         worker.pending_call =
             Some(PendingCall { call: call.clone(), is_opening: false, deadline: until, cancels_at });
         let input = match call {
             Call::Query(query) => {
-                ClientInput::Ask { id: worker.request(), request: Request::Query { query }, until }
+                ClientInput::Ask { id: worker.request_id(), request: Request::Query { query }, until }
             }
             Call::Command(_) => {
                 // After the faults, the program does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
                 let session_expiry = session_state.and_then(|session_state| session_state.time().until());
-                let outlasts_call = session_expiry.is_some_and(|expiry| at + CALL_TIMEOUT_MAX < expiry);
-                worker.command(outlasts_call || has_faults, has_faults)
+                let outlasts_call = session_expiry.is_some_and(|expiry| instant + CALL_TIMEOUT_MAX < expiry);
+                worker.command_input(outlasts_call || has_faults, has_faults)
             }
         };
-        client.machine.handle(at, input);
+        client.machine.handle(instant, input);
         cancels_at
     }
 
@@ -154,7 +162,7 @@ impl<A: Application> World<A> {
         let at = self.instant();
         let client = &mut self.clients[index];
         let worker = &mut client.worker;
-        if worker.is_idle() || id != worker.request() {
+        if worker.is_idle() || id != worker.request_id() {
             return;
         }
         let is_opening = id & OPENS_SESSION_BIT != 0;
@@ -166,7 +174,7 @@ impl<A: Application> World<A> {
                 // The command follows at once in this session, without a further renewal.
                 let may_reuse_session = true;
                 let has_faults = false;
-                let input = worker.command(may_reuse_session, has_faults);
+                let input = worker.command_input(may_reuse_session, has_faults);
                 return client.machine.handle(at, input);
             }
             Ok(Reply::Done { at, answer }) => Outcome::Done { index: at.index, answer },
@@ -208,8 +216,8 @@ impl<A: Application> World<A> {
             now + pace * worker.rng.between(millis_min * MILLISECOND, millis_max * MILLISECOND);
         if let Outcome::Done { .. } = outcome {
             let shape = &self.scenario.shape;
-            let phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
-            if phase.contains(&now) && !self.network_faults.active().is_empty() {
+            let minority_phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
+            if minority_phase.contains(&now) && !self.network_faults.active().is_empty() {
                 reachable!(self.marks, ServedByQuorum);
             }
         }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::neighbor::Neighbor;
 use super::renewal::Renewals;
-use super::shared::{Enrolled, Shared};
+use super::shared::{EnrolledCredentials, Shared};
 use super::worker::Worker;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::actor::{Actor, WorkloadEnvironment};
@@ -32,15 +32,21 @@ struct ClientHost {
     renewals: Renewals,
     /// Addresses at which clients look for nodes.
     addresses: Vec<PeerName>,
-    enrolled: Enrolled,
+    enrolled: EnrolledCredentials,
 }
 
 impl WorkloadEnvironment for ClientHost {
-    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
+    fn client_of(
+        &self,
+        only_address: Option<PeerName>,
+        holder: Holder,
+        timeout: Duration,
+        seed: Seed,
+    ) -> Client {
         let environment =
             self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default()).expect("a port is free");
         let config = ClientConfig {
-            addresses: match only {
+            addresses: match only_address {
                 Some(address) => vec![address],
                 None => self.addresses.clone(),
             },
@@ -48,8 +54,8 @@ impl WorkloadEnvironment for ClientHost {
         };
         let client = Client::open(&environment, &self.renewals.credentials(holder), config)
             .expect("the credentials are valid");
-        if self.renewals.has_any() {
-            tokio::spawn(self.renewals.follow(holder, client.certificate_reloader().clone(), seed));
+        if self.renewals.is_enabled() {
+            tokio::spawn(self.renewals.keep_renewing(holder, client.certificate_reloader().clone(), seed));
         }
         client
     }
@@ -84,19 +90,20 @@ fn client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnv
 pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<(), Box<dyn Error>> {
     let Shared { site: Site { seed, shape, trace, .. }, app, workload, history, .. } = shared.clone();
     let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
-    let moved = Names { have_moved: true, ..Names::default() };
-    let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
-    let mut addresses: Vec<_> = all(Names::default()).collect();
+    let moved_names = Names { have_moved: true, ..Names::default() };
+    let addresses_of = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
+    let mut addresses: Vec<_> = addresses_of(Names::default()).collect();
     if relocates {
-        addresses.extend(all(moved));
+        addresses.extend(addresses_of(moved_names));
     }
-    let host = client_host(&shared, addresses);
+    let workload_environment = client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
-    tasks.spawn(Programs::of(&scenario, &app, &workload, &host).run());
+    tasks.spawn(Programs::of(&scenario, &app, &workload, &workload_environment).run());
     for number in 1..=shape.clients {
         let seed = seed.child("client", number);
-        let short_timeout_client = host.client(Caller::Client, Duration::from_millis(shape.patience), seed);
-        let long_timeout_client = host.client(
+        let short_timeout_client =
+            workload_environment.client(Caller::Client, Duration::from_millis(shape.patience), seed);
+        let long_timeout_client = workload_environment.client(
             Caller::Client,
             Duration::from_millis(shape.timeout_after_faults()),
             seed.child("patient", 0),
@@ -104,19 +111,19 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
         let app = app.clone();
         let history = Arc::clone(&history);
         let trace = Arc::clone(&trace);
-        let actor = workload.actor(&host, seed);
+        let actor = workload.actor(&workload_environment, seed);
         tasks.spawn(
             Worker { number, app, short_timeout_client, long_timeout_client, history, trace, actor }
                 .run(seed),
         );
     }
     if shape.has_noisy_neighbor {
-        let actor = workload.actor(&host, seed);
+        let actor = workload.actor(&workload_environment, seed);
         tasks
             .spawn(Neighbor { actor, network: shared.site.network.clone(), renewals: shared.renewals }.run());
     }
-    while let Some(ended) = tasks.join_next().await {
-        ended?;
+    while let Some(result) = tasks.join_next().await {
+        result?;
     }
     Ok(())
 }

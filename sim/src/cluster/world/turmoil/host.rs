@@ -56,8 +56,8 @@ pub(super) async fn run_node(
     installation: Installation,
 ) -> Result<(), Box<dyn Error>> {
     let hardware = &installation.hardware;
-    let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_millis());
-    tokio::time::sleep(Duration::from_millis(arrives)).await;
+    let arrival_delay_millis = lock(&shared.roster).arrival_time(host).saturating_sub(sim_millis());
+    tokio::time::sleep(Duration::from_millis(arrival_delay_millis)).await;
     let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults = lock(&hardware.disk).disk_faults();
@@ -91,10 +91,14 @@ pub(super) async fn run_node(
 fn config_of(shared: &Shared, host: u64) -> Config {
     let roster = lock(&shared.roster);
     let names = *lock(&shared.site.network.names);
-    let features = roster.features(host, sim_millis());
-    lock(&shared.site.checkers).record_feature_level(roster.id(host), features);
-    let mut config =
-        roster.config(host, features, names, SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT));
+    let feature_level = roster.features(host, sim_millis());
+    lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
+    let mut config = roster.config(
+        host,
+        feature_level,
+        names,
+        SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT),
+    );
     // Reconnecting takes longer here than in the pure world.
     config.limits.founding_delay = LISTENING_TIME;
     // All hosts have the same DNS server, without caches of their own.
@@ -104,23 +108,23 @@ fn config_of(shared: &Shared, host: u64) -> Config {
 
 /// Runs one process until it ends. Fails if it does not start.
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
-    let Installation { hardware, certificate, stop: stop_signal, past } = installation;
+    let Installation { hardware, certificate, stop_signal, embedder_past } = installation;
     let id = lock(&shared.roster).id(host);
     *lock(&hardware.started) += 1;
-    let started = *lock(&hardware.started);
+    let process_number = *lock(&hardware.started);
     let durable =
         shared.site.open_disk(host, id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
-    if started > 1 {
+    if process_number > 1 {
         lock(&shared.site.counts).restarts += 1;
     }
-    let seed = shared.site.seed.child("node", process_key(host, started));
+    let seed = shared.site.seed.child("node", process_key(host, process_number));
     let config = config_of(&shared, host);
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
     parts.storage.choose_runtime(&hardware.pause_gate);
     let holder = Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate) };
-    let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
-    let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
+    let enrolled_credentials = lock(&shared.enrolled).get(&config.id).cloned();
+    let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(holder));
     let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let mut builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
     if shared.site.shape.has_noisy_neighbor {
@@ -131,14 +135,14 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
     let observers = (probe, Recorder::new(id, shared.clone()));
     let sockets = shared.site.client_sockets(host, &hardware, seed);
-    let operator = shared.renewals.credentials(Caller::Operator);
+    let operator_credentials = shared.renewals.credentials(Caller::Operator);
     let pause_gate = hardware.pause_gate.clone();
     let spawn = move |driver| tokio::spawn(pause_gate.guard(driver));
     let node = RaftNode::start_simulated(
         builder,
         with_boxed_disk(parts),
         sockets,
-        operator,
+        operator_credentials,
         spawn,
         machine,
         observers,
@@ -153,26 +157,27 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let watched = node.watched();
     let stop = Arc::new(Notify::new());
     *lock(&stop_signal) = Arc::downgrade(&stop);
-    let renewal = shared.renewals.follow(holder, node.certificate_reloader().clone(), seed);
+    let renewal = shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
     let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
-    let embedder = has_embedder
-        .then(|| Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, past));
+    let embedder = has_embedder.then(|| {
+        Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, embedder_past)
+    });
     let drops_node =
         shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
-    let ended = serve(node, embedder, &stop, renewal, drops_node).await;
+    let result = serve(node, embedder, &stop, renewal, drops_node).await;
     check_end(&shared.site.checkers, host, watched).await;
-    Ok(match ended {
+    Ok(match result {
         Some(Ok(())) => Exit::ShutDown,
         Some(Err(error)) => exit_of(&shared, host, &hardware, error),
         None => Exit::Failed("its owner has dropped it".to_owned()),
     })
 }
 
-/// Runs the application of a process until its node ends. Returns `None` if it drops the node at `stop`.
+/// Runs the application of a process until its node ends. Returns `None` if it drops the node at `stop_signal`.
 async fn serve(
     node: RaftNode,
     mut embedder: Option<Embedder>,
-    stop: &Notify,
+    stop_signal: &Notify,
     renewal: impl Future<Output = ()>,
     drops_node: bool,
 ) -> Option<Result<(), RaftNodeError>> {
@@ -184,8 +189,8 @@ async fn serve(
     };
     tokio::select! {
         biased;
-        ended = node.stopped() => return Some(ended),
-        () = stop.notified() => {}
+        result = node.stopped() => return Some(result),
+        () = stop_signal.notified() => {}
         () = renewal => unreachable!("it waits for ever"),
         () = embedder_work => unreachable!("it waits for ever"),
     }
@@ -220,7 +225,7 @@ fn open_machine(
     // The survivor of a forced recovery has yet to repeat its calls.
     match Contents::of(&machine) {
         Some(_) if checkers.has_recovered_by_force() => checkers.exempt(Exemption::UncheckedCopy),
-        Some(found) => checkers.check_database(&shared.app, node, &found),
+        Some(contents) => checkers.check_database(&shared.app, node, &contents),
         None => {}
     }
     let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
@@ -231,15 +236,15 @@ fn open_machine(
 
 /// Checks that a node without an owner stops, and no longer shows a fencing token.
 async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadership, .. }: Watched) {
-    let ends = async { while leadership.changed().await.is_ok() {} };
-    let what = if tokio::time::timeout(STOPS_WITHIN, ends).await.is_err() {
+    let node_stopped = async { while leadership.changed().await.is_ok() {} };
+    let symptom = if tokio::time::timeout(STOPS_WITHIN, node_stopped).await.is_err() {
         "still runs"
     } else if leadership.borrow().fencing_token().is_some() {
         "still shows a fencing token"
     } else {
         return;
     };
-    lock(checkers).broken(Rule::Invariant, format!("the node on host {host} {what} after its end"));
+    lock(checkers).broken(Rule::Invariant, format!("the node on host {host} {symptom} after its end"));
 }
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
@@ -248,7 +253,7 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
     let roster = lock(&shared.roster);
     let mut checkers = lock(&shared.site.checkers);
-    let text = error.to_string();
+    let message = error.to_string();
     match error {
         RaftNodeError::Launch(LaunchError::Start(error)) => match error {
             StartError::Removed => return Exit::Removed,
@@ -257,17 +262,17 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
             StartError::OtherRules(_) => checkers.on_unsupported_rules(
                 roster.id(host),
                 roster.was_downgraded(host, sim_millis()),
-                &text,
+                &message,
             ),
             StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
-            _ => return Exit::Refused(text),
+            _ => return Exit::Refused(message),
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
         // A halt is expected, unless the state machine or the database has failed without a fault.
         RaftNodeError::Driver(DriverError::Halted(halt))
             if database_may_fail
                 || !matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. }) => {}
-        _ => checkers.broken(Rule::Invariant, format!("node {}: {text}", roster.id(host))),
+        _ => checkers.broken(Rule::Invariant, format!("node {}: {message}", roster.id(host))),
     }
-    Exit::Failed(text)
+    Exit::Failed(message)
 }

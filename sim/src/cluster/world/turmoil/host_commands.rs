@@ -23,13 +23,13 @@ impl Run {
                 &mut lock(&self.shared.site.marks),
             );
             if let Some((host, command)) = command {
-                self.carry_out(sim, host, command);
+                self.run_host_command(sim, host, command);
             }
         }
-        if let Some(host) = self.stopping
+        if let Some(host) = self.stopping_host
             && !self.is_running(host)
         {
-            self.stopping = None;
+            self.stopping_host = None;
             self.shared.workload.has_stopped(host);
         }
         let phase = self.phases.at(&self.scenario.shape, self.now);
@@ -45,10 +45,10 @@ impl Run {
                 window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now)
             })
         };
-        let due: Vec<_> =
+        let due_changes: Vec<_> =
             self.version_changes.extract_if(.., |(at, host)| *at <= now && !is_paused(*host)).collect();
-        for (_, host) in due {
-            if self.is_running(host) && self.stopping != Some(host) {
+        for (_, host) in due_changes {
+            if self.is_running(host) && self.stopping_host != Some(host) {
                 self.crash(sim, host, Cut::Killed);
                 sim.bounce(host_name(host));
             }
@@ -57,20 +57,20 @@ impl Run {
 
     /// Checks whether the process of a host runs. It holds its stop signal for as long as it does.
     fn is_running(&self, host: u64) -> bool {
-        lock(&self.installation(host).stop).strong_count() > 0
+        lock(&self.installation(host).stop_signal).strong_count() > 0
     }
 
-    fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, command: HostCommand) {
+    fn run_host_command(&mut self, sim: &mut Sim<'_>, host: u64, command: HostCommand) {
         let roster = self.shared.roster.clone();
         let id = lock(&roster).id(host);
         match command {
             HostCommand::Stop => {
                 lock(&self.shared.site.checkers).on_operator_stop(id);
                 lock(&roster).stop(host);
-                if let Some(stop) = lock(&self.installation(host).stop).upgrade() {
+                if let Some(stop) = lock(&self.installation(host).stop_signal).upgrade() {
                     stop.notify_one();
                 }
-                self.stopping = Some(host);
+                self.stopping_host = Some(host);
             }
             HostCommand::Start => {
                 lock(&roster).start(host);
@@ -84,7 +84,7 @@ impl Run {
             HostCommand::Wipe(is_planned) => {
                 lock(&roster).stop(host);
                 self.crash(sim, host, Cut::Killed);
-                lock(&self.hardware(host).disk).empty();
+                lock(&self.hardware(host).disk).wipe();
                 lock(&self.shared.site.checkers).on_operator_wipe(id, is_planned);
                 sim.bounce(host_name(host));
             }

@@ -42,30 +42,39 @@ impl Neighbor {
     pub(super) async fn run(self) {
         let actor = &self.actor;
         while !actor.is_over() {
-            let valid = self.renewals.credentials(Caller::Client);
+            let valid_credentials = self.renewals.credentials(Caller::Client);
             let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
             let is_calm = actor.phase() == Phase::Healed;
-            let share = LIMITS.client_connections_max / 2;
+            let connections_per_host = LIMITS.client_connections_max / 2;
             match actor.below(4) {
                 // More connections than one host may have.
                 0 => {
-                    let served = self.burst(&valid, share + 5, &[Request::Status]).await;
-                    if is_calm && served > share {
-                        let what = format!("one host has {served} connections to a node, of at most {share}");
-                        actor.report(WorkloadEvent::Violated(Rule::Resources, what));
+                    let reply_count =
+                        self.burst(&valid_credentials, connections_per_host + 5, &[Request::Status]).await;
+                    if is_calm && reply_count > connections_per_host {
+                        let description = format!(
+                            "one host has {reply_count} connections to a node, of at most {connections_per_host}"
+                        );
+                        actor.report(WorkloadEvent::Violated(Rule::Resources, description));
                     }
                 }
                 // Too many requests.
-                1 => _ = self.burst(&valid, 1, &vec![query(1); LIMITS.requests_max]).await,
+                1 => _ = self.burst(&valid_credentials, 1, &vec![query(1); LIMITS.requests_max]).await,
                 // Too many bytes.
-                2 => _ = self.burst(&valid, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)]).await,
+                2 => {
+                    _ = self
+                        .burst(&valid_credentials, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)])
+                        .await
+                }
                 // The wrong certificates.
                 _ => {
-                    let served = self.burst(&self.invalid_credentials(&valid), 30, &[Request::Status]).await;
-                    if served > 0 {
-                        let what = "a node has answered a client of another CA or cluster".to_owned();
-                        actor.report(WorkloadEvent::Violated(Rule::Access, what));
+                    let reply_count = self
+                        .burst(&self.invalid_credentials(&valid_credentials), 30, &[Request::Status])
+                        .await;
+                    if reply_count > 0 {
+                        let description = "a node has answered a client of another CA or cluster".to_owned();
+                        actor.report(WorkloadEvent::Violated(Rule::Access, description));
                     }
                 }
             }
@@ -73,7 +82,7 @@ impl Neighbor {
         }
     }
 
-    fn invalid_credentials(&self, valid: &Credentials) -> Credentials {
+    fn invalid_credentials(&self, valid_credentials: &Credentials) -> Credentials {
         let mut identity = Identity { caller: Caller::Client, cluster: cluster() };
         let issued = if self.actor.one_in(3) {
             identity.cluster = "other".parse().expect("a valid name");
@@ -82,15 +91,15 @@ impl Neighbor {
             Authority::for_simulation("other", Seed::new(2)).and_then(|other| other.issue(identity))
         };
         let issued = issued.expect("a valid identity");
-        if self.actor.one_in(3) { issued } else { issued.trusting(valid) }
+        if self.actor.one_in(3) { issued } else { issued.trusting(valid_credentials) }
     }
 
     /// Lets `client_count` new clients each send all these requests to one node at once. Returns the number of replies.
-    async fn burst(&self, credentials: &Credentials, count: usize, requests: &[Request]) -> usize {
+    async fn burst(&self, credentials: &Credentials, client_count: usize, requests: &[Request]) -> usize {
         let node = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
         let config = ClientConfig { addresses: vec![node.clone()], timeout: self.actor.millis(20, 1000) };
         let mut calls = JoinSet::new();
-        for _ in 0..count {
+        for _ in 0..client_count {
             let seed = Seed::new(self.actor.draw(Stream::draw));
             let environment = self.network.environment_at(ADDRESS, 0, seed, PauseGate::default());
             let client = Client::open(&environment.expect("a port is free"), credentials, config.clone());

@@ -22,7 +22,7 @@ impl Run {
             lock(&self.shared.site.checkers).stuck_initial_members(&self.scenario.shape, self.now);
         for node in initial_members {
             self.crash(sim, node, Cut::Killed);
-            lock(&self.hardware(node).disk).empty();
+            lock(&self.hardware(node).disk).wipe();
             lock(&self.shared.site.checkers).on_disk_wiped(node);
             self.restart_soon(node);
         }
@@ -32,14 +32,14 @@ impl Run {
     pub(super) fn begin_operation(&mut self, sim: &mut Sim<'_>, fault_index: usize, fault: &Fault) {
         match fault {
             Fault::Recovery { node } if lock(&self.shared.site.checkers).is_member(*node) => {
-                self.operation.has_begun = true;
+                self.operation.has_recovery_begun = true;
                 self.lose_all_but(sim, *node);
             }
             Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
-                let copy = lock(&self.hardware(*node).disk).back_up_as(self.binary(*node), &owner(*node));
-                match copy {
-                    Some(Ok(copy)) => self.operation.backup = Some(copy),
+                let backup = lock(&self.hardware(*node).disk).back_up_with(self.binary(*node), &owner(*node));
+                match backup {
+                    Some(Ok(backup)) => self.operation.backup = Some(backup),
                     Some(Err(error)) => lock(&self.shared.site.checkers).on_operation_failure(*node, &error),
                     None => lock(&self.shared.site.checkers).exempt(Exemption::SurvivorLacksState),
                 }
@@ -62,25 +62,25 @@ impl Run {
     pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
         let wall = wall_at(self.now * MILLISECOND);
         match &window.fault {
-            Fault::Recovery { node } if self.operation.has_begun => {
+            Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, Cut::Killed);
                 if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
                     return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
-                let held = lock(&self.hardware(*node).disk).recover(&owner(*node), wall);
-                self.continue_alone(*node, window, held);
+                let survivor = lock(&self.hardware(*node).disk).recover(&owner(*node), wall);
+                self.continue_alone(*node, window, survivor);
             }
             Fault::Restore { node } => {
-                let Some(copy) = self.operation.backup.take() else { return };
+                let Some(backup) = self.operation.backup.take() else { return };
                 self.lose_all_but(sim, *node);
                 self.crash(sim, *node, Cut::Killed);
-                let held = lock(&self.hardware(*node).disk).restore_as(
+                let survivor = lock(&self.hardware(*node).disk).restore_with(
                     self.binary(*node),
                     &owner(*node),
-                    &copy,
+                    &backup,
                     wall,
                 );
-                self.continue_alone(*node, window, held);
+                self.continue_alone(*node, window, survivor);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.operation.initial_member_fault = None;
@@ -102,10 +102,10 @@ impl Run {
     pub(super) fn continue_operation(&mut self, sim: &mut Sim<'_>) {
         let Some(fault_index) = self.operation.initial_member_fault else { return };
         let window = self.scenario.faults[fault_index].clone();
-        let all = to_usize(self.scenario.shape.nodes);
+        let node_count = to_usize(self.scenario.shape.nodes);
         let can_spare = {
             let checkers = lock(&self.shared.site.checkers);
-            !checkers.members().is_joint() && checkers.members().voters().len() == all
+            !checkers.members().is_joint() && checkers.members().voters().len() == node_count
         };
         if !can_spare {
             return;
@@ -120,7 +120,7 @@ impl Run {
                 lock(&self.shared.site.checkers).on_operation_failure(node, &error.into());
             }
         } else {
-            lock(&self.hardware(node).disk).empty();
+            lock(&self.hardware(node).disk).wipe();
             lock(&self.shared.site.checkers).on_disk_wiped(node);
         }
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
@@ -144,19 +144,19 @@ impl Run {
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(&mut self, node: u64, window: &Window, held: Result<SurvivorState, BackupError>) {
-        let read = held.and_then(|held| {
+    fn continue_alone(&mut self, node: u64, window: &Window, survivor: Result<SurvivorState, BackupError>) {
+        let recovered = survivor.and_then(|survivor| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
-            let rows = disk.rows_not_from_log(binary, &held)?;
+            let rows = disk.rows_not_from_log(binary, &survivor)?;
             let durable = disk.read_all(&owner(node))?;
-            Ok((rows, held, durable))
+            Ok((rows, survivor, durable))
         });
-        match read {
-            Ok((rows, held, durable)) => {
+        match recovered {
+            Ok((rows, survivor, durable)) => {
                 lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
                 lock(&self.shared.site.checkers).adopt_rows(&self.shared.app, rows, &durable);
-                lock(&self.shared.site.checkers).on_recovery(node, &held, &durable);
+                lock(&self.shared.site.checkers).on_recovery(node, &survivor, &durable);
                 self.restart_soon(node);
             }
             Err(error) => lock(&self.shared.site.checkers).on_operation_failure(node, &error),

@@ -16,7 +16,7 @@ impl Run {
         if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(CHECK_INTERVAL) {
             return;
         }
-        let planned = shape.quorum_until;
+        let planned_quorum_until = shape.quorum_until;
         self.phases.advance(
             shape,
             self.now,
@@ -24,8 +24,8 @@ impl Run {
             &self.shared.workload,
             &mut lock(&self.shared.site.checkers),
         );
-        if shape.quorum_until < planned {
-            self.heal_minority(planned);
+        if shape.quorum_until < planned_quorum_until {
+            self.heal_minority(planned_quorum_until);
         }
     }
 
@@ -38,21 +38,21 @@ impl Run {
         if self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL) {
             return false;
         }
-        let present = self.present();
+        let present_nodes = self.present_nodes();
         let is_idle = !sim.is_host_running("clients");
         self.phases.can_end(
             &self.scenario.shape,
             self.now,
-            &present,
+            &present_nodes,
             is_idle,
             &mut lock(&self.shared.site.checkers),
         )
     }
 
     /// Returns the nodes that must catch up in the end.
-    pub(super) fn present(&self) -> BTreeSet<u64> {
+    pub(super) fn present_nodes(&self) -> BTreeSet<u64> {
         let node_faults = lock(&self.shared.site.node_faults);
-        lock(&self.shared.roster).present(
+        lock(&self.shared.roster).present_nodes(
             &self.scenario,
             &lock(&node_faults.effects),
             &lock(&self.shared.site.checkers),

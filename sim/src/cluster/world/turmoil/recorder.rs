@@ -66,7 +66,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         if node.pending_task().is_none()
             && let Some(indexes) = node.indexes()
         {
-            let mut states = lock(&self.shared.states);
+            let mut states = lock(&self.shared.final_states);
             let is_recorded = states.get(&self.node).is_some_and(|(applied, _)| *applied == indexes.applied);
             if !is_recorded {
                 states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));

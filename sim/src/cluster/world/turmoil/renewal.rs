@@ -27,7 +27,7 @@ const NEW_AUTHORITY: usize = 1;
 pub(super) struct Renewals {
     /// Times of the three steps that replace the authority: all holders trust both authorities, then all get
     /// certificates of the new one, and then none trusts the old one.
-    steps: Option<[u64; 3]>,
+    rotation_times: Option<[u64; 3]>,
     /// Time between two certificates of a holder, each of which lasts twice as long.
     period: Option<u64>,
     lapse: Option<Lapse>,
@@ -43,12 +43,14 @@ struct Lapse {
 impl Renewals {
     pub(super) fn of(shape: &Shape) -> Renewals {
         // Among faults, connections break before and after each step. Without any, each call is checked.
-        let begins = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
-        let interval = (shape.faults_until / 4).max(if begins > 0 { 2000 } else { 0 });
+        let start_millis = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
+        let interval = (shape.faults_until / 4).max(if start_millis > 0 { 2000 } else { 0 });
         // Holders renew their certificates after half of the lifetime.
         let period = u64::from(shape.certificate_seconds) / 2 * 1000;
         Renewals {
-            steps: shape.renews_certificates.then(|| [1, 2, 3].map(|step| begins + step * interval)),
+            rotation_times: shape
+                .renews_certificates
+                .then(|| [1, 2, 3].map(|step| start_millis + step * interval)),
             period: (period > 0).then_some(period),
             lapse: shape
                 .certificate_lapse()
@@ -56,8 +58,8 @@ impl Renewals {
         }
     }
 
-    pub(super) fn has_any(self) -> bool {
-        self.steps.is_some() || self.period.is_some()
+    pub(super) fn is_enabled(self) -> bool {
+        self.rotation_times.is_some() || self.period.is_some()
     }
 
     /// Returns the credentials that a node or client gets now.
@@ -74,7 +76,7 @@ impl Renewals {
                 authority(issuer).issue_named(holder.principal, cluster(), expiry).expect("a valid identity")
             }
         };
-        let steps_done = self.steps.map_or(0, |times| times.iter().filter(|at| **at <= now).count());
+        let steps_done = self.rotation_times.map_or(0, |times| times.iter().filter(|at| **at <= now).count());
         match steps_done {
             0 => issued_by(OLD_AUTHORITY),
             1 => issued_by(OLD_AUTHORITY).trusting(&credentials(holder, NEW_AUTHORITY)),
@@ -86,20 +88,20 @@ impl Renewals {
     /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
         let period = self.period?;
-        let regular = (now / period + 2) * period;
+        let regular_expiry = (now / period + 2) * period;
         if let Some(lapse) = self.lapse
             && now < lapse.renews_at
             && holder.principal.name() == Some(PROGRAMS)
         {
-            return Some(regular.min(lapse.expires_at));
+            return Some(regular_expiry.min(lapse.expires_at));
         }
-        Some(regular)
+        Some(regular_expiry)
     }
 
     /// Returns the first time after `now` at which any credentials change.
     fn next_change_after(self, now: u64) -> Option<u64> {
         let mut times = Vec::new();
-        if let Some(step_times) = self.steps {
+        if let Some(step_times) = self.rotation_times {
             times.extend(step_times);
         }
         if let Some(lapse) = self.lapse {
@@ -112,13 +114,13 @@ impl Renewals {
     }
 
     /// Replaces the credentials a little after each time at which they change. Never returns.
-    pub(super) async fn follow(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
+    pub(super) async fn keep_renewing(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
         let delay = seed.stream("new certificates", 0).below(RENEWAL_DELAY_MAX);
         loop {
-            let Some(next) = self.next_change_after(sim_millis()) else {
+            let Some(next_change_at) = self.next_change_after(sim_millis()) else {
                 return core::future::pending().await;
             };
-            tokio::time::sleep(Duration::from_millis(next + delay - sim_millis())).await;
+            tokio::time::sleep(Duration::from_millis(next_change_at + delay - sim_millis())).await;
             if self.expiry(holder, sim_millis()).is_none_or(|expiry| expiry > sim_millis()) {
                 reloader.renew(&self.credentials(holder)).expect("they are sound");
             }

@@ -40,20 +40,20 @@ const WRITE_WAIT_MAX: u64 = 200;
 /// Runs a scenario with a tick of one millisecond.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
     let _knobs = scenario.shape.knobs().enter();
-    let mut run = Run::prepare(scenario, options);
-    run.play();
+    let mut run = Run::new(scenario, options);
+    run.run_to_end();
     run.report(report);
 }
 
 /// A scheduled step of the plan of faults.
-struct Switch {
+struct FaultStep {
     at: u64,
     fault_index: usize,
-    change: Change,
+    kind: StepKind,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Change {
+enum StepKind {
     CopyDisk,
     Begin,
     End,
@@ -70,7 +70,7 @@ struct PendingCrash {
 #[derive(Default)]
 pub(super) struct Operation {
     /// Whether the forced recovery has started. It does only if the survivor is a member.
-    pub(super) has_begun: bool,
+    pub(super) has_recovery_begun: bool,
     pub(super) backup: Option<OfflineBackup>,
     /// Index of the fault that replaces the disk of the initial member, until all other nodes have joined.
     pub(super) initial_member_fault: Option<usize>,
@@ -82,26 +82,26 @@ pub(super) struct Run {
     pub(super) shared: Shared,
     hosts: Vec<Installation>,
     /// Steps of the plan that are still due, in reverse order.
-    switches: Vec<Switch>,
+    fault_steps: Vec<FaultStep>,
     /// Nodes that are about to lose power.
-    pending_crash: SortedMap<u64, PendingCrash>,
+    pending_crashes: SortedMap<u64, PendingCrash>,
     /// Nodes that restart soon, with the time of the restart.
     pub(super) pending_restarts: SortedMap<u64, u64>,
     /// Old copies of disks, by the index of the fault that will put them back.
-    images: SortedMap<usize, Image>,
+    disk_images: SortedMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
     /// Restarts with another version that are still to come, each with its time and its host.
     pub(super) version_changes: Vec<(u64, u64)>,
     /// Host whose node is shutting down on an operator's command.
-    pub(super) stopping: Option<u64>,
+    pub(super) stopping_host: Option<u64>,
     pub(super) now: u64,
     /// Whether the linearizability search reached its step limit without a result.
     undecided: bool,
 }
 
 impl Run {
-    fn prepare(scenario: &Scenario, options: Options) -> Run {
+    fn new(scenario: &Scenario, options: Options) -> Run {
         let app = DefaultApp::new(&scenario.shape);
         let seed = scenario.root();
         let shape = scenario.shape.clone();
@@ -114,8 +114,8 @@ impl Run {
         let hosts = (1..=shape.nodes + 1).map(|_| Installation {
             hardware: Hardware::new(store),
             certificate: Arc::default(),
-            stop: Arc::default(),
-            past: Arc::default(),
+            stop_signal: Arc::default(),
+            embedder_past: Arc::default(),
         });
         let hosts = hosts.collect();
         let roster = Roster::new(scenario, &app);
@@ -134,26 +134,26 @@ impl Run {
             renewals,
             history: Arc::new(Mutex::new(History::default())),
             tapes: Arc::default(),
-            states: Arc::default(),
+            final_states: Arc::default(),
         };
         Run {
             scenario: scenario.clone(),
             shared,
             hosts,
-            switches: switches(&scenario.faults),
-            pending_crash: SortedMap::new(),
+            fault_steps: fault_steps(&scenario.faults),
+            pending_crashes: SortedMap::new(),
             pending_restarts: SortedMap::new(),
-            images: SortedMap::new(),
+            disk_images: SortedMap::new(),
             operation: Operation::default(),
             phases: Phases::default(),
-            stopping: None,
+            stopping_host: None,
             version_changes,
             now: 0,
             undecided: false,
         }
     }
 
-    fn play(&mut self) {
+    fn run_to_end(&mut self) {
         entropy::begin(self.shared.site.seed);
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
@@ -161,7 +161,7 @@ impl Run {
             .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 10))
             .tick_duration(Duration::from_millis(1))
             .build();
-        self.populate(&mut sim);
+        self.add_hosts(&mut sim);
         while !self.is_over(&mut sim) {
             self.now = saturating_u64(sim.elapsed().as_millis());
             self.end_phase();
@@ -174,7 +174,7 @@ impl Run {
         self.finish();
     }
 
-    fn populate(&self, sim: &mut Sim<'_>) {
+    fn add_hosts(&self, sim: &mut Sim<'_>) {
         // Even an idle host costs time in each tick.
         let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
         let nodes = self.scenario.shape.nodes;
@@ -190,7 +190,7 @@ impl Run {
     }
 
     fn finish(&mut self) {
-        let present = self.present();
+        let present_nodes = self.present_nodes();
         let history = lock(&self.shared.history);
         let mut checkers = lock(&self.shared.site.checkers);
         if checkers.has_failed() {
@@ -202,36 +202,36 @@ impl Run {
         }
         self.undecided =
             checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks)).is_err();
-        lock(&self.shared.states).retain(|node, _| present.contains(node));
-        checkers.compare_states(&lock(&self.shared.states));
+        lock(&self.shared.final_states).retain(|node, _| present_nodes.contains(node));
+        checkers.compare_states(&lock(&self.shared.final_states));
     }
 
-    /// Ends the faults that only a minority still has. They were planned to end at `until`.
-    pub(super) fn heal_minority(&mut self, until: u64) {
-        for window in self.scenario.faults.iter_mut().filter(|window| window.ends == until) {
+    /// Ends the faults that only a minority still has. They were planned to end at `planned_end`.
+    pub(super) fn heal_minority(&mut self, planned_end: u64) {
+        for window in self.scenario.faults.iter_mut().filter(|window| window.ends == planned_end) {
             window.ends = self.now;
         }
-        for switch in self.switches.iter_mut().filter(|switch| switch.at == until) {
-            switch.at = self.now;
+        for step in self.fault_steps.iter_mut().filter(|step| step.at == planned_end) {
+            step.at = self.now;
         }
-        self.switches.sort_by_key(|switch| Reverse(switch.at));
+        self.fault_steps.sort_by_key(|step| Reverse(step.at));
     }
 
     fn switch_faults(&mut self, sim: &mut Sim<'_>) {
-        while let Some(Switch { fault_index, change, .. }) =
-            self.switches.pop_if(|switch| switch.at <= self.now)
+        while let Some(FaultStep { fault_index, kind: step_kind, .. }) =
+            self.fault_steps.pop_if(|step| step.at <= self.now)
         {
             let window = self.scenario.faults[fault_index].clone();
-            if change == Change::CopyDisk {
+            if step_kind == StepKind::CopyDisk {
                 if let Some(node) = window.fault.target() {
                     let image = lock(&self.hardware(node).disk).image();
-                    self.images.insert(fault_index, image);
+                    self.disk_images.insert(fault_index, image);
                 }
                 continue;
             }
-            let begins = change == Change::Begin;
+            let begins = step_kind == StepKind::Begin;
             self.shared.site.switch(self.now, &window, begins);
-            if begins { self.begin(sim, fault_index, &window) } else { self.end(sim, &window) }
+            if begins { self.begin_fault(sim, fault_index, &window) } else { self.end_fault(sim, &window) }
         }
         self.carry_out_due_crashes(sim);
         self.continue_operation(sim);
@@ -246,11 +246,11 @@ impl Run {
         clippy::wildcard_enum_match_arm,
         reason = "`network_faults` has those of the network, and slow disks ask"
     )]
-    fn begin(&mut self, sim: &mut Sim<'_>, fault_index: usize, window: &Window) {
+    fn begin_fault(&mut self, sim: &mut Sim<'_>, fault_index: usize, window: &Window) {
         let kind = window.fault.kind();
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.pending_crash.insert(*node, PendingCrash { fault_index, since: self.now });
+                self.pending_crashes.insert(*node, PendingCrash { fault_index, since: self.now });
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -258,16 +258,16 @@ impl Run {
             }
             Fault::DiskWiped { node } => {
                 self.crash(sim, *node, Cut::Killed);
-                let held = lock(&self.hardware(*node).disk).empty();
+                let had_data = lock(&self.hardware(*node).disk).wipe();
                 self.shared.site.network.keep_old_address_until(*node, self.scenario.shape.faults_until);
                 lock(&self.shared.site.checkers).on_disk_wiped(*node);
-                if held {
+                if had_data {
                     self.count_effect(*node, kind);
                 }
             }
             Fault::OldDisk { node, .. } => {
                 self.crash(sim, *node, Cut::Killed);
-                let Some(image) = self.images.remove(&fault_index) else { return };
+                let Some(image) = self.disk_images.remove(&fault_index) else { return };
                 let has_changed = lock(&self.hardware(*node).disk).replace(image);
                 if has_changed {
                     lock(&self.shared.site.checkers).on_disk_reverted(*node);
@@ -276,8 +276,8 @@ impl Run {
             }
             Fault::BitRot { node } => {
                 self.crash(sim, *node, Cut::Killed);
-                let mut random = self.shared.site.seed.stream("bit rot", window.id);
-                let flip_count = lock(&self.hardware(*node).disk).rot(&mut random);
+                let mut rng = self.shared.site.seed.stream("bit rot", window.id);
+                let flip_count = lock(&self.hardware(*node).disk).rot(&mut rng);
                 if flip_count > 0 {
                     lock(&self.shared.site.checkers).on_damage(*node);
                     self.count_effect(*node, kind);
@@ -309,10 +309,10 @@ impl Run {
         clippy::wildcard_enum_match_arm,
         reason = "`network_faults` has those of the network, and slow disks ask"
     )]
-    fn end(&mut self, sim: &mut Sim<'_>, window: &Window) {
+    fn end_fault(&mut self, sim: &mut Sim<'_>, window: &Window) {
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                let has_crashed = self.pending_crash.remove(node).is_none();
+                let has_crashed = self.pending_crashes.remove(node).is_none();
                 if has_crashed {
                     sim.bounce(host_name(*node));
                 }
@@ -349,12 +349,12 @@ impl Run {
         let is_due = |node: u64, since: u64| {
             lock(&self.hardware(node).disk).is_busy() || self.now >= since + WRITE_WAIT_MAX
         };
-        let pending_crash = self.pending_crash.iter();
-        let due: Vec<(u64, usize)> = pending_crash
+        let pending_crashes = self.pending_crashes.iter();
+        let due_crashes: Vec<(u64, usize)> = pending_crashes
             .filter(|(node, crash)| is_due(**node, crash.since))
             .map(|(node, crash)| (*node, crash.fault_index))
             .collect();
-        for (node, fault_index) in due {
+        for (node, fault_index) in due_crashes {
             let fault = self.scenario.faults[fault_index].fault.clone();
             if let InterruptedWrite::Lost { is_typical: true } = self.crash(sim, node, fault.power_cut()) {
                 self.count_effect(node, fault.kind());
@@ -365,16 +365,16 @@ impl Run {
     /// Ends the process of a host. Returns what happened to the write in progress.
     pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> InterruptedWrite {
         self.pending_restarts.remove(&node);
-        self.pending_crash.remove(&node);
+        self.pending_crashes.remove(&node);
         let hardware = self.hardware(node).clone();
         let key = process_key(node, *lock(&hardware.started));
-        let mut random = self.shared.site.seed.stream("power loss", key);
+        let mut rng = self.shared.site.seed.stream("power loss", key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
-        let ended = lock(&hardware.disk).cut(cut, &mut random);
+        let interrupted_write = lock(&hardware.disk).cut(cut, &mut rng);
         lock(&self.shared.site.marks).started(node);
         hardware.pause_gate.open();
         sim.crash(host_name(node));
-        ended
+        interrupted_write
     }
 
     /// Schedules the restart of a node's host in 100 ms.
@@ -413,21 +413,21 @@ impl Run {
 }
 
 /// Returns all steps of the plan, in reverse order.
-fn switches(faults: &[Window]) -> Vec<Switch> {
-    let mut switches = Vec::new();
+fn fault_steps(faults: &[Window]) -> Vec<FaultStep> {
+    let mut fault_steps = Vec::new();
     for (fault_index, window) in faults.iter().enumerate() {
         if let Fault::OldDisk { age, .. } = &window.fault {
-            switches.push(Switch {
+            fault_steps.push(FaultStep {
                 at: window.begins.saturating_sub(*age),
                 fault_index,
-                change: Change::CopyDisk,
+                kind: StepKind::CopyDisk,
             });
         }
-        switches.push(Switch { at: window.begins, fault_index, change: Change::Begin });
-        switches.push(Switch { at: window.ends, fault_index, change: Change::End });
+        fault_steps.push(FaultStep { at: window.begins, fault_index, kind: StepKind::Begin });
+        fault_steps.push(FaultStep { at: window.ends, fault_index, kind: StepKind::End });
     }
     // The last one is the next. Of several at the same time, the one that was planned first comes first.
-    switches.reverse();
-    switches.sort_by_key(|switch| Reverse(switch.at));
-    switches
+    fault_steps.reverse();
+    fault_steps.sort_by_key(|step| Reverse(step.at));
+    fault_steps
 }

@@ -28,12 +28,12 @@ pub(super) struct Shared {
     pub(super) roster: Arc<Mutex<Roster>>,
     pub(super) workload: WorldHandle,
     pub(super) renewals: Renewals,
-    pub(super) enrolled: Enrolled,
+    pub(super) enrolled: EnrolledCredentials,
     pub(super) history: Arc<Mutex<History>>,
     /// Flight recordings of the processes, up to their end or that of the workload.
     pub(super) tapes: Arc<Mutex<Vec<Tape>>>,
     /// Last applied index of each node's state machine and its state there, recorded once the workload is over.
-    pub(super) states: Arc<Mutex<SortedMap<u64, (LogIndex, Bytes)>>>,
+    pub(super) final_states: Arc<Mutex<SortedMap<u64, (LogIndex, Bytes)>>>,
 }
 
 /// A host with what is installed on it. It outlives the processes of the node.
@@ -43,13 +43,13 @@ pub(super) struct Installation {
     /// Number of the node's certificate. An initial member gets a new one with a new disk.
     pub(super) certificate: Arc<Mutex<u64>>,
     /// Asks the process to shut down, as long as it runs.
-    pub(super) stop: Arc<Mutex<Weak<Notify>>>,
+    pub(super) stop_signal: Arc<Mutex<Weak<Notify>>>,
     /// What the application on this host remembers.
-    pub(super) past: Arc<Mutex<Past>>,
+    pub(super) embedder_past: Arc<Mutex<Past>>,
 }
 
 /// Credentials that nodes have received in a token exchange.
-pub(super) type Enrolled = Arc<Mutex<SortedMap<NodeId, Credentials>>>;
+pub(super) type EnrolledCredentials = Arc<Mutex<SortedMap<NodeId, Credentials>>>;
 
 /// Returns the host name of a node.
 pub(super) fn host_name(node: u64) -> String {

@@ -52,10 +52,10 @@ impl Worker {
             ticket.operation += 1;
             let call = self.app.call(&mut memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
-            let cancels = self.actor.fails_one_in(50);
-            let timeout_millis = if cancels { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
-            let called = carry_out(client, ticket, &call, &mut session, lifetime);
-            let outcome = match (timeout(Duration::from_millis(timeout_millis), called).await, &call) {
+            let is_cancelled = self.actor.fails_one_in(50);
+            let timeout_millis = if is_cancelled { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
+            let call_future = execute_call(client, ticket, &call, &mut session, lifetime);
+            let outcome = match (timeout(Duration::from_millis(timeout_millis), call_future).await, &call) {
                 (Ok(outcome), _) => outcome,
                 (Err(_), Call::Query(_)) => Outcome::Failed { reason: "cancelled".to_owned() },
                 (Err(_), Call::Command(_)) => Outcome::Unknown,
@@ -84,7 +84,7 @@ impl Worker {
 }
 
 /// Executes a call. Every other client sends its commands in a session.
-async fn carry_out(
+async fn execute_call(
     client: &Client,
     ticket: Ticket,
     call: &Call,
@@ -119,17 +119,17 @@ async fn propose_once(
     session: &mut Option<ClientSession>,
     lifetime: Duration,
 ) -> Result<Committed, ClientError> {
-    let open = match session.take() {
-        Some(open) => open,
+    let open_session = match session.take() {
+        Some(open_session) => open_session,
         // If the session was opened but the answer was lost, the command was still not executed.
         None => match client.open_session(lifetime).await {
             Err(ClientError::Unknown(reason)) => return Err(ClientError::Unavailable(reason)),
-            opened => opened?,
+            result => result?,
         },
     };
-    let committed = open.propose(command).await;
+    let committed = open_session.propose(command).await;
     if committed != Err(ClientError::SessionExpired) {
-        *session = Some(open);
+        *session = Some(open_session);
     }
     committed
 }
