@@ -84,15 +84,19 @@ fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
         }
         Command::SubmitPlan { part, ref changes, .. } => can_submit(metadata, part, changes),
         Command::CancelPlan { plan } | Command::FinishPlan { plan } => metadata.plan()?.id == plan,
-        Command::SetFeatureLevel { from, to } => {
-            let supported_level = metadata.nodes().map(|(_, record)| record.features).min();
-            let current_level = metadata.feature_level();
-            if to == current_level {
-                return Some(true);
-            }
-            from == current_level && (current_level..=supported_level?).contains(&to)
-        }
+        Command::SetFeatureLevel { from, to } => can_set_feature_level(metadata, from, to),
     })
+}
+
+fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
+    let current_level = metadata.feature_level();
+    if to == current_level {
+        return true;
+    }
+    let Some(supported_level) = metadata.nodes().map(|(_, record)| record.features).min() else {
+        return false;
+    };
+    from == current_level && (current_level..=supported_level).contains(&to)
 }
 
 fn can_register(metadata: &Metadata, registration: &Registration) -> bool {
