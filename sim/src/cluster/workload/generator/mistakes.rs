@@ -67,10 +67,11 @@ async fn member_and_leader(actor: &Actor, client: &Client) -> Option<(NodeId, Pe
 
 async fn send(client: &Client, address: &PeerName, request: Request) -> Option<Attempt> {
     let description = format!("{request:?}");
-    match client.request(address, request).await.ok()? {
-        Reply::Unknown => None,
-        reply => Some(Attempt::new(description, !matches!(reply, Reply::Rejected(_)))),
+    let reply = client.request(address, request).await.ok()?;
+    if reply == Reply::Unknown {
+        return None;
     }
+    Some(Attempt::new(description, !matches!(reply, Reply::Rejected(_))))
 }
 
 /// Sends one of the requests of an operator without being one.

@@ -38,14 +38,7 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
     match command {
         // Half of the commands bypass the manager.
         command if actor.one_in(2) => {
-            // The topic and the number of the first partition that the command adds.
-            let first_new_partition = match &command {
-                Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
-                Command::AddPartitions { topic, from, .. } => {
-                    topic_name(manager, *topic).map(|name| (name, *from))
-                }
-                _ => None,
-            };
+            let first_new_partition = first_new_partition(manager, &command);
             propose(caller, command).await?;
             if let Some((name, partition_number)) = first_new_partition {
                 look_up(actor, manager, name, partition_number).await?;
@@ -71,23 +64,13 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::SubmitPlan { .. } => {
             let Ok(Some(plan)) = actor.call(manager.start_plan()).await else { return None };
             actor.claim(window, plan, |plan, state| {
-                Some(
-                    state
-                        .metadata
-                        .plan()
-                        .is_some_and(|active_plan| active_plan.id == *plan && active_plan.is_complete),
-                )
+                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_complete))
             });
         }
         Command::CancelPlan { .. } => {
             let plan = actor.call(manager.cancel_plan()).await.ok()?;
             actor.claim(window, plan, |plan, state| {
-                Some(
-                    state
-                        .metadata
-                        .plan()
-                        .is_some_and(|active_plan| active_plan.id == *plan && active_plan.is_cancelled),
-                )
+                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_cancelled))
             });
         }
         Command::SetFeatureLevel { from, to } => {
@@ -98,6 +81,16 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         command => propose(caller, command).await?,
     }
     Some(())
+}
+
+/// Returns the name of the topic and the number of the first partition that a command adds.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others add no partitions")]
+fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<(String, u32)> {
+    match command {
+        Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
+        Command::AddPartitions { topic, from, .. } => Some((topic_name(manager, *topic)?, *from)),
+        _ => None,
+    }
 }
 
 async fn propose(caller: &Caller, command: Command) -> CallResult {
