@@ -82,11 +82,9 @@ impl<A: Application> World<A> {
         self.checkers.on_execute(&self.app, id, &executed_commands);
         if let Some(running_node) = process.node() {
             self.checkers.on_restore(id, running_node);
-        }
-        if !executed_commands.is_empty()
-            && let Some(running_node) = process.node()
-        {
-            self.checkers.check_application(&self.app, id, running_node.state_machine().machine());
+            if !executed_commands.is_empty() {
+                self.checkers.check_application(&self.app, id, running_node.state_machine().machine());
+            }
         }
         self.trace.draw(|picture| {
             for Executed { command, answer, .. } in &executed_commands {
@@ -97,9 +95,7 @@ impl<A: Application> World<A> {
                 picture.event(self.now, Lane::Node(node), Kind::Output, format!("executes {text}{suffix}"));
             }
         });
-        if self.app.releases() > 1
-            && executed_commands.iter().any(|executed_commands| executed_commands.version > 1)
-        {
+        if self.app.releases() > 1 && executed_commands.iter().any(|executed| executed.version > 1) {
             reachable!(self.marks, VersionRaised);
         }
         self.checkers.on_sessions_ended(id, &process.take_ended());
@@ -121,14 +117,12 @@ impl<A: Application> World<A> {
         self.checkers.check_gossip(id, running_node.gossip());
         if checks_all_partitions {
             self.checkers.check_replicas(id, running_node.replicas(), running_node.metadata());
-        } else {
-            self.checkers.record_deletions(id, running_node.replicas());
-        }
-        if checks_all_partitions {
             let is_metadata_new = self.checkers.check_metadata(id, running_node.metadata());
             if is_metadata_new {
                 self.marks.observe_metadata(running_node.metadata());
             }
+        } else {
+            self.checkers.record_deletions(id, running_node.replicas());
         }
         if is_new_second && self.is_on_disk {
             self.checkers.check_journal_size(id, running_node);

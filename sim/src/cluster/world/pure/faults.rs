@@ -68,15 +68,7 @@ impl<A: Application> World<A> {
                 }
             }
             Fault::DiskFills { node } => self.limit_disk(*node, window),
-            Fault::DiskWiped { node } => {
-                self.host(*node).is_off = true;
-                self.end_process(*node, Cut::Killed);
-                let had_data = self.host(*node).disk.wipe();
-                if had_data {
-                    self.effects.count(window.id, FaultKind::DiskWiped);
-                }
-                self.checkers.on_disk_wiped(*node);
-            }
+            Fault::DiskWiped { node } => self.wipe_disk(*node, window),
             Fault::OldDisk { node, .. } => self.roll_back_disk(fault_index, *node, window),
             Fault::BitRot { node } => self.inject_bit_rot(*node, window),
             Fault::Pause { node } => {
@@ -118,6 +110,16 @@ impl<A: Application> World<A> {
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { fault_index }),
             _ => self.begin_operation(fault_index, &window.fault),
         }
+    }
+
+    fn wipe_disk(&mut self, node: u64, window: &Window) {
+        self.host(node).is_off = true;
+        self.end_process(node, Cut::Killed);
+        let had_data = self.host(node).disk.wipe();
+        if had_data {
+            self.effects.count(window.id, FaultKind::DiskWiped);
+        }
+        self.checkers.on_disk_wiped(node);
     }
 
     fn limit_disk(&mut self, node: u64, window: &Window) {
