@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::context::Context;
 use super::fs;
 pub use super::fs::{FileType, Metadata};
+use super::kernel::DiskOperation;
 
 /// A simulated `tokio::fs::File`.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ impl File {
 
     /// Makes the content of a file durable, but not its name. For a directory, makes the names durable.
     pub async fn sync_all(&self) -> io::Result<()> {
-        wait_for_disk(true).await?;
+        wait_for_disk(DiskOperation::Sync).await?;
         self.0.sync_all()
     }
 
@@ -66,7 +67,7 @@ impl File {
 
     /// Truncates the file, or extends it with zeros.
     pub async fn set_len(&self, length: u64) -> io::Result<()> {
-        wait_for_disk(false).await?;
+        wait_for_disk(DiskOperation::Other).await?;
         self.0.set_len(length)
     }
 
@@ -113,7 +114,8 @@ impl AsyncWrite for File {
 
 impl AsyncSeek for File {
     fn start_seek(mut self: Pin<&mut Self>, target: SeekFrom) -> io::Result<()> {
-        self.0.seek(target).map(drop)
+        self.0.seek(target)?;
+        Ok(())
     }
 
     fn poll_complete(mut self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<u64>> {
@@ -146,7 +148,7 @@ impl OpenOptions {
 
     /// Opens a file, or a directory for its sync.
     pub async fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
-        wait_for_disk(false).await?;
+        wait_for_disk(DiskOperation::Other).await?;
         self.0.open(path).map(File)
     }
 }
@@ -158,7 +160,8 @@ pub struct ReadDir(fs::ReadDir);
 impl ReadDir {
     /// Returns the next entry.
     pub async fn next_entry(&mut self) -> io::Result<Option<DirEntry>> {
-        Ok(self.0.next().transpose()?.map(DirEntry))
+        let Some(entry) = self.0.next() else { return Ok(None) };
+        Ok(Some(DirEntry(entry?)))
     }
 }
 
@@ -192,7 +195,7 @@ impl DirEntry {
 
 /// Lists a directory.
 pub async fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
-    wait_for_disk(false).await?;
+    wait_for_disk(DiskOperation::Other).await?;
     fs::read_dir(path).map(ReadDir)
 }
 
@@ -201,7 +204,7 @@ macro_rules! delayed_functions {
     ($($name:ident = $sync_name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
         #[doc = concat!("See [`fs::", stringify!($sync_name), "()`].")]
         pub async fn $name($($argument: impl AsRef<$type>),*) -> io::Result<$result> {
-            wait_for_disk(false).await?;
+            wait_for_disk(DiskOperation::Other).await?;
             fs::$sync_name($($argument),*)
         }
     )*};
@@ -222,8 +225,8 @@ delayed_functions! {
     write = write(path: Path, contents: [u8]) -> ();
 }
 
-async fn wait_for_disk(is_sync: bool) -> io::Result<()> {
+async fn wait_for_disk(operation: DiskOperation) -> io::Result<()> {
     let (context, kernel) = Context::current()?;
-    sleep(kernel.random_latency(&context.site, is_sync)).await;
+    sleep(kernel.random_latency(&context.site, operation)).await;
     Ok(())
 }

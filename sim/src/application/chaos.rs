@@ -16,6 +16,7 @@ use crate::kit::report::Lane;
 /// Time in milliseconds after which one call draws no more faults: a week.
 const PERIOD_MAX_MS: u64 = 7 * 24 * 3_600_000;
 
+/// The random faults of a run. Each call of `random_faults` is one [`Period`].
 pub(super) struct Chaos {
     context: Arc<Context>,
     /// Whether the faults are drawn, and not taken from a given plan.
@@ -28,13 +29,14 @@ pub(super) struct Chaos {
     active_periods: Vec<Period>,
 }
 
-/// A call in progress. Times are in milliseconds.
+/// A call of `random_faults` that is in progress. Times are in milliseconds.
 struct Period {
     number: u64,
     /// Time of the run at which it has begun.
     started_at: u64,
     /// Its part of the plan.
     plan_range: Range<u64>,
+    /// `None` if the faults come from a given plan.
     generator: Option<FaultGenerator>,
     /// IDs of its faults.
     fault_ids: BTreeSet<u64>,
@@ -74,12 +76,15 @@ impl Chaos {
             generator,
             fault_ids: BTreeSet::new(),
         };
+        let is_first_period = self.period_count == 1;
+        let has_nodes = site.shape.nodes > 0;
         let history_limit = journal.with_plan(|plan| {
             match &mut period.generator {
-                Some(generator) if self.period_count == 1 && site.shape.nodes > 0 => {
+                Some(generator) if is_first_period && has_nodes => {
                     plan.history = generator.random_history_limit()
                 }
                 Some(_) => {}
+                // The plan is given, so its faults are already known.
                 None => period.schedule_faults(&plan.faults, schedule),
             }
             plan.history
@@ -87,9 +92,8 @@ impl Chaos {
         if let Some(text) = journal.with_plan(|plan| plan.describe_history()) {
             journal.log_event(Lane::World, format!("begins: {text}"));
         }
-        lock(limits).change(
-            history_limit.map(|change_count| (Knob::HistoryChanges, change_count)).into_iter().collect(),
-        );
+        let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
+        lock(limits).change(Knobs::from_iter(history_knob));
         self.context.messages.set_backoff(true);
         self.active_periods.push(period);
         self.period_count

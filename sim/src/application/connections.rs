@@ -204,7 +204,8 @@ impl Connections {
     ) -> Poll<io::Result<()>> {
         let mut table = lock(&self.table);
         let socket = table.live_socket_mut(id)?;
-        if socket.receive_buffer.is_empty() && !socket.has_received_fin && buffer.remaining() > 0 {
+        let awaits_data = socket.receive_buffer.is_empty() && !socket.has_received_fin;
+        if awaits_data && buffer.remaining() > 0 {
             if let Some(error) = socket.error {
                 return Poll::Ready(Err(error.into()));
             }
@@ -299,7 +300,9 @@ impl Connections {
         }
         // A closed socket stays while its peer can send, so that its reset follows its data.
         let peer = socket.peer;
-        if peer.and_then(|peer| table.sockets.get(&peer)).is_none_or(|peer| peer.is_closed) {
+        let peer_socket = peer.and_then(|peer| table.sockets.get(&peer));
+        let can_peer_send = peer_socket.is_some_and(|peer_socket| !peer_socket.is_closed);
+        if !can_peer_send {
             table.sockets.remove(&id);
             if let Some(peer) = peer {
                 table.sockets.remove(&peer);
@@ -348,9 +351,10 @@ impl Connections {
     fn on_connect(&self, from: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
         let mut table = lock(&self.table);
         let id = table.allocate_id(host);
-        let listener =
-            table.listener_at(host, destination.port()).filter(|listener| listener.accepts(destination));
-        let Some(listener) = listener else { return self.send(id, Content::Refusal { to: from }) };
+        let listener = match table.listener_at(host, destination.port()) {
+            Some(listener) if listener.accepts(destination) => listener,
+            Some(_) | None => return self.send(id, Content::Refusal { to: from }),
+        };
         listener.backlog.push_back(Endpoint { id, local: destination, peer: source });
         for waker in listener.wakers.drain(..) {
             waker.wake();
@@ -410,7 +414,7 @@ impl Payload for Packet {
         match self.content {
             Content::Connect { .. } => !table.sockets.contains_key(&self.from),
             Content::Segment { .. } => table.predates_power_loss(self.from),
-            // The peer's next segment would cause another one.
+            // The peer's next segment would cause another refusal.
             Content::Refusal { .. } => false,
         }
     }
@@ -472,7 +476,10 @@ impl Table {
     }
 
     fn live_socket_mut(&mut self, id: SocketId) -> io::Result<&mut Socket> {
-        self.sockets.get_mut(&id).filter(|socket| !socket.is_closed).ok_or_else(process_has_ended)
+        match self.sockets.get_mut(&id) {
+            Some(socket) if !socket.is_closed => Ok(socket),
+            Some(_) | None => Err(process_has_ended()),
+        }
     }
 
     /// Checks whether the host of a socket has lost power since its creation.

@@ -5,11 +5,11 @@ use super::log::seconds;
 
 /// Sources of nondeterminism that no seed controls.
 const GENERAL_ADVICE: &str = "Look there, and shortly before, for a thread, `spawn_blocking`, and a `static` or another value that outlives a run.";
-/// Those that the seeded standard library removes.
+/// Sources of nondeterminism that the seeded standard library removes.
 const STD_ADVICE: &str = "\
     The order of a `HashMap` or `HashSet`, `std::time`, random numbers and an `Instant` that leaves its process are causes, too,\n\
     also in a dependency. To seed them, add the crate `rivven-seeded-std`, and call `Simulation::seeded_std`.";
-/// Those that the seed controls under `tokio_unstable`.
+/// Sources of nondeterminism that the seed controls under `tokio_unstable`.
 const TOKIO_ADVICE: &str = "\
     This build does not seed tokio, so a `select!` without `biased;` and a `watch` channel with several receivers are causes, too.\n\
     To seed it, set `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml.";
@@ -51,8 +51,10 @@ pub(super) fn describe(first: &Outcome, second: &Outcome, has_seeded_std: bool) 
 
 /// Describes the first event in which two runs differ during the millisecond `at_ms`.
 fn describe_events(first: &Outcome, second: &Outcome, at_ms: u64) -> Vec<String> {
-    let first_events = first.picture.lines(at_ms * 1000, (at_ms + 1) * 1000);
-    let second_events = second.picture.lines(at_ms * 1000, (at_ms + 1) * 1000);
+    let from_micros = at_ms * 1000;
+    let to_micros = from_micros + 1000;
+    let first_events = first.picture.lines(from_micros, to_micros);
+    let second_events = second.picture.lines(from_micros, to_micros);
     let common_events =
         first_events.iter().zip(&second_events).take_while(|(left, right)| left == right).count();
     let first_event = first_events.get(common_events);

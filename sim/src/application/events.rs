@@ -14,6 +14,9 @@ use tracing_core::span::Current;
 use super::hooks::current_journal;
 use crate::kit::report::Lane;
 
+/// ID of a span that is created while its thread ends.
+const UNTRACKED_SPAN_ID: u64 = u64::MAX;
+
 thread_local! {
     static SPANS: RefCell<Spans> = RefCell::default();
 }
@@ -68,7 +71,7 @@ struct Span {
 }
 
 impl Spans {
-    /// Describes a span and its ancestors. Without `id`, that is the current one if `is_contextual`.
+    /// Describes a span and its ancestors: the current span if `is_contextual`, and otherwise the one with this `id`.
     fn describe(&self, id: Option<&span::Id>, is_contextual: bool) -> String {
         let id = if is_contextual { self.entered.last().copied() } else { id.map(span::Id::into_u64) };
         let Some(Span { metadata, ancestors, fields, .. }) = id.and_then(|id| self.open_by_id.get(&id))
@@ -139,7 +142,7 @@ impl Subscriber for Collector {
             );
             spans.last_id
         });
-        span::Id::from_u64(id.unwrap_or(u64::MAX))
+        span::Id::from_u64(id.unwrap_or(UNTRACKED_SPAN_ID))
     }
 
     fn record(&self, id: &span::Id, values: &span::Record<'_>) {

@@ -7,6 +7,7 @@ use super::difference;
 use super::journal::{Cause, Outcome};
 use super::plan::Plan;
 use super::run::Runner;
+use crate::kit::faults::Window;
 use crate::kit::search::shrink::shrink_any;
 
 /// Number of runs that measure how often a nondeterministic failure repeats, including the first.
@@ -15,11 +16,11 @@ pub(super) const REPETITIONS: u64 = 10;
 const ATTEMPTS_PER_PLAN: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
 const SHRINKING_BUDGET_MS: u64 = 1_000_000;
-/// Factor by which it may take longer without nodes, which cost most of the real time.
+/// Factor by which shrinking may take longer without nodes, which cost most of the real time.
 const SHRINKING_FACTOR_WITHOUT_NODES: u64 = 5;
 /// Time for which a smaller plan may run beyond the original failure, in milliseconds.
 const OVERTIME_MS: u64 = 5000;
-/// Limits of the number of plans that it tries.
+/// Limits of the number of plans that shrinking tries.
 const PLANS_MIN: u64 = 8;
 const PLANS_MAX: u64 = 100;
 
@@ -52,9 +53,10 @@ impl Explanation {
         let seed = original.plan.seed;
         let original = runner.after_warm_up(original, || runner.run_seed(seed));
         let nondeterminism = detect_nondeterminism(runner, &original);
-        let shrunk = match nondeterminism.as_ref().map(|nondeterminism| nondeterminism.failure_count) {
+        let shrunk = match &nondeterminism {
             None => shrink(runner, &original, 1),
-            Some(1) => None,
+            // A failure that never repeats cannot be shrunk.
+            Some(Nondeterminism { failure_count: 1, .. }) => None,
             Some(_) => shrink(runner, &original, ATTEMPTS_PER_PLAN),
         };
         Explanation { original, shrunk, nondeterminism }
@@ -64,6 +66,7 @@ impl Explanation {
 fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
     let second_run = runner.run_seed(original.plan.seed);
     let difference = difference::describe(original, &second_run, runner.settings.has_seeded_std())?;
+    // Two runs have taken place already.
     let reruns = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
     // The original run is the first failure.
     let mut failure_count = 1;
@@ -82,6 +85,7 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
     }
     let smallest_failing_run = RefCell::new(None);
     let until_ms = original.ended_at + OVERTIME_MS;
+    // The shrinker needs no description of a failure, only the time after which faults no longer matter.
     let fails = |plan: &Plan| {
         if *plan == original.plan {
             return Some(((), last_fault_start(original)));
@@ -98,17 +102,15 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
     } else {
         SHRINKING_BUDGET_MS
     };
-    let plans_max = (budget_ms / attempts / until_ms).clamp(PLANS_MIN, PLANS_MAX);
+    let affordable_runs_per_attempt = budget_ms / attempts / until_ms;
+    let plans_max = affordable_runs_per_attempt.clamp(PLANS_MIN, PLANS_MAX);
     shrink_any(&original.plan, (), plans_max, &fails);
     smallest_failing_run.take()
 }
 
 /// Returns the time in the plan at which the last fault of a run has begun.
 fn last_fault_start(outcome: &Outcome) -> Duration {
-    let begun = outcome
-        .plan
-        .faults
-        .iter()
-        .filter(|planned| outcome.faults.iter().any(|begun| begun.id == planned.id));
-    Duration::from_millis(begun.map(|window| window.begins).max().unwrap_or_default())
+    let has_begun = |planned: &&Window| outcome.faults.iter().any(|window| window.id == planned.id);
+    let starts_ms = outcome.plan.faults.iter().filter(has_begun).map(|window| window.begins);
+    Duration::from_millis(starts_ms.max().unwrap_or_default())
 }

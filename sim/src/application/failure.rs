@@ -8,7 +8,7 @@ use super::explanation::{Explanation, Nondeterminism, REPETITIONS};
 use super::invocation::{Invocation, PLAN_VARIABLE, SEED_VARIABLE, quote};
 use super::journal::{Cause, Defect, Outcome};
 use super::log::seconds;
-use super::plan::{FIRST_SCRIPTED_ID, Plan};
+use super::plan::{FIRST_SCRIPTED_ID, OPEN_ENDED, Plan};
 use super::summary::Summary;
 use crate::kit::faults::Window;
 use crate::kit::report::{Caption, Verdict, html};
@@ -179,7 +179,7 @@ pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
 }
 
 fn describe_fault(plan: &Plan, window: &Window) -> String {
-    let ends = if window.ends == u64::MAX { "the end".to_owned() } else { seconds(window.ends) };
+    let ends = if window.ends == OPEN_ENDED { "the end".to_owned() } else { seconds(window.ends) };
     let origin = if window.id >= FIRST_SCRIPTED_ID { " (scripted)" } else { "" };
     format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), plan.describe(&window.fault))
 }

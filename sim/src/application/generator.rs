@@ -43,7 +43,13 @@ const STARTUP_TIME: u64 = 2500;
 const BUSY_HOST_TIMEOUT: u64 = 12_000;
 /// Shortest fault that a takeover ends. A pause of this length takes effect at the same time as a longer one.
 const TAKEOVER_LENGTH_MIN: u64 = 4 * PAUSE_DELAY_MAX_MS;
-/// The kinds of long faults other than pauses.
+/// Time after its end for which a fault is still checked for collisions.
+const COLLISION_MARGIN: u64 = 1000;
+/// Probabilities, in eighths, that a long and a short fault hit a busy host.
+const LONG_FAULT_BUSY_EIGHTHS: u64 = 7;
+const SHORT_FAULT_BUSY_EIGHTHS: u64 = 4;
+
+/// The kinds of long faults other than pauses. A kind that is listed several times is drawn more often.
 const LONG_KINDS: [FaultKind; 9] = {
     use FaultKind::{DiskFills, Isolation, Partition, PowerLoss, Restart, Unreachable};
     [Isolation, Isolation, Isolation, Partition, Unreachable, Restart, PowerLoss, DiskFills, DiskFills]
@@ -68,7 +74,7 @@ pub(super) struct Targets {
     pub(super) node_count: u64,
     /// The hosts whose programs have just sent or stored something.
     pub(super) busy_hosts: Vec<u64>,
-    /// Those of them that have called a resource.
+    /// The hosts whose programs have just called a resource.
     pub(super) calling_hosts: Vec<u64>,
     /// Whether any program has changed a file.
     pub(super) has_files: bool,
@@ -100,6 +106,7 @@ pub(super) struct ShortenedFault {
 
 pub(super) struct FaultGenerator {
     rng: Stream,
+    /// End of the period.
     ends: u64,
     /// Longest time between the starts of two short faults.
     short_gap_max: u64,
@@ -122,11 +129,15 @@ impl FaultGenerator {
     pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
         let length = period.end - period.start;
         let startup_ends_at = period.start + STARTUP_TIME.min(length / 4);
-        // A quarter of the seeds have only short faults, an eighth begin with short ones, and the rest with a long one.
+        // A time at the end of the period is never reached.
+        let never = period.end;
         let (next_short_at, next_long_at) = match rng.below(8) {
-            0 | 1 => (period.start, period.end),
+            // Only short faults.
+            0 | 1 => (period.start, never),
+            // Short faults first.
             2 => (period.start, startup_ends_at + rng.below(length / 2 + 1)),
-            _ => (period.end, startup_ends_at + rng.below(length / 10 + 1)),
+            // A long fault first.
+            _ => (never, startup_ends_at + rng.below(length / 10 + 1)),
         };
         let long_length_min =
             if rng.chance(1, 2) { LEASE_OUTLASTING_LENGTH } else { RETRY_OUTLASTING_LENGTH };
@@ -151,11 +162,13 @@ impl FaultGenerator {
 
     /// Draws the number of changes that the history for watches holds, or `None` for the limit of production.
     pub(super) fn random_history_limit(&mut self) -> Option<NonZeroU16> {
-        NonZeroU16::new(*pick(&mut self.rng, &[0, 0, 2, 8, 32]))
+        *pick(&mut self.rng, &[None, None, NonZeroU16::new(2), NonZeroU16::new(8), NonZeroU16::new(32)])
     }
 
+    /// Returns whether a fault may begin, or a takeover may end one, at `now`.
     pub(super) fn is_due(&self, now: u64) -> bool {
-        now < self.ends && (self.next_short_at.min(self.next_long_at) <= now || self.takeover.is_some())
+        let is_fault_due = self.next_short_at.min(self.next_long_at) <= now;
+        now < self.ends && (is_fault_due || self.takeover.is_some())
     }
 
     /// Shortens the long fault in the plan if another host has just taken over.
@@ -169,7 +182,9 @@ impl FaultGenerator {
         if now >= during.end {
             return None;
         }
-        let has_taken_over = idle_hosts.extract_if(.., |host| targets.busy_hosts.contains(host)).count() > 0;
+        let previous_idle_count = idle_hosts.len();
+        idle_hosts.retain(|host| !targets.busy_hosts.contains(host));
+        let has_taken_over = idle_hosts.len() < previous_idle_count;
         if !has_taken_over || now < during.start + TAKEOVER_LENGTH_MIN {
             self.takeover = Some(Takeover { window_ids, during, idle_hosts });
             return None;
@@ -191,8 +206,10 @@ impl FaultGenerator {
 
     /// Adds the faults that begin at `now` to the plan.
     pub(super) fn add_due_faults(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.recent_faults.retain(|window| window.ends + 1000 > now);
-        self.has_seen_work |= !targets.busy_hosts.is_empty();
+        self.recent_faults.retain(|window| window.ends + COLLISION_MARGIN > now);
+        if !targets.busy_hosts.is_empty() {
+            self.has_seen_work = true;
+        }
         if now < self.next_long_at {
             if self.next_short_at <= now {
                 self.add_short_fault(now, targets, plan);
@@ -210,21 +227,23 @@ impl FaultGenerator {
     fn add_long_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         let length = self.long_length_min + self.rng.below(self.long_length_min / 3);
         // Whatever the fault has held back must arrive before the test checks its results.
-        let ends = (now + length).min(self.ends - (self.ends - now) / 50);
+        let drain_time = (self.ends - now) / 50;
+        let ends = (now + length).min(self.ends - drain_time);
         // Only after a pause does a process act on what it knew before. Only an outage exhausts the retries of a call.
         let is_outage = ends - now >= RETRY_OUTLASTING_LENGTH && self.rng.chance(2, 3);
         let is_pause = !is_outage && self.rng.chance(5, 8);
         let kinds = if is_outage { &OUTAGE_KINDS[..] } else { &LONG_KINDS };
         let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
         let kind = self.permitted_kind(kind);
-        let first_victim = self.random_victim(kind, targets, 7);
+        let first_victim = self.random_victim(kind, targets, LONG_FAULT_BUSY_EIGHTHS);
         let victims = if self.is_confined_to_one_host(kind) {
             consecutive_hosts(first_victim, 1, targets.host_count)
         } else if kind == FaultKind::DiskFills {
             // Clients do not notice one full disk.
             consecutive_hosts(first_victim, targets.voter_count(), targets.voter_count())
         } else if is_outage || (!is_pause && self.rng.chance(1, 4)) {
-            consecutive_hosts(first_victim, targets.voter_count() / 2 + 1, targets.voter_count())
+            let majority = targets.voter_count() / 2 + 1;
+            consecutive_hosts(first_victim, majority, targets.voter_count())
         } else {
             consecutive_hosts(first_victim, 1, targets.host_count)
         };
@@ -236,15 +255,18 @@ impl FaultGenerator {
             } else {
                 self.random_fault(kind, host, targets)
             };
-            is_added |= self.try_add(plan, now..ends, fault);
+            if self.try_add(plan, now..ends, fault) {
+                is_added = true;
+            }
         }
         if !is_added {
             return;
         }
-        self.next_short_at =
-            if !is_outage && self.rng.chance(1, 2) { self.rng.between(now, ends) } else { ends };
+        let overlaps_with_short_faults = !is_outage && self.rng.chance(1, 2);
+        self.next_short_at = if overlaps_with_short_faults { self.rng.between(now, ends) } else { ends };
         self.schedule_next_long_fault(ends);
-        if !is_outage && !ends_process(kind) && self.rng.chance(1, 2) {
+        let ends_at_takeover = !is_outage && !ends_process(kind) && self.rng.chance(1, 2);
+        if ends_at_takeover {
             let idle_hosts =
                 (1..=targets.host_count).filter(|host| !targets.busy_hosts.contains(host)).collect();
             self.takeover = Some(Takeover {
@@ -274,8 +296,8 @@ impl FaultGenerator {
         let ends = (now + self.rng.between(length_range.start, length_range.end)).min(self.ends);
         let hits_several_hosts = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
         let victim_count = if hits_several_hosts { self.rng.between(1, targets.host_count + 1) } else { 1 };
-        for host in consecutive_hosts(self.random_victim(kind, targets, 4), victim_count, targets.host_count)
-        {
+        let first_victim = self.random_victim(kind, targets, SHORT_FAULT_BUSY_EIGHTHS);
+        for host in consecutive_hosts(first_victim, victim_count, targets.host_count) {
             let fault = self.random_fault(kind, host, targets);
             if !self.spares_quorum || self.leaves_quorum(now, &fault, targets) {
                 self.try_add(plan, now..ends, fault);
@@ -385,7 +407,9 @@ fn ends_process(kind: FaultKind) -> bool {
 
 /// Returns the source of the parameters of faults, which is that of the turmoil world.
 fn fault_sampler(targets: &Targets) -> bursts::Plan {
-    bursts::Plan::new(WorldKind::Turmoil, targets.host_count, targets.host_count, 0)
+    // No fault is added to this plan, so it needs no duration.
+    let faults_until_ms = 0;
+    bursts::Plan::new(WorldKind::Turmoil, targets.host_count, targets.host_count, faults_until_ms)
 }
 
 /// Returns `count` hosts from `first_host` on, in a circle of the hosts 1 to `last_host`.

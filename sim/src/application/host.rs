@@ -239,6 +239,7 @@ impl Host {
         let Kernel { id, hardware, .. } = &**kernel;
         let site = &context.site;
         *lock(&hardware.started) += 1;
+        // The key has the ID of the node and the number of its start, as decimal digits.
         let seed = site.seed.child("node", id * 10_000 + *lock(&hardware.started));
         // An earlier node of this process may have left a write in progress.
         hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
@@ -253,8 +254,10 @@ impl Host {
             credentials(Caller::Node(config.id)),
         );
         let is_offloaded = !state_machine.runs_inline();
-        let state_machine =
-            Recorded::new(state_machine, true).without_tickets().with_limits(Arc::clone(&context.limits));
+        let is_recording = true;
+        let state_machine = Recorded::new(state_machine, is_recording)
+            .without_tickets()
+            .with_limits(Arc::clone(&context.limits));
         state_machine.update(|condition| condition.is_offloaded = is_offloaded);
         {
             let mut state = lock(state);

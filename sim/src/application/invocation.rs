@@ -3,6 +3,7 @@
 
 use core::ops::Range;
 use core::panic::Location;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
@@ -124,16 +125,26 @@ pub(super) fn quote(word: &str) -> String {
 ///
 /// If the variable is neither a number nor a range.
 pub(super) fn selected_seeds() -> Option<Range<u64>> {
-    let text = env::var_os(SEED_VARIABLE).filter(|text| !text.is_empty())?.to_string_lossy().into_owned();
-    let seeds = parse_seeds(text.trim()).filter(|seeds| !seeds.is_empty());
-    Some(seeds.unwrap_or_else(|| {
-        panic!("{SEED_VARIABLE} is {text:?}, but must be a seed such as 17, or a range such as 0..1000")
-    }))
+    let text = non_empty_variable(SEED_VARIABLE)?.to_string_lossy().into_owned();
+    match parse_seeds(text.trim()) {
+        Some(seeds) if !seeds.is_empty() => Some(seeds),
+        Some(_) | None => {
+            panic!("{SEED_VARIABLE} is {text:?}, but must be a seed such as 17, or a range such as 0..1000")
+        }
+    }
+}
+
+/// Returns the value of an environment variable. An empty one counts as not set.
+fn non_empty_variable(name: &str) -> Option<OsString> {
+    let value = env::var_os(name)?;
+    if value.is_empty() { None } else { Some(value) }
 }
 
 fn parse_seeds(text: &str) -> Option<Range<u64>> {
     if let Some((first, last)) = text.split_once("..=") {
-        return Some(first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?);
+        let first: u64 = first.parse().ok()?;
+        let last: u64 = last.parse().ok()?;
+        return Some(first..last.checked_add(1)?);
     }
     if let Some((first, end)) = text.split_once("..") {
         return Some(first.parse().ok()?..end.parse().ok()?);
@@ -148,7 +159,7 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
 ///
 /// If the file cannot be read.
 pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
-    let path = PathBuf::from(env::var_os(PLAN_VARIABLE).filter(|path| !path.is_empty())?);
+    let path = PathBuf::from(non_empty_variable(PLAN_VARIABLE)?);
     let bytes = fs::read(&path).unwrap_or_else(|error| {
         let hint =
             if path.is_relative() { "; a relative path starts in the directory of the package" } else { "" };

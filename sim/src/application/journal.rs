@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use rivven_cluster::primitives::lock;
 
 use super::log::{Line, Log};
-use super::plan::Plan;
+use super::plan::{OPEN_ENDED, Plan};
 use super::tally::Tally;
 use crate::kit::faults::{Effects, Window};
 use crate::kit::report::{Kind, Lane, Picture, SharedPicture};
@@ -19,6 +19,8 @@ use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 
+/// The host of the test and its resources.
+pub(super) const TEST_HOST: u64 = 0;
 /// Number of events that a timeline keeps.
 const PICTURE_EVENTS_MAX: usize = 100_000;
 
@@ -67,7 +69,7 @@ pub(super) struct Outcome {
     pub(super) tally: Tally,
     /// The random faults, at the times of the plan.
     pub(super) plan: Plan,
-    /// All faults that have begun, at the times of the run. The end of one that is still active is `u64::MAX`.
+    /// All faults that have begun, at the times of the run. The end of one that is still active is [`OPEN_ENDED`].
     pub(super) faults: Vec<Window>,
     pub(super) ended_at: u64,
 }
@@ -86,7 +88,7 @@ pub(super) struct Defect {
     pub(super) at: u64,
     pub(super) cause: Cause,
     pub(super) text: String,
-    /// That of a panic, if `RUST_BACKTRACE` asks for it.
+    /// The backtrace of a panic, if `RUST_BACKTRACE` asks for it.
     pub(super) backtrace: Option<Arc<Backtrace>>,
 }
 
@@ -97,7 +99,9 @@ pub(super) enum Cause {
     Panic(String),
     /// The test has returned an error.
     Error,
+    /// An invariant is violated.
     Rule(Rule),
+    /// The test has not ended in time.
     Deadline,
     /// A host has not got its program to run.
     NeverStarted,
@@ -232,30 +236,30 @@ impl Journal {
     pub(super) fn event(&self, lane: Lane, kind: Kind, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, kind, text.to_owned()));
         self.add_to_trace(lane, text);
-        self.log(lane, text.to_owned(), false);
+        self.log_event(lane, text.to_owned());
     }
 
-    /// Adds a `tracing` event of the application in the same way. The trace lacks the `prefix` with its level and its spans.
+    /// Adds a `tracing` event of the application like [`event`](Self::event). The trace lacks the `prefix` with its level and its spans.
     pub(super) fn record_application_event(&self, lane: Lane, prefix: &str, text: &str) {
         let line = format!("{prefix}{text}");
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, line.clone()));
         self.add_to_trace(lane, text);
         self.update_tally(|tally| tally.record_situations(text));
-        self.log(lane, line, false);
+        self.log_event(lane, line);
     }
 
     /// Adds a `tracing` event of a node to the timeline, and to the log as a detail.
     pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
         self.update_tally(|tally| tally.record_situations(text));
-        self.log(lane, text.to_owned(), true);
+        self.log_detail(lane, text.to_owned());
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
     pub(super) fn record_detail(&self, lane: Lane, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
         self.add_to_trace(lane, text);
-        self.log(lane, text.to_owned(), true);
+        self.log_detail(lane, text.to_owned());
     }
 
     /// Adds something to the timeline only. `draw` gets the time in nanoseconds.
@@ -272,7 +276,7 @@ impl Journal {
 
     /// Adds an event to the log only. Returns the number of its line, unless the run has failed.
     pub(super) fn log_event(&self, lane: Lane, text: String) -> Option<usize> {
-        self.log(lane, text, false)
+        self.push_line(Line { at: self.now(), lane, text, is_detail: false })
     }
 
     /// Appends text to a line of the log.
@@ -280,12 +284,17 @@ impl Journal {
         lock(&self.state).outcome.log.append_to_line(line_number, text);
     }
 
-    fn log(&self, lane: Lane, text: String, is_detail: bool) -> Option<usize> {
+    /// Adds an event to the log only, as a [detail](Line::is_detail).
+    fn log_detail(&self, lane: Lane, text: String) {
+        self.push_line(Line { at: self.now(), lane, text, is_detail: true });
+    }
+
+    fn push_line(&self, line: Line) -> Option<usize> {
         let outcome = &mut lock(&self.state).outcome;
         if outcome.defect.is_some() {
             return None;
         }
-        Some(outcome.log.push(Line { at: self.now(), lane, text, is_detail }))
+        Some(outcome.log.push(line))
     }
 
     pub(super) fn update_tally(&self, update: impl FnOnce(&mut Tally)) {
@@ -313,7 +322,7 @@ impl Journal {
         self.log_event(Lane::World, format!("{}: {fault}", if begins { "begins" } else { "ends" }));
         let faults = &mut lock(&self.state).outcome.faults;
         if begins {
-            faults.push(Window { begins: self.now(), ends: u64::MAX, ..window.clone() });
+            faults.push(Window { begins: self.now(), ends: OPEN_ENDED, ..window.clone() });
         } else if let Some(active_window) =
             faults.iter_mut().rfind(|active_window| active_window.id == window.id)
         {
@@ -348,6 +357,7 @@ impl Journal {
 
     pub(super) fn fail_with_backtrace(&self, cause: Cause, text: String, backtrace: Option<Arc<Backtrace>>) {
         let mut state = lock(&self.state);
+        // The code of a crashed process cannot fail the run, but it can still hang it.
         if state.mode != Mode::Interrupted || cause == Cause::Watchdog {
             state.outcome.defect.get_or_insert(Defect { at: self.now(), cause, text, backtrace });
         }
@@ -418,10 +428,10 @@ impl Drop for WaitGuard<'_> {
 
 /// Returns the host on which the code of a lane runs. The test and the resources are on host 0.
 pub(super) fn host_of(lane: Lane) -> u64 {
-    if let Lane::Application(host) | Lane::Node(host) = lane { host } else { 0 }
+    if let Lane::Application(host) | Lane::Node(host) = lane { host } else { TEST_HOST }
 }
 
 /// Returns the lane of the program on a host.
 pub(super) fn lane_of(host: u64) -> Lane {
-    if host == 0 { Lane::Test } else { Lane::Application(host) }
+    if host == TEST_HOST { Lane::Test } else { Lane::Application(host) }
 }

@@ -15,6 +15,17 @@ use crate::kit::faults::Cut;
 /// Time in milliseconds for which a host counts as busy after it has sent or stored something.
 const BUSY_TIME_MS: u64 = 2000;
 
+/// Longest time of a sync, and of any other operation, on a disk without a fault.
+const SYNC_LATENCY_MAX_MS: u64 = 4;
+const LATENCY_MAX_MS: u64 = 1;
+
+/// An asynchronous operation on a file, as far as its latency depends on it.
+#[derive(Clone, Copy)]
+pub(super) enum DiskOperation {
+    Sync,
+    Other,
+}
+
 pub(super) struct Kernel {
     pub(super) id: u64,
     pub(super) name: String,
@@ -27,7 +38,7 @@ struct State {
     last_active_at: Option<u64>,
     /// Time at which it has last called a resource.
     last_call_at: Option<u64>,
-    /// The disk of the program, once that has used it.
+    /// The disk of the program, once the program has used it.
     device: Option<Device>,
     /// A copy of its files for the destructors of a process that has crashed.
     scratch_copy: Option<SimFolder>,
@@ -80,7 +91,8 @@ impl Kernel {
 
     /// Returns the time at which a program that is no longer busy has last sent or stored something.
     pub(super) fn idle_since(&self, now: u64) -> Option<u64> {
-        lock(&self.state).last_active_at.filter(|at| now >= at + BUSY_TIME_MS)
+        let last_active_at = lock(&self.state).last_active_at?;
+        (now >= last_active_at + BUSY_TIME_MS).then_some(last_active_at)
     }
 
     /// Attaches the current process to the disk of the program.
@@ -94,7 +106,7 @@ impl Kernel {
         lock(&self.state).scratch_copy.get_or_insert_with(|| files.duplicate()).clone()
     }
 
-    /// Completes all operations on that disk, so that a crash no longer interrupts them. It can still lose unsynced data.
+    /// Completes all operations on the disk of the program, so that a crash no longer interrupts them. A crash can still lose unsynced data.
     pub(super) fn settle(&self) {
         let mut state = lock(&self.state);
         state.scratch_copy = None;
@@ -104,9 +116,14 @@ impl Kernel {
     }
 
     /// Returns the time that an asynchronous operation on a file takes.
-    pub(super) fn random_latency(&self, site: &Site, is_sync: bool) -> Duration {
-        let slow_sync_max = if is_sync { lock(&site.node_faults).extra_sync_time_max(self.id) } else { None };
-        let latency_max = slow_sync_max.unwrap_or(if is_sync { 4 } else { 1 });
+    pub(super) fn random_latency(&self, site: &Site, operation: DiskOperation) -> Duration {
+        let latency_max = match operation {
+            DiskOperation::Sync => {
+                let slow_sync_max = lock(&site.node_faults).extra_sync_time_max(self.id);
+                slow_sync_max.unwrap_or(SYNC_LATENCY_MAX_MS)
+            }
+            DiskOperation::Other => LATENCY_MAX_MS,
+        };
         Duration::from_millis(lock(&self.state).latency_rng.between(1, latency_max + 1))
     }
 

@@ -11,8 +11,9 @@ const FAILED_START_VARIATION_MS: u64 = 5000;
 /// The ages at which the processes of one host have ended, in milliseconds.
 #[derive(Default)]
 pub(super) struct Lifetimes {
-    /// Number of errors that no fault explains, with the least and the greatest age at one of them.
+    /// Number of errors that no fault explains.
     error_count: u64,
+    /// The least and the greatest age at such an error.
     error_age_min: u64,
     error_age_max: u64,
     /// The greatest age at an error after a fault.
@@ -50,9 +51,10 @@ impl Lifetimes {
         } else {
             2 * self.error_age_min + FAILED_START_VARIATION_MS
         };
-        let has_run = self.has_success
-            || self.error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit
-            || self.interruption_age_max.max(age) > self.error_age_max;
+        let has_failed_late =
+            self.error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit;
+        let has_outlived_all_errors = self.interruption_age_max.max(age) > self.error_age_max;
+        let has_run = self.has_success || has_failed_late || has_outlived_all_errors;
         self.error_count > 0 && !has_run
     }
 }

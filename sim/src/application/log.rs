@@ -10,7 +10,7 @@ const LINES_MAX: usize = 200_000;
 /// Number of events that a failure prints, and the characters of each.
 const LAST_EVENTS_MAX: usize = 12;
 const LAST_EVENT_LENGTH_MAX: usize = 200;
-/// Number of consecutive calls of one resource among them. More would hide the events that explain them.
+/// Number of consecutive calls of one resource among the last events. More would hide the events that explain them.
 const CONSECUTIVE_CALLS_MAX: usize = 3;
 
 #[derive(Default)]
@@ -54,11 +54,8 @@ impl Log {
         let mut previous_lane = Lane::World;
         let mut consecutive_calls = 0;
         for line in self.lines.iter().rev().filter(|line| !line.is_detail) {
-            consecutive_calls = if line.lane == previous_lane && matches!(previous_lane, Lane::Resource(_)) {
-                consecutive_calls + 1
-            } else {
-                1
-            };
+            let is_same_resource = line.lane == previous_lane && matches!(previous_lane, Lane::Resource(_));
+            consecutive_calls = if is_same_resource { consecutive_calls + 1 } else { 1 };
             previous_lane = line.lane;
             if consecutive_calls <= CONSECUTIVE_CALLS_MAX {
                 events.push(line.format(&label, LAST_EVENT_LENGTH_MAX));

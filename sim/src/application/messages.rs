@@ -170,6 +170,7 @@ impl Messages {
                 Stage::InProcess if self.predates_exit(sender, message.id.number) => self.give_up(message),
                 Stage::InProcess if host_state(sender) == HostState::Paused => {
                     holding_hosts.insert(sender);
+                    // Try again in the next millisecond. The time of the pause does not count towards the expiry.
                     self.schedule(now + 1, Message { expires_at: message.expires_at + 1, ..message });
                 }
                 Stage::Dropped if message.payload.is_abandoned() => {}
@@ -275,6 +276,7 @@ impl Messages {
 
     fn retransmit(&self, now: u64, message: Message) {
         if now < message.expires_at {
+            // Every second message backs off.
             let backs_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
             let delay_ms = if backs_off { message.retransmit_interval } else { RETRANSMIT_INTERVAL };
             let next_interval = if backs_off { RETRANSMIT_INTERVAL_MAX.min(2 * delay_ms) } else { delay_ms };

@@ -17,7 +17,11 @@ const FORMAT: u64 = 1;
 /// IDs from this one on belong to scripted faults.
 pub(super) const FIRST_SCRIPTED_ID: u64 = 1_000_000_000;
 
+/// The end of a fault that lasts until the test ends it.
+pub(super) const OPEN_ENDED: u64 = u64::MAX;
+
 /// The faults that take an application away from the others. Most bugs of applications need one, so most faults are of these kinds.
+/// A kind that is listed several times is drawn more often.
 pub(super) const PROCESS_KINDS: [FaultKind; 11] = {
     use FaultKind::{Isolation, Pause, PowerLoss, Restart, RollingRestart, Unreachable};
     [
@@ -139,7 +143,8 @@ impl Plan {
 
     /// Records the name of a host that the test has added.
     pub(super) fn record_host_name(&mut self, host: u64, name: &str) {
-        match self.added_hosts.get_mut(to_usize(host - self.hosts - 1)) {
+        let index = to_usize(host - self.hosts - 1);
+        match self.added_hosts.get_mut(index) {
             Some(planned_name) => name.clone_into(planned_name),
             None => self.added_hosts.push(name.to_owned()),
         }
@@ -166,6 +171,7 @@ impl Plan {
 
     /// Describes a fault, with the names of the added hosts among its nodes.
     pub(super) fn describe(&self, fault: &Fault) -> String {
+        // The trailing space makes sure that a delimiter follows each number, so that "node 1" does not match "node 12".
         let mut text = format!("{fault} ");
         let mut legend = String::new();
         for host in fault.nodes() {
@@ -173,7 +179,7 @@ impl Plan {
             let replacements =
                 [' ', ','].map(|delimiter| (format!("node {host}{delimiter}"), format!("{name}{delimiter}")));
             match replacements.iter().find(|(by_number, _)| text.contains(by_number)) {
-                Some((by_number, name)) => text = text.replacen(by_number, name, 1),
+                Some((by_number, by_name)) => text = text.replacen(by_number, by_name, 1),
                 None => legend += &format!("; {host} is {name}"),
             }
         }
@@ -186,7 +192,9 @@ impl Plan {
     }
 
     fn added_host_name(&self, host: u64) -> Option<&str> {
-        self.added_hosts.get(to_usize(host.checked_sub(self.hosts + 1)?)).map(String::as_str)
+        let first_added_host = self.hosts + 1;
+        let index = host.checked_sub(first_added_host)?;
+        self.added_hosts.get(to_usize(index)).map(String::as_str)
     }
 }
 

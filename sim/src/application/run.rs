@@ -18,6 +18,16 @@ const STACK_BYTES: usize = 64 * 1024 * 1024;
 /// Number of checks without progress after which the watchdog gives up. Unlike a single timeout, they outlast a suspended machine.
 const IDLE_CHECKS_MAX: u32 = 20;
 
+/// The end time of a run that lasts until its test has ended.
+pub(super) const NO_TIME_LIMIT: u64 = u64::MAX;
+
+/// Where the random faults of a run come from.
+#[derive(Clone, Copy)]
+enum FaultSource {
+    Generator,
+    Plan,
+}
+
 /// A test with its settings.
 pub(super) struct Runner {
     pub(super) settings: Settings,
@@ -27,12 +37,12 @@ pub(super) struct Runner {
 impl Runner {
     /// Runs a seed, and draws its random faults.
     pub(super) fn run_seed(&self, seed: u64) -> Outcome {
-        self.run(Plan::empty(seed, self.settings.hosts), true, u64::MAX)
+        self.run(Plan::empty(seed, self.settings.hosts), FaultSource::Generator, NO_TIME_LIMIT)
     }
 
     /// Runs a seed with the random faults of a plan. The run passes if it reaches the time `until_ms`, in milliseconds.
     pub(super) fn run_plan(&self, plan: &Plan, until_ms: u64) -> Outcome {
-        self.run(plan.clone(), false, until_ms)
+        self.run(plan.clone(), FaultSource::Plan, until_ms)
     }
 
     /// Returns the outcome of a run that has found the lazy statics of the program initialized.
@@ -47,7 +57,8 @@ impl Runner {
         if first_run.defect.is_some() && second_run.defect.is_none() { first_run } else { second_run }
     }
 
-    fn run(&self, plan: Plan, generates_faults: bool, until_ms: u64) -> Outcome {
+    fn run(&self, plan: Plan, fault_source: FaultSource, until_ms: u64) -> Outcome {
+        let generates_faults = matches!(fault_source, FaultSource::Generator);
         let thread_builder =
             thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
         let journal = Arc::new(Journal::new(plan, &self.settings.situations));
@@ -61,9 +72,10 @@ impl Runner {
             let mut scheduler = None;
             // An invalid configuration ends up here.
             let run_scheduler = || {
-                scheduler
-                    .insert(Scheduler::new(&settings, &test, Arc::clone(&thread_journal), generates_faults))
-                    .run(until_ms)
+                let new_scheduler =
+                    Scheduler::new(&settings, &test, Arc::clone(&thread_journal), generates_faults);
+                // It is stored outside of the closure, so that it can be torn down after a panic.
+                scheduler.insert(new_scheduler).run(until_ms);
             };
             if let Err(text) = caught(run_scheduler) {
                 thread_journal.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));

@@ -28,7 +28,7 @@ impl Schedule {
         self.pending.insert((window.begins, window.id), window);
     }
 
-    /// Adds a scripted fault. One that `ends` at `u64::MAX` lasts until it is [ended](Self::end).
+    /// Adds a scripted fault. One that `ends` at [`OPEN_ENDED`](super::plan::OPEN_ENDED) lasts until it is [ended](Self::end).
     pub(super) fn add_scripted(&mut self, begins: u64, ends: u64, fault: Fault) {
         self.add(Window { id: FIRST_SCRIPTED_ID + self.scripted_count, begins, ends, fault });
         self.scripted_count += 1;
@@ -68,7 +68,8 @@ impl Schedule {
     pub(super) fn is_paused(&self, host: u64, now: u64, has_pending_call: bool) -> bool {
         self.pauses(host).any(|pause| {
             let delay_max = PAUSE_DELAY_MAX_MS.min((pause.ends - pause.begins) / 4);
-            has_pending_call || pause.id >= FIRST_SCRIPTED_ID || now >= pause.begins + delay_max
+            let is_scripted = pause.id >= FIRST_SCRIPTED_ID;
+            has_pending_call || is_scripted || now >= pause.begins + delay_max
         })
     }
 

@@ -8,7 +8,7 @@ use rivven_cluster::rng::Seed;
 
 use super::chaos::Chaos;
 use super::context::Context;
-use super::journal::{Cause, Journal};
+use super::journal::{Cause, Journal, TEST_HOST};
 use super::log::seconds;
 use super::messages::HostState;
 use super::plan::FIRST_SCRIPTED_ID;
@@ -41,7 +41,7 @@ pub(super) struct Scheduler {
     supervisors: Vec<Supervisor>,
     /// Time in which the test must end, in milliseconds. The time of its random faults does not count.
     deadline_ms: u64,
-    /// Limit of that time.
+    /// Limit of the time with random faults.
     fault_time_max_ms: u64,
 }
 
@@ -103,7 +103,9 @@ impl Scheduler {
             Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
             let has_fault = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.supervisors.len()) {
-                if self.world.controls.borrow().schedule.is_paused(host, now, holding_hosts.contains(&host)) {
+                let has_pending_call = holding_hosts.contains(&host);
+                let is_paused = self.world.controls.borrow().schedule.is_paused(host, now, has_pending_call);
+                if is_paused {
                     self.supervisor(host).skip_step();
                 } else {
                     self.supervisor(host).step(now, has_fault);
@@ -112,7 +114,8 @@ impl Scheduler {
                     return;
                 }
             }
-            if self.world.controls.borrow().chaos.ends_at().is_some() {
+            let has_random_faults = self.world.controls.borrow().chaos.ends_at().is_some();
+            if has_random_faults {
                 ms_with_faults += 1;
             } else {
                 ms_without_faults += 1;
@@ -139,7 +142,7 @@ impl Scheduler {
         drop(programs);
         drop(guard);
         self.test.end();
-        self.context.connections.end_process(0, Cut::Lost);
+        self.context.connections.end_process(TEST_HOST, Cut::Lost);
         self.context.messages.clear();
     }
 
@@ -188,6 +191,7 @@ impl Scheduler {
         self.journal.complete_tally(&lock(&lock(&self.context.site.node_faults).effects));
     }
 
+    /// Records a violation or a divergence in the journal. Returns whether the run has failed, for any reason.
     fn check_for_failure(&self) -> bool {
         const ADVICE: &str =
             "Check that `apply` is deterministic, and that a snapshot restores the whole state.";
@@ -205,6 +209,7 @@ impl Scheduler {
         self.journal.has_failed()
     }
 
+    /// Carries out what the test and the faults ask for: new hosts, faults that begin or end, and starts and stops.
     fn apply_controls(&mut self, now: u64) {
         let host_count = self.context.host_count();
         for added_host in to_u64(self.supervisors.len()) + 1..=host_count {
@@ -262,6 +267,7 @@ impl Scheduler {
         self.journal.record_fault(window, begins);
         if begins && let Some(host) = crashed_host(fault) {
             let cut = if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
+            // Only a random crash may wait for a change of a file.
             let due_at = match self.world.controls.borrow().chaos.ends_at() {
                 Some(ends) if window.id < FIRST_SCRIPTED_ID => ends.min(now + CRASH_DELAY_MAX_MS),
                 Some(_) | None => now,
@@ -323,9 +329,7 @@ fn host_restarting_at(now: u64, window: &Window, host_count: u64) -> Option<u64>
     let time_per_host = (window.ends - window.begins).checked_div(host_count)?.max(1);
     let elapsed = now - window.begins;
     let turn = elapsed / time_per_host;
-    if elapsed.is_multiple_of(time_per_host) && turn < host_count {
-        Some((window.id + turn) % host_count + 1)
-    } else {
-        None
-    }
+    let begins_turn = elapsed.is_multiple_of(time_per_host) && turn < host_count;
+    // The ID of the fault decides which host restarts first.
+    begins_turn.then(|| (window.id + turn) % host_count + 1)
 }

@@ -16,14 +16,14 @@ use super::failure::{Failure, Source, describe_file};
 use super::invocation::{Invocation, selected_plan, selected_seeds};
 use super::journal::{Cause, Outcome};
 use super::plan::{FIRST_SCRIPTED_ID, Plan, PlanError};
-use super::run::Runner;
+use super::run::{NO_TIME_LIMIT, Runner};
 use super::scheduler::Test;
 use super::settings::Settings;
 use super::summary::Summary;
 use super::system::System;
 use super::world::World;
 use crate::kit::faults::NODES_MAX_LARGE;
-use crate::kit::search::{each_seed, processors};
+use crate::kit::search::{UNSHARDED, each_seed, processors};
 
 /// A test that runs an application on simulated hosts, once for each seed.
 ///
@@ -273,7 +273,7 @@ fn replay(
     source: &Source,
     invocation: &Invocation,
 ) -> Result<Option<Summary>, Failure> {
-    let run = || runner.run_plan(plan, u64::MAX);
+    let run = || runner.run_plan(plan, NO_TIME_LIMIT);
     let outcome = runner.after_warm_up(run(), run);
     let has_reached_a_fault =
         plan.faults.is_empty() || outcome.faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
@@ -300,11 +300,12 @@ fn sweep(
     let first_seed = seeds.start;
     let failed_runs = Mutex::new(Vec::new());
     let summary = Mutex::new(Summary::new(&runner.settings.situations));
-    each_seed(seeds, (1, 1), processors(), |seed| {
+    each_seed(seeds, UNSHARDED, processors(), |seed| {
         let mut outcome = runner.run_seed(seed);
         if seed == first_seed && outcome.defect.is_none() {
             outcome = runner.after_warm_up(outcome, || runner.run_seed(seed));
         }
+        // The first seed runs once more, to check that the application is deterministic.
         if seed == first_seed && outcome.defect.is_none() {
             let second_run = runner.run_seed(seed);
             lock(&summary).nondeterminism =

@@ -61,7 +61,7 @@ struct Running {
     is_paused: bool,
     /// Number of steps so far.
     age: u64,
-    /// Number of steps before any fault was active, once one was.
+    /// The age at which it first met a fault.
     age_at_first_fault: Option<u64>,
 }
 
@@ -117,7 +117,9 @@ impl Supervisor {
     pub(super) fn step(&mut self, now: u64, has_fault: bool) {
         let Some(running) = &mut self.running else { return };
         running.is_paused = false;
-        running.steps_since_sigterm = running.steps_since_sigterm.map(|steps| steps + 1);
+        if let Some(steps) = &mut running.steps_since_sigterm {
+            *steps += 1;
+        }
         if has_fault {
             running.age_at_first_fault.get_or_insert(running.age);
         }
@@ -135,7 +137,7 @@ impl Supervisor {
                 self.finish_exited_process(now, "the process exits");
             }
             Some(Exit::Error(error)) => {
-                // A node that has halted has run.
+                // A node that has halted had started, so this error is no failed start.
                 if running.host.halt_reason().is_none() {
                     self.lifetimes.record_error(running.age, running.age_at_first_fault);
                 }
@@ -203,7 +205,7 @@ impl Supervisor {
         }
     }
 
-    /// Carries out a crash that has waited until `now`, or any if it `is_forced`.
+    /// Carries out a crash that has waited until `now`, or any pending crash if `is_forced`.
     pub(super) fn complete_crash_if_due(&mut self, now: u64, is_forced: bool) {
         if self.pending_crash.as_ref().is_some_and(|crash| is_forced || crash.due_at <= now) {
             self.complete_crash();

@@ -21,7 +21,8 @@ use tokio::time::sleep;
 use super::chaos::Chaos;
 use super::context::Context;
 use super::host::Host;
-use super::plan::FIRST_SCRIPTED_ID;
+use super::journal::TEST_HOST;
+use super::plan::{FIRST_SCRIPTED_ID, OPEN_ENDED};
 use super::process::Main;
 use super::resource::Resource;
 use super::schedule::Schedule;
@@ -57,7 +58,7 @@ pub(super) struct Controls {
     pub(super) schedule: Schedule,
     /// The hosts that must have no process.
     pub(super) stopped_hosts: BTreeSet<u64>,
-    /// The hosts that have one.
+    /// The hosts that have a process.
     pub(super) running_hosts: BTreeSet<u64>,
     pub(super) chaos: Chaos,
     rng: Stream,
@@ -245,13 +246,15 @@ impl World {
     #[track_caller]
     fn find_or_add_host(&self, name: &str) -> u64 {
         if let Some(host) = self.context.host_named(name)
-            && host > 0
+            && host != TEST_HOST
         {
             return host;
         }
-        let is_valid_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
-            && name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character))
-            && self.context.resolve(name).is_err();
+        let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
+        let has_valid_characters =
+            name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
+        // A name that already resolves is reserved.
+        let is_valid_name = starts_with_letter && has_valid_characters && self.context.resolve(name).is_err();
         assert!(
             is_valid_name,
             "{name:?} cannot name a host: begin with a letter, continue with letters, digits, `-`, `_` and `.`, and avoid \
@@ -267,7 +270,7 @@ impl World {
     }
 
     fn deploy(&self, host: u64, program: Program) {
-        // Its destructor may use the world.
+        // The destructor of the old program may use the world, so it must run after the borrow has ended.
         let _replaced_program = self.controls.borrow_mut().programs.insert(host, program);
     }
 
@@ -276,7 +279,7 @@ impl World {
         for host in fault.nodes() {
             self.assert_exists(host);
         }
-        self.controls.borrow_mut().schedule.add_scripted(self.context.journal.now(), u64::MAX, fault);
+        self.controls.borrow_mut().schedule.add_scripted(self.context.journal.now(), OPEN_ENDED, fault);
     }
 
     #[track_caller]

@@ -5,18 +5,21 @@ use std::time::Instant;
 
 use rivven_cluster::primitives::lock;
 use rivven_sim::components::{Counts, Outcome};
-use rivven_sim::kit::search::{each_seed, processors};
+use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
 
 use super::hunt::first_failure;
 
 /// Every 16th seed runs twice to check determinism, if its world has a trace.
 const DETERMINISM_CHECK_INTERVAL: u64 = 16;
 
+/// The trace hash of a world that records no trace.
+const NO_TRACE: u64 = 0;
+
 /// A world whose runs are determined by a seed alone.
 pub struct Component<'a> {
     /// The arguments of `component` that run it.
     pub command: &'a str,
-    /// Runs one seed, and prints what happens if asked to.
+    /// Runs one seed. If the second argument is true, it prints what happens.
     pub run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync),
     /// Number of seeds that are run by default.
     pub default_seed_count: u64,
@@ -25,6 +28,16 @@ pub struct Component<'a> {
 }
 
 impl<'a> Component<'a> {
+    /// Runs one seed without printing.
+    fn run_quietly(&self, seed: u64) -> Outcome {
+        (self.run_seed)(seed, false)
+    }
+
+    /// Runs one seed, and prints what happens.
+    fn run_verbosely(&self, seed: u64) -> Outcome {
+        (self.run_seed)(seed, true)
+    }
+
     pub fn new(command: &'a str, run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync)) -> Component<'a> {
         Component { command, run_seed, default_seed_count: 1000, covering_seeds: 500 }
     }
@@ -67,30 +80,30 @@ impl Seeds {
     /// Runs the seeds. Returns whether all invariants held.
     pub fn run(&self, component: &Component<'_>) -> Result<bool, String> {
         let first_seed = self.seed;
-        let seed_count = self.seeds.or(self.hunt.flatten()).unwrap_or(component.default_seed_count);
+        let hunt_seed_count = self.hunt.flatten();
+        let seed_count = self.seeds.or(hunt_seed_count).unwrap_or(component.default_seed_count);
         // Panics are reported as violations, so they are not printed.
         std::panic::set_hook(Box::new(|_| {}));
         if self.narrate {
-            let outcome = (component.run_seed)(first_seed, true);
-            if outcome.trace != 0 {
+            let outcome = component.run_verbosely(first_seed);
+            if outcome.trace != NO_TRACE {
                 println!("trace-hash: {:016x}", outcome.trace);
             }
-            return Ok(print_violations(
-                component,
-                outcome.violation.map(|violation| (first_seed, violation)).as_slice(),
-            ));
+            let failure = outcome.violation.map(|violation| (first_seed, violation));
+            print_violations(component, failure.as_slice());
+            return Ok(failure.is_none());
         }
         let range = super::seed_range(first_seed, seed_count)?;
         if self.hunt.is_some() {
-            return first_failure(range, |seed| (component.run_seed)(seed, false).violation).print();
+            return first_failure(range, |seed| component.run_quietly(seed).violation).print();
         }
         let started_at = Instant::now();
         let totals = Mutex::new(Totals::default());
-        each_seed(range, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
-            let mut outcome = (component.run_seed)(seed, false);
+        each_seed(range, UNSHARDED, self.jobs.unwrap_or_else(processors), |seed| {
+            let mut outcome = component.run_quietly(seed);
             let should_check_determinism =
-                outcome.trace != 0 && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
-            if should_check_determinism && (component.run_seed)(seed, false) != outcome {
+                outcome.trace != NO_TRACE && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
+            if should_check_determinism && component.run_quietly(seed) != outcome {
                 outcome.violation = Some("a second run of this seed differs".to_owned());
             }
             let mut totals = lock(&totals);
@@ -112,11 +125,12 @@ impl Seeds {
         if !is_covered {
             println!("never happened: {}", unreached_marks.join(", "));
         }
-        Ok(print_violations(component, &violations) && is_covered)
+        print_violations(component, &violations);
+        Ok(violations.is_empty() && is_covered)
     }
 }
 
-fn print_violations(component: &Component<'_>, violations: &[(u64, String)]) -> bool {
+fn print_violations(component: &Component<'_>, violations: &[(u64, String)]) {
     for (seed, violation) in violations {
         println!("seed {seed}: {violation}");
         println!(
@@ -126,5 +140,4 @@ fn print_violations(component: &Component<'_>, violations: &[(u64, String)]) -> 
         );
     }
     println!("{}", if violations.is_empty() { "no violation" } else { "VIOLATED" });
-    violations.is_empty()
 }

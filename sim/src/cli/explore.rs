@@ -76,14 +76,16 @@ fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
             let index = to_usize(budget_number - 1);
             explore(&new_world(budgets[index]), arguments.states).violation.map(|(_, message)| message)
         });
-        return result.print_explored();
+        return result.print();
     }
     let mut all_passed = true;
     for budget in budgets {
         println!("{budget:?}");
         let explored = explore(&new_world(*budget), arguments.states);
         print_explored(&explored);
-        all_passed &= explored.violation.is_none();
+        if explored.violation.is_some() {
+            all_passed = false;
+        }
     }
     Ok(all_passed)
 }
@@ -113,7 +115,8 @@ fn parse_budget<B: Default>(
         let invalid =
             || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (name, count) = text.split_once('=').ok_or_else(invalid)?;
-        *limit_mut(&mut budget, name).ok_or_else(invalid)? = count.parse().map_err(|_| invalid())?;
+        let limit = limit_mut(&mut budget, name).ok_or_else(invalid)?;
+        *limit = count.parse().map_err(|_| invalid())?;
     }
     Ok(Some(budget))
 }

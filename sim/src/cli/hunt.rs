@@ -96,8 +96,10 @@ fn search_seeds(parameters: Order) -> HuntResult {
     let candidate_count =
         if has_filter { parameters.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { parameters.seeds };
     let candidate_parameters = Order { seeds: candidate_count, ..parameters.clone() };
-    let summary =
-        sweep(&candidate_parameters, |_, _| run_count.fetch_add(1, Ordering::Relaxed) + 1 < parameters.seeds);
+    let summary = sweep(&candidate_parameters, |_, _| {
+        let finished_count = run_count.fetch_add(1, Ordering::Relaxed) + 1;
+        finished_count < parameters.seeds
+    });
     let first_violation = summary.violations.first();
     HuntResult {
         seeds: summary.seeds,
@@ -117,8 +119,9 @@ pub fn first_failure(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>
     std::panic::set_hook(Box::new(|_| {}));
     let started_at = Instant::now();
     let failure = seeds.clone().find_map(|seed| run_seed(seed).map(|violation| (seed, violation)));
+    let first_unused_seed = failure.as_ref().map_or(seeds.end, |(seed, _)| seed + 1);
     HuntResult {
-        seeds: failure.as_ref().map_or(seeds.end, |(seed, _)| seed + 1) - seeds.start,
+        seeds: first_unused_seed - seeds.start,
         seed: failure.as_ref().map(|(seed, _)| *seed),
         rule: failure.map(|(_, violation)| violation.lines().next().unwrap_or_default().to_owned()),
         seconds: started_at.elapsed().as_secs_f64(),

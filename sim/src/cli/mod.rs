@@ -48,6 +48,7 @@ pub fn load_scenario(path: &Path) -> Result<Scenario, String> {
     let scenario = Scenario::parse(text).map_err(|error| format!("{file}: {error}"))?;
     let warn_of_unknown_field =
         |field: serde_ignored::Path<'_>| eprintln!("warning: {file}: the unknown field {field} is ignored");
+    // This second pass only finds the unknown fields.
     let _: Result<Scenario, _> =
         serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(text), warn_of_unknown_field);
     Ok(scenario)

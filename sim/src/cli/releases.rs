@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use rivven_sim::cluster::releases::{Release, upgrade};
-use rivven_sim::kit::search::{each_seed, processors};
+use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
 use rivven_sim::world::{Options, run as run_scenario};
 
 /// The arguments of `releases`.
@@ -60,7 +60,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         let started_at = Instant::now();
         let upgrade_count = AtomicU64::new(0);
         let violation_count = AtomicU64::new(0);
-        each_seed(arguments.from..seeds_end, (1, 1), jobs, |seed| {
+        each_seed(arguments.from..seeds_end, UNSHARDED, jobs, |seed| {
             let Some(scenario) = upgrade(seed) else { return true };
             let options = Options { release: Some(release.clone()), is_untraced: true, ..Options::default() };
             upgrade_count.fetch_add(1, Ordering::Relaxed);
@@ -77,12 +77,14 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         println!(
             "{commit}: {upgrade_count} upgraded clusters in {seconds:.1} s, {violation_count} violations"
         );
-        has_passed &= violation_count == 0 && upgrade_count > 0;
+        if violation_count > 0 || upgrade_count == 0 {
+            has_passed = false;
+        }
     }
     Ok(has_passed)
 }
 
-/// Builds the program that runs a node of a release, unless it is there.
+/// Builds the program that runs a node of a release, and returns it with its feature level.
 fn build_release(commit: &str) -> Result<Release, String> {
     let root = super::project_root();
     let directory = root.join("target/releases").join(commit);
@@ -114,6 +116,7 @@ fn build_release(commit: &str) -> Result<Release, String> {
         "--target-dir",
     ]);
     cargo.arg(&target_directory).arg("--").args(["--cap-lints", "allow"]);
+    // The program adapts to a release whose trait lacks one of these methods.
     for (trait_method, cfg_if_missing) in
         [("fn apply_in", "first_release"), ("fn rules", "unversioned"), ("fn authorizer", "unrestricted")]
     {

@@ -99,8 +99,7 @@ fn run_and_print(
 }
 
 fn create_file(path: &Path) -> Result<BufWriter<File>, String> {
-    let file =
-        File::create_file(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     Ok(BufWriter::new(file))
 }
 

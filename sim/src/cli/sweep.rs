@@ -65,6 +65,7 @@ pub struct Selection {
 impl Selection {
     /// Returns the parameters of a sweep of this many seeds.
     pub fn sweep_parameters(&self, seed_count: u64) -> Result<Order, String> {
+        // Only the first seed must exist: a sweep with a time limit may ask for more seeds than fit into 64 bits.
         super::seed_range(self.from, seed_count.min(1))?;
         self.variation.check_node_count()?;
         let world = self.variation.world();
@@ -160,7 +161,7 @@ fn progress_bar(seed_count: u64) -> Result<ProgressBar, String> {
     Ok(bar)
 }
 
-/// Prints the result of a sweep. It ends in five lines.
+/// Prints the result of a sweep. The last five lines are its totals.
 pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, with_tables: bool) {
     let Summary { seeds, counts: command_counts, violations, .. } = summary;
     if with_tables {

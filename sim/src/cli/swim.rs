@@ -60,6 +60,7 @@ enum Measurement {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let Arguments { members: member_count, crashes: crash_count, long, ref only, .. } = *arguments;
     let seed = arguments.seeds.seed;
+    // With seeds, the command tests SWIM under random faults instead of measuring it.
     if arguments.seeds.are_requested() {
         return arguments.seeds.run(&Component::new("swim", &chaos::play));
     }
@@ -82,9 +83,17 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         print_gates(measure(*measurement, member_count, seed, crash_count));
     }
     if long {
-        print_gates(vec![false_deaths(100, 10, 300, seed), false_deaths(100, 20, 300, seed)]);
-        print_gates([5, 10, 20, 30].map(|loss_percent| false_suspicions(loss_percent, 2000, seed)).to_vec());
-        print_gates(vec![pause(100, 20, seed)]);
+        const MEMBERS: usize = 100;
+        const MEMBER_HOURS: u64 = 300;
+        const FAILURES_MIN: u64 = 2000;
+        const PAUSES: u64 = 20;
+        print_gates(
+            [10, 20].map(|loss_percent| false_deaths(MEMBERS, loss_percent, MEMBER_HOURS, seed)).to_vec(),
+        );
+        print_gates(
+            [5, 10, 20, 30].map(|loss_percent| false_suspicions(loss_percent, FAILURES_MIN, seed)).to_vec(),
+        );
+        print_gates(vec![pause(MEMBERS, PAUSES, seed)]);
         print_gates(lifeguard(seed));
     }
     if unexpected_count == 0 {
@@ -119,14 +128,20 @@ fn measure(
                 .map(|survivors| theory::mass_failure(member_count, survivors, seed))
                 .collect()
         }
-        Measurement::News => vec![dissemination(member_count, if is_large { 3 } else { 20 }, seed)],
+        Measurement::News => {
+            let repetitions = if is_large { 3 } else { 20 };
+            vec![dissemination(member_count, repetitions, seed)]
+        }
         Measurement::Join => join(member_count, seed),
         // The longer separation lets each half declare the other one dead.
         Measurement::Merge => {
             let partition_seconds: &[u64] = if member_count <= 1000 { &[60, 150] } else { &[60] };
             partition_seconds.iter().flat_map(|seconds| merge(member_count, *seconds, seed)).collect()
         }
-        Measurement::Churn => theory::churn(member_count, if is_large { 1 } else { 3 }, seed),
+        Measurement::Churn => {
+            let minutes = if is_large { 1 } else { 3 };
+            theory::churn(member_count, minutes, seed)
+        }
     }
 }
 

@@ -74,15 +74,15 @@ pub fn linearizable_calls(
     let mut undecided = None;
     for (key, operations) in registers {
         match Search::new(&operations).run() {
-            Some(true) => {}
-            Some(false) => {
+            SearchResult::Linearizable => {}
+            SearchResult::NotLinearizable => {
                 let what = format!(
                     "no order of the {} operations on {key:?} explains their results",
                     operations.len()
                 );
                 return Ok(broken(Rule::Linearizability, what));
             }
-            None => undecided = Some(Undecided { key }),
+            SearchResult::StepLimitReached => undecided = Some(Undecided { key }),
         }
     }
     match undecided {
@@ -120,7 +120,14 @@ struct Event {
     operation_index: usize,
 }
 
+/// The state of a register. It is `None` before the first write.
 type RegisterValue = Option<String>;
+
+enum SearchResult {
+    Linearizable,
+    NotLinearizable,
+    StepLimitReached,
+}
 
 impl Search<'_> {
     fn new(operations: &[Operation]) -> Search<'_> {
@@ -144,17 +151,20 @@ impl Search<'_> {
         Search { operations, events, next, previous, return_events }
     }
 
-    /// Searches for a valid order. Returns whether there is one, or `None` if the search gave up.
-    fn run(mut self) -> Option<bool> {
+    /// Searches for a valid order, with backtracking.
+    fn run(mut self) -> SearchResult {
         let head = self.events.len();
         let mut state: RegisterValue = None;
+        // One bit for each operation that has been placed in the order.
         let mut linearized = vec![0_u64; self.operations.len().div_ceil(64)];
+        // The call event of each placed operation, with the state before it.
         let mut choices: Vec<(usize, RegisterValue)> = Vec::new();
+        // The pairs of `linearized` and `state` that were already tried.
         let mut visited: BTreeSet<(Vec<u64>, RegisterValue)> = BTreeSet::new();
         let mut cursor = self.next[head];
         for _ in 0..STEPS_MAX {
             if self.next[head] == head || self.operations.is_empty() {
-                return Some(true);
+                return SearchResult::Linearizable;
             }
             if cursor != head && !self.events[cursor].is_return {
                 let operation_index = self.events[cursor].operation_index;
@@ -172,16 +182,19 @@ impl Search<'_> {
                 continue;
             }
             // This operation has returned before it was placed in the order. Undo the last choice.
-            let Some((call_event, previous_state)) = choices.pop() else { return Some(false) };
+            let Some((call_event, previous_state)) = choices.pop() else {
+                return SearchResult::NotLinearizable;
+            };
             let operation_index = self.events[call_event].operation_index;
             toggle_bit(&mut linearized, operation_index);
             state = previous_state;
             self.relink(call_event, operation_index);
             cursor = self.next[call_event];
         }
-        None
+        SearchResult::StepLimitReached
     }
 
+    /// Removes the call and the return of an operation from the list.
     fn unlink(&mut self, call_event: usize, operation_index: usize) {
         for index in [call_event, self.return_events[operation_index]] {
             let previous = self.previous[index];
@@ -191,6 +204,7 @@ impl Search<'_> {
         }
     }
 
+    /// Undoes [`unlink`](Self::unlink).
     fn relink(&mut self, call_event: usize, operation_index: usize) {
         for index in [self.return_events[operation_index], call_event] {
             let previous = self.previous[index];
@@ -238,7 +252,11 @@ mod tests {
     }
 
     fn search(operations: &[Operation]) -> Option<bool> {
-        Search::new(operations).run()
+        match Search::new(operations).run() {
+            SearchResult::Linearizable => Some(true),
+            SearchResult::NotLinearizable => Some(false),
+            SearchResult::StepLimitReached => None,
+        }
     }
 
     #[test]

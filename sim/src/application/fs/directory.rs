@@ -79,8 +79,10 @@ pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
     let name = absolute_name(&Path::new("/").join(path))?;
     for prefix_end in name.match_indices('/').map(|(index, _)| index).chain([name.len()]) {
-        if !volume.lookup(&name[..prefix_end])?.is_some_and(|existing| existing.is_dir()) {
-            create_directory_entry(&volume, &name[..prefix_end])?;
+        let ancestor = &name[..prefix_end];
+        let is_directory = volume.lookup(ancestor)?.is_some_and(|existing| existing.is_dir());
+        if !is_directory {
+            create_directory_entry(&volume, ancestor)?;
         }
     }
     Ok(())
@@ -125,7 +127,8 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     if from == to {
         return Ok(());
     }
-    if to.starts_with(&format!("{from}/")) {
+    let moves_into_itself = to.starts_with(&format!("{from}/"));
+    if moves_into_itself {
         return Err(error(ErrorKind::InvalidInput, &to));
     }
     if let Some(existing_target) = volume.lookup(&to)? {
@@ -151,7 +154,10 @@ fn create_directory_entry(volume: &Volume, name: &str) -> io::Result<()> {
     }
     volume.check_parent(name)?;
     let name = format!("{name}/");
-    volume.change(Change::Replacement, &format!("creates {name}"), |folder| folder.create(&name).map(drop))
+    volume.change(Change::Replacement, &format!("creates {name}"), |folder| {
+        folder.create(&name)?;
+        Ok(())
+    })
 }
 
 fn remove_entry(volume: &Volume, name: &str) -> io::Result<()> {

@@ -74,12 +74,7 @@ impl OpenOptions {
     fn open_named(&self, name: String) -> io::Result<File> {
         let volume = Volume::current()?;
         let may_create = self.create || self.create_new;
-        let is_valid = if self.append {
-            !self.truncate || self.create_new
-        } else {
-            self.write || (self.read && !may_create && !self.truncate)
-        };
-        if !is_valid {
+        if !self.is_valid() {
             return Err(io::Error::new(
                 ErrorKind::InvalidInput,
                 format!("{name}: {self:?} do not fit together"),
@@ -94,7 +89,8 @@ impl OpenOptions {
             None if may_create => {
                 volume.check_parent(&name)?;
                 volume.change(Change::Replacement, &format!("creates {name}"), |folder| {
-                    folder.create(&name).map(drop)
+                    folder.create(&name)?;
+                    Ok(())
                 })?;
                 Some(volume.folder.open(&name)?)
             }
@@ -107,6 +103,15 @@ impl OpenOptions {
             file.set_len(0)?;
         }
         Ok(file)
+    }
+
+    /// Returns whether `std::fs::OpenOptions` accepts this combination.
+    fn is_valid(&self) -> bool {
+        if self.append {
+            return !self.truncate || self.create_new;
+        }
+        let needs_write_access = self.create || self.create_new || self.truncate;
+        self.write || (self.read && !needs_write_access)
     }
 
     fn is_writable(&self) -> bool {

@@ -10,7 +10,7 @@ use rivven_cluster::driver::{FileBytes as _, Folder as _};
 use rivven_cluster::primitives::lock;
 
 use crate::application::context::Context;
-use crate::application::journal::lane_of;
+use crate::application::journal::{TEST_HOST, lane_of};
 use crate::application::kernel::Kernel;
 use crate::cluster::storage::folder::SimFolder;
 
@@ -91,7 +91,7 @@ impl Volume {
     /// Returns the files of the host whose code is running.
     pub(super) fn current() -> io::Result<Volume> {
         let (context, kernel) = Context::current()?;
-        if kernel.id == 0 {
+        if kernel.id == TEST_HOST {
             let text = "the test has no disk; use files in the program of a host";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
@@ -107,7 +107,8 @@ impl Volume {
 
     /// Describes the file or directory with a [name](absolute_name), if there is one.
     pub(super) fn lookup(&self, name: &str) -> io::Result<Option<Metadata>> {
-        if name.is_empty() || self.folder.has(&format!("{name}/")) {
+        let is_root = name.is_empty();
+        if is_root || self.folder.has(&format!("{name}/")) {
             return Ok(Some(Metadata { length: None }));
         }
         if !self.folder.has(name) {
@@ -162,7 +163,7 @@ impl Volume {
         if let Some(cut) = kernel.record_file_change(kind == Change::Replacement) {
             // The crash decides how much of this change is carried out.
             kernel.settle();
-            drop(operation(folder));
+            let _ = operation(folder);
             context.messages.release(kernel.id);
             context.connections.end_process(kernel.id, cut);
             context.site.network.datagrams.mute();

@@ -96,11 +96,11 @@ fn enclosing_function_body(tokens: TokenStream, replaced_range: &Range<usize>) -
             TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
                 let body = group.span().byte_range();
                 if body.start < replaced_range.start && replaced_range.end < body.end {
-                    return match (is_function, needs_single_body) {
-                        (true, true) => None,
-                        (true, false) => Some(body),
-                        (false, _) => enclosing_function_body(group.stream(), replaced_range),
-                    };
+                    if !is_function {
+                        // This is a module or an `impl` block.
+                        return enclosing_function_body(group.stream(), replaced_range);
+                    }
+                    return if needs_single_body { None } else { Some(body) };
                 }
                 is_function = false;
                 needs_single_body = false;

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
-use rivven_sim::kit::search::{each_seed, processors};
+use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
 
 pub use self::arguments::Arguments;
 use self::list::Mutant;
@@ -63,7 +63,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 /// Runs a check for each mutant on all cores. Prints those that fail, and returns their number.
 fn count_failures(mutants: &[&Mutant], check: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
     let failure_count = Mutex::new(0);
-    each_seed(0..to_u64(mutants.len()), (1, 1), processors(), |index| {
+    each_seed(0..to_u64(mutants.len()), UNSHARDED, processors(), |index| {
         let mutant = mutants[to_usize(index)];
         if let Err(error) = check(mutant) {
             println!("FAILED {}: {error}", mutant.id);
@@ -83,16 +83,18 @@ fn test_mutant(
 ) -> Result<Witness, String> {
     let result = detect(runner, mutant, stored_witness, arguments)?;
     let Some(witness) = Witness::of(mutant, &result) else {
-        return Err(match (arguments.check, stored_witness) {
-            (true, Some(_)) => "its witness no longer detects it".to_owned(),
-            (true, None) => "it has no witness".to_owned(),
-            (false, _) => format!("it survives {} seeds, and breaks the rule: {}", result.seeds, mutant.rule),
-        });
+        if !arguments.check {
+            return Err(format!("it survives {} seeds, and breaks the rule: {}", result.seeds, mutant.rule));
+        }
+        let reason =
+            if stored_witness.is_some() { "its witness no longer detects it" } else { "it has no witness" };
+        return Err(reason.to_owned());
     };
     if !arguments.without_control {
         runner.check_control_run(mutant, &witness)?;
     }
-    if !arguments.check && (arguments.cost || stored_witness != Some(&witness)) {
+    let is_new_witness = stored_witness != Some(&witness);
+    if !arguments.check && (arguments.cost || is_new_witness) {
         let HuntResult { seeds, rule, processor_seconds, .. } = &result;
         let rule = rule.as_deref().unwrap_or_default();
         println!("{:<56} {seeds:>5} seeds {processor_seconds:>7.2} CPU s  {rule:.60}", mutant.id);
@@ -137,5 +139,6 @@ fn detect(
             result = runner.run_with_other_seeds(mutant, scenario)?;
         }
     }
-    if result.seed.is_some() || arguments.check { Ok(result) } else { runner.search(mutant) }
+    let is_detected = result.seed.is_some();
+    if is_detected || arguments.check { Ok(result) } else { runner.search(mutant) }
 }

@@ -23,7 +23,7 @@ const ABLATION_SEEDS: u64 = 100;
 /// Number of seeds of a component world that count as one of a cluster. Most take about a millisecond.
 const COMPONENT_SEEDS_PER_CLUSTER_SEED: u64 = 200;
 
-/// Searches for failing runs in processes of that simulator, each on one thread.
+/// Searches for failing runs in processes of the mutated simulator, each on one thread.
 pub(super) struct Runner<'a> {
     simulator: PathBuf,
     arguments: &'a Arguments,
@@ -109,7 +109,7 @@ impl Runner<'_> {
         command
     }
 
-    /// Returns that command with the mutant enabled.
+    /// Returns the [base command](Self::base_command) with the mutant enabled.
     fn mutant_command(&self, mutant: &Mutant) -> Command {
         let mut command = self.base_command(mutant);
         command
@@ -149,7 +149,7 @@ impl Runner<'_> {
     }
 }
 
-/// Makes a hunt run the plan of a scenario. The file must outlive it.
+/// Makes a hunt run the plan of a scenario. Keep the returned file until the hunt has ended.
 fn attach_plan_file(command: &mut Command, scenario: &Scenario) -> Result<NamedTempFile, String> {
     let describe_error = |error: std::io::Error| format!("cannot write a temporary file: {error}");
     let mut file = NamedTempFile::new().map_err(describe_error)?;

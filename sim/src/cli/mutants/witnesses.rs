@@ -23,8 +23,10 @@ pub(super) enum Witness {
     Seed(u64),
 }
 
+/// A line of the file.
 #[derive(Deserialize, Serialize)]
 struct Line {
+    /// IDs of the mutants that the witness detects.
     mutants: Vec<String>,
     witness: Witness,
 }

@@ -26,6 +26,13 @@ const DURATION_MIN_MS: u64 = 150;
 /// Minimum time between two faults that must not overlap, in milliseconds.
 const SEPARATION_MS: u64 = 300;
 
+/// Longest time between the starts of two faults of a burst, in milliseconds.
+const PROTOCOL_GAP_MAX_MS: u64 = 900;
+#[cfg(feature = "quic")]
+const CLUSTER_GAP_MAX_MS: u64 = 780;
+/// ID of a window that is not yet part of the plan. [`Plan::try_add`] assigns the real one.
+const UNASSIGNED_ID: u64 = 0;
+
 /// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until_ms`, in milliseconds.
 pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
     let possible_kinds = kinds.iter().copied().filter(|kind| node_count >= kind.nodes_min());
@@ -35,7 +42,7 @@ pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u
     }
     let kinds = random_kinds(&mut rng, &possible_kinds);
     let mut plan = Plan::new(WorldKind::Pure, node_count, node_count, until_ms);
-    plan.add_bursts(&mut rng, &kinds, 900);
+    plan.add_bursts(&mut rng, &kinds, PROTOCOL_GAP_MAX_MS);
     plan.windows
 }
 
@@ -54,22 +61,28 @@ fn random_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<FaultKind
 /// A fault plan that is being drawn.
 pub(crate) struct Plan {
     world: WorldKind,
-    nodes: u64,
-    initial_voters: u64,
-    faults_until: u64,
+    node_count: u64,
+    initial_voter_count: u64,
+    /// Time by which all faults have ended.
+    faults_until_ms: u64,
     pub(crate) windows: Vec<Window>,
 }
 
 impl Plan {
-    pub(crate) fn new(world: WorldKind, nodes: u64, initial_voters: u64, faults_until: u64) -> Plan {
-        Plan { world, nodes, initial_voters, faults_until, windows: Vec::new() }
+    pub(crate) fn new(
+        world: WorldKind,
+        node_count: u64,
+        initial_voter_count: u64,
+        faults_until_ms: u64,
+    ) -> Plan {
+        Plan { world, node_count, initial_voter_count, faults_until_ms, windows: Vec::new() }
     }
 
     /// Draws bursts of the kinds that `is_allowed` accepts.
     #[cfg(feature = "quic")]
     pub(crate) fn complete(mut self, mut rng: Stream, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<Window> {
         let kinds = random_kinds(&mut rng, &self.kinds(is_allowed));
-        self.add_bursts(&mut rng, &kinds, 780);
+        self.add_bursts(&mut rng, &kinds, CLUSTER_GAP_MAX_MS);
         self.windows
     }
 
@@ -78,15 +91,15 @@ impl Plan {
     pub(crate) fn kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
         let all_kinds = FaultKind::ALL.iter().copied();
         all_kinds
-            .filter(|kind| !kind.is_operation() && is_allowed(*kind) && self.nodes >= kind.nodes_min())
+            .filter(|kind| !kind.is_operation() && is_allowed(*kind) && self.node_count >= kind.nodes_min())
             .collect()
     }
 
     /// Adds bursts in which faults begin less than `gap_max_ms` milliseconds apart.
     fn add_bursts(&mut self, rng: &mut Stream, kinds: &[FaultKind], gap_max_ms: u64) {
         let mut now_ms = FIRST_FAULT_MS;
-        while now_ms < self.faults_until {
-            let burst_end_ms = (now_ms + rng.between(4000, 14_000)).min(self.faults_until);
+        while now_ms < self.faults_until_ms {
+            let burst_end_ms = (now_ms + rng.between(4000, 14_000)).min(self.faults_until_ms);
             while now_ms < burst_end_ms {
                 self.add_some(rng, kinds, now_ms, burst_end_ms);
                 now_ms += rng.between(50, gap_max_ms);
@@ -98,9 +111,9 @@ impl Plan {
     /// Adds one fault, or the same fault for several nodes at once.
     pub(crate) fn add_some(&mut self, rng: &mut Stream, kinds: &[FaultKind], now_ms: u64, burst_end_ms: u64) {
         let kind = *pick(rng, kinds);
-        let hits_several_nodes = self.nodes > 1 && rng.chance(1, 6);
-        let victim_count = if hits_several_nodes { rng.between(2, self.nodes + 1) } else { 1 };
-        for node in random_nodes(rng, self.nodes, victim_count) {
+        let hits_several_nodes = self.node_count > 1 && rng.chance(1, 6);
+        let victim_count = if hits_several_nodes { rng.between(2, self.node_count + 1) } else { 1 };
+        for node in random_nodes(rng, self.node_count, victim_count) {
             let fault = self.draw(rng, kind, node);
             let duration_max_ms =
                 if matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills) { 20_000 } else { 3500 };
@@ -112,7 +125,7 @@ impl Plan {
                 rng.between(DURATION_MIN_MS, duration_max_ms)
             };
             let ends = (now_ms + duration_ms).min(burst_end_ms.max(now_ms + DURATION_MIN_MS));
-            self.add(Window { id: 0, begins: now_ms, ends, fault });
+            self.try_add(Window { id: UNASSIGNED_ID, begins: now_ms, ends, fault });
             if kind == FaultKind::Removal && rng.chance(2, 3) {
                 self.add_faults_during_removal(rng, node, now_ms, ends);
             }
@@ -121,40 +134,49 @@ impl Plan {
 
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
     fn add_faults_during_removal(&mut self, rng: &mut Stream, node: u64, now_ms: u64, ends: u64) {
-        let node_count = self.nodes;
+        let node_count = self.node_count;
         let begins = now_ms.saturating_sub(rng.between(2000, 4000)).max(FIRST_FAULT_MS).min(now_ms);
-        if node_count > self.initial_voters && rng.chance(1, 2) {
-            return self.add(Window {
-                id: 0,
+        if node_count > self.initial_voter_count && rng.chance(1, 2) {
+            return self.try_add(Window {
+                id: UNASSIGNED_ID,
                 begins,
                 ends,
                 fault: Fault::SlowSync { node: node_count, most: 5000 },
             });
         }
         for other_node in (0..(node_count - 1) / 2).map(|step| (node + step) % node_count + 1) {
-            self.add(Window { id: 0, begins, ends, fault: Fault::Isolation { node: other_node } });
+            self.try_add(Window {
+                id: UNASSIGNED_ID,
+                begins,
+                ends,
+                fault: Fault::Isolation { node: other_node },
+            });
         }
     }
 
-    fn add(&mut self, mut window: Window) {
-        if window.ends >= self.faults_until || self.windows.iter().any(|planned| collide(planned, &window)) {
+    /// Adds a fault, unless it ends too late, collides with another one, or exceeds the fault budget.
+    fn try_add(&mut self, mut window: Window) {
+        let ends_too_late = window.ends >= self.faults_until_ms;
+        if ends_too_late || self.windows.iter().any(|planned| collide(planned, &window)) {
             return;
         }
-        let windows = self.windows.iter().chain([&window]);
-        let lost_voter_count = voters_taken(windows.clone());
-        if window.fault.kind().takes_a_voter() && lost_voter_count + 1 >= to_usize(self.initial_voters) {
+        let extended_plan = self.windows.iter().chain([&window]);
+        let lost_voter_count = voters_taken(extended_plan.clone());
+        let leaves_too_few_voters = lost_voter_count + 1 >= to_usize(self.initial_voter_count);
+        if window.fault.kind().takes_a_voter() && leaves_too_few_voters {
             return;
         }
-        if damaged_nodes(windows).len() > minority(self.initial_voters, lost_voter_count) {
+        if damaged_nodes(extended_plan).len() > minority(self.initial_voter_count, lost_voter_count) {
             return;
         }
         window.id = to_u64(self.windows.len()) + 1;
         self.windows.push(window);
     }
 
+    /// Draws the parameters of a fault of this kind that hits `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the operations")]
     pub(crate) fn draw(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
-        let node_count = self.nodes;
+        let node_count = self.node_count;
         let other_node =
             if node_count > 1 { (node + rng.between(1, node_count) - 1) % node_count + 1 } else { node };
         match kind {
@@ -241,7 +263,7 @@ pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTree
     damaging_windows.filter_map(|window| window.fault.target()).collect()
 }
 
-/// Checks that two faults must not overlap: they are of the same kind, or both stop the same process.
+/// Returns whether two faults overlap although they must not: they are of the same kind, or both stop the same process.
 ///
 /// Faults of the same kind may overlap if they hit different nodes.
 pub(crate) fn collide(first: &Window, second: &Window) -> bool {
@@ -287,6 +309,7 @@ impl FaultKind {
             Loss | Duplication | Reordering | Delay | Corruption | Truncation | Isolation => 1,
             _ if self.damages() || self.takes_a_voter() => 3,
             FaultKind::HandOver => 2,
+            // The kinds that are declared before `PowerLoss` hit the path between two nodes.
             _ if self < FaultKind::PowerLoss => 2,
             _ => 1,
         }

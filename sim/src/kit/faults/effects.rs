@@ -28,7 +28,7 @@ impl Effects {
         self.by_kind.get(&kind).copied().unwrap_or_default()
     }
 
-    /// Returns the number of faults that had an effect.
+    /// Returns the number of distinct faults that had an effect.
     pub fn effective(&self) -> u64 {
         to_u64(self.effective.len())
     }

@@ -315,7 +315,7 @@ pub enum Fault {
         /// What is hit.
         victim: Victim,
     },
-    /// An initial member begins with another state or another program. It is corrected, and starts again on an empty disk.
+    /// An initial member begins with another state or another binary. It is corrected, and starts again on an empty disk.
     WrongFounder {
         /// The node.
         node: u64,
@@ -530,7 +530,7 @@ pub enum Substitute {
     Foreign,
 }
 
-/// How a process ends, and which of its unsynced writes survive.
+/// The crash mode: how a process ends, and which of its unsynced writes survive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Cut {
     /// Only the process ends. Its writes up to some point stay visible, but unsynced ones can still be lost.

@@ -34,6 +34,7 @@ macro_rules! kinds {
     };
 }
 
+// The order matters: `is_of_network`, `is_of`, `is_operation` and `is_procedure` each select a range of this list.
 kinds! {
     Loss "loss",
     Duplication "duplication",
@@ -112,19 +113,24 @@ impl FaultKind {
         matches!(self, FaultKind::DiskFills | FaultKind::Decay)
     }
 
-    /// Checks that a world can have the fault.
+    /// Returns whether a world supports the fault.
     ///
     /// Only the pure world has the faults that change whole messages, which TLS prevents between real sockets, and those that
     /// reach into a running process.
     pub fn is_of(self, world: WorldKind) -> bool {
-        use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, WallClock, WrongProgram};
-        let is_pure = matches!(self, Misdelivery | Forgery | Clone | WallClock | WrongProgram)
-            || (Divergence..=FaultKind::WrongFounder).contains(&self);
-        world == WorldKind::Pure || !(is_pure || matches!(self, Decay | DiskFills | FaultKind::SplitBrain))
+        use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, SplitBrain};
+        use FaultKind::{WallClock, WrongFounder, WrongProgram};
+        let changes_messages = matches!(self, Misdelivery | Forgery);
+        let reaches_into_process = (Divergence..=WrongFounder).contains(&self);
+        let has_only_pure_model =
+            matches!(self, Clone | WallClock | WrongProgram | Decay | DiskFills | SplitBrain);
+        let needs_pure_world = changes_messages || reaches_into_process || has_only_pure_model;
+        world == WorldKind::Pure || !needs_pure_world
     }
 
     /// Checks that the fault is a procedure of the operations manual.
     pub fn is_procedure(self) -> bool {
+        // The procedures are declared last.
         self >= FaultKind::RollingRestart
     }
 
@@ -141,11 +147,13 @@ impl FaultKind {
 
     /// Checks that the fault is an operation on the whole cluster. Such faults are not part of the bursts.
     pub fn is_operation(self) -> bool {
+        // The operations are declared after all faults of the bursts.
         self >= FaultKind::Recovery
     }
 
     /// Checks that the fault hits only the network.
     pub fn is_of_network(self) -> bool {
+        // The network faults are declared first.
         self < FaultKind::Forgery
     }
 

@@ -9,8 +9,13 @@ use rivven_cluster::rng::Seed;
 use serde::Serialize;
 
 use super::{Effects, Fault, FaultKind, Window};
-use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::{Choices, Draw};
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
+
+/// Factors that pack a fault ID, a sender and a receiver into the key of one random stream, as decimal digits.
+const SENDER_KEY_FACTOR: u64 = 100;
+const FAULT_KEY_FACTOR: u64 = 10_000;
+const MICROS_PER_MILLI: u64 = 1000;
 
 /// A host: the number of a node, or the host of the clients.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -63,8 +68,9 @@ impl Damage {
         }
         match self {
             Damage::Corrupted(random) => {
-                let index = to_usize((random >> 3) % length);
-                bytes[index] ^= 1 << (random & 7);
+                let byte_index = to_usize((random / 8) % length);
+                let bit_index = random % 8;
+                bytes[byte_index] ^= 1 << bit_index;
             }
             Damage::Truncated(random) => bytes.truncate(to_usize(random % length)),
         }
@@ -136,14 +142,8 @@ impl NetworkFaults {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
     pub fn fate(&mut self, from: Host, to: Host, length: usize, now_ns: u64, effects: &mut Effects) -> Fate {
         // The key of the path's random streams. A fault prefixes it with its ID.
-        let path_key = from.0 * 100 + to.0;
-        let base_range = self.base_delay_micros.clone();
-        let distance_micros = match self.distant_host {
-            Some((host, micros)) if (from == host) != (to == host) => micros,
-            _ => 0,
-        };
-        let delay = distance_micros
-            + self.choices.stream(Draw::Delay, path_key).between(base_range.start, base_range.end);
+        let path_key = from.0 * SENDER_KEY_FACTOR + to.0;
+        let delay = self.random_base_delay(from, to, path_key);
         let mut overtakes = false;
         let mut duplicate_delay = None;
         let mut damage = None;
@@ -152,31 +152,31 @@ impl NetworkFaults {
         let mut dropped_by = None;
         let is_between_nodes = from.is_node() && to.is_node();
         for window in &self.active {
-            let rng = self.choices.stream(Draw::Fault, window.id * 10_000 + path_key);
+            let rng = self.choices.stream(Draw::Fault, window.id * FAULT_KEY_FACTOR + path_key);
             let kind = window.fault.kind();
             let had_effect = match &window.fault {
+                // Only the first kind of fault that drops the message has an effect.
                 Fault::Loss { permille } if rng.chance(*permille, 1000) => {
-                    dropped_by = dropped_by.or(Some(kind));
-                    dropped_by == Some(kind)
+                    *dropped_by.get_or_insert(kind) == kind
                 }
                 Fault::Duplication { permille } if rng.chance(*permille, 1000) => {
-                    duplicate_delay = (is_between_nodes || self.can_duplicate_for_clients)
-                        .then(|| delay + rng.between(100, 50_000));
-                    duplicate_delay.is_some()
+                    let can_duplicate = is_between_nodes || self.can_duplicate_for_clients;
+                    duplicate_delay = can_duplicate.then(|| delay + rng.between(100, 50_000));
+                    can_duplicate
                 }
                 Fault::Reordering { permille, most: delay_max_ms } if rng.chance(*permille, 1000) => {
                     overtakes = true;
-                    extra_delay += rng.between(1, delay_max_ms * 1000 + 2);
+                    extra_delay += rng.between(1, delay_max_ms * MICROS_PER_MILLI + 2);
                     true
                 }
                 Fault::Delay { most: delay_max_ms } => {
-                    extra_delay += rng.below(delay_max_ms * 1000 + 1);
+                    extra_delay += rng.below(delay_max_ms * MICROS_PER_MILLI + 1);
                     true
                 }
                 Fault::Clog { from: sender, to: receiver }
                     if from == Host(*sender) && to == Host(*receiver) =>
                 {
-                    extra_delay += (window.ends * 1000).saturating_sub(now_ns / 1000);
+                    extra_delay += (window.ends * MICROS_PER_MILLI).saturating_sub(now_ns / MICROSECOND);
                     true
                 }
                 Fault::Corruption { permille } if rng.chance(*permille, 1000) => {
@@ -189,13 +189,12 @@ impl NetworkFaults {
                 }
                 Fault::Misdelivery { permille } if rng.chance(*permille, 1000) => {
                     let third_host = Host(rng.between(1, self.node_count + 1));
-                    misdelivered_to =
-                        (is_between_nodes && third_host != from && third_host != to).then_some(third_host);
-                    misdelivered_to.is_some()
+                    let can_misdeliver = is_between_nodes && third_host != from && third_host != to;
+                    misdelivered_to = can_misdeliver.then_some(third_host);
+                    can_misdeliver
                 }
                 fault if is_path_cut(fault, from, to, self.node_count, length, window.begins, now_ns) => {
-                    dropped_by = dropped_by.or(Some(kind));
-                    dropped_by == Some(kind)
+                    *dropped_by.get_or_insert(kind) == kind
                 }
                 _ => false,
             };
@@ -213,6 +212,16 @@ impl NetworkFaults {
             damage,
             misdelivered_to,
         }
+    }
+
+    /// Draws the delay of a message without faults, in microseconds.
+    fn random_base_delay(&mut self, from: Host, to: Host, path_key: u64) -> u64 {
+        let distance_micros = match self.distant_host {
+            Some((host, micros)) if (from == host) != (to == host) => micros,
+            Some(_) | None => 0,
+        };
+        let range = &self.base_delay_micros;
+        distance_micros + self.choices.stream(Draw::Delay, path_key).between(range.start, range.end)
     }
 }
 
@@ -247,12 +256,14 @@ fn is_path_cut(
         }
         Fault::Ring => {
             let distance = from.abs_diff(to);
-            distance != 1 && distance != node_count - 1
+            let are_neighbours = distance == 1 || distance == node_count - 1;
+            !are_neighbours
         }
         Fault::Flapping { first, second, period } => {
             let is_affected_path = [(*first, *second), (*second, *first)].contains(&(from, to));
             let phase = (now_ns / MILLISECOND).saturating_sub(began_ms) / (*period).max(1);
-            is_affected_path && phase.is_multiple_of(2)
+            let is_broken_phase = phase.is_multiple_of(2);
+            is_affected_path && is_broken_phase
         }
         Fault::MtuBlackHole { bytes, node } => {
             let is_affected_path = from == *node || to == *node;
@@ -293,15 +304,15 @@ mod tests {
 
     #[test]
     fn each_partition_blocks_only_its_own_links() {
-        assert_eq!(dropped_by(Fault::OneWay { from: 2, to: 3 }), [(2, 3)]);
-        assert_eq!(dropped_by(Fault::Isolation { node: 1 }).len(), 10, "both ways, clients too");
-        assert_eq!(dropped_by(Fault::Unreachable { node: 1 }), [(0, 1), (1, 0)]);
-        assert_eq!(dropped_by(Fault::Partition { island: vec![1, 2] }).len(), 12);
-        assert_eq!(dropped_by(Fault::Bridge { bridge: 5, left: vec![1, 2] }).len(), 8);
-        assert_eq!(dropped_by(Fault::Ring).len(), 10);
-        assert_eq!(dropped_by(Fault::Flapping { first: 1, second: 2, period: 10 }), [(1, 2), (2, 1)]);
-        assert_eq!(dropped_by(Fault::MtuBlackHole { node: 4, bytes: 999 }).len(), 8);
-        assert_eq!(dropped_by(Fault::MtuBlackHole { node: 4, bytes: 1000 }), []);
+        assert_eq!(dropped(Fault::OneWay { from: 2, to: 3 }), [(2, 3)]);
+        assert_eq!(dropped(Fault::Isolation { node: 1 }).len(), 10, "both ways, clients too");
+        assert_eq!(dropped(Fault::Unreachable { node: 1 }), [(0, 1), (1, 0)]);
+        assert_eq!(dropped(Fault::Partition { island: vec![1, 2] }).len(), 12);
+        assert_eq!(dropped(Fault::Bridge { bridge: 5, left: vec![1, 2] }).len(), 8);
+        assert_eq!(dropped(Fault::Ring).len(), 10);
+        assert_eq!(dropped(Fault::Flapping { first: 1, second: 2, period: 10 }), [(1, 2), (2, 1)]);
+        assert_eq!(dropped(Fault::MtuBlackHole { node: 4, bytes: 999 }).len(), 8);
+        assert_eq!(dropped(Fault::MtuBlackHole { node: 4, bytes: 1000 }), []);
     }
 
     #[test]

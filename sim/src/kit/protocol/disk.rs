@@ -65,11 +65,12 @@ impl<R> Disk<R> {
                 self.lose_last(unsynced_count - to_usize(kept_count));
             }
             Cut::Reordered => {
-                let mut index = 0;
-                self.records.retain(|_| {
-                    index += 1;
-                    index <= durable_count || rng.chance(1, 2)
-                });
+                let unsynced_records = self.records.split_off(durable_count);
+                for record in unsynced_records {
+                    if rng.chance(1, 2) {
+                        self.records.push(record);
+                    }
+                }
                 self.durable_count = self.records.len();
             }
         }

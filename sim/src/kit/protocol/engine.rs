@@ -134,6 +134,7 @@ impl<P: Protocol> Run<'_, P> {
             self.run_until(at.min(end_ns))?;
             self.redraw(seed);
         }
+        // Events at the very end are included.
         self.run_until(end_ns + 1)?;
         self.world.now = end_ns;
         self.check_final_invariants()
@@ -168,7 +169,7 @@ impl<P: Protocol> Run<'_, P> {
             Event::Start { node } => self.start(node),
             Event::Node { node, event } => self.dispatch(node, event),
             Event::Request { number } => {
-                self.request(number);
+                self.send_request(number);
                 Ok(())
             }
             Event::Reply { message, to: request_id, reply } => {
@@ -187,7 +188,7 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     /// Sends a request of a client, and schedules the next one.
-    fn request(&mut self, number: u64) {
+    fn send_request(&mut self, number: u64) {
         let now = self.world.now;
         let mut rng = self.seed.stream("request", number);
         let interval = &self.setting.request_interval;
@@ -214,7 +215,7 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     /// Returns the next message number, with the sender.
-    pub(super) fn message(&mut self, from: Host) -> Message {
+    pub(super) fn next_message(&mut self, from: Host) -> Message {
         self.message_count += 1;
         Message { number: self.message_count, from }
     }

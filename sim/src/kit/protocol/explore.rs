@@ -86,30 +86,38 @@ pub fn explore<P: Explorable>(protocol: &P, nodes: u64, limits: Limits, states_m
     Explored { states, steps, is_all, violation }
 }
 
-/// An event that can happen next. Messages and requests are identified by their hashes, and nodes by their numbers.
+/// Identifies a message or a request.
+type PacketHash = u64;
+/// Number of a node, from 1.
+type NodeNumber = u64;
+
+/// The sender of all requests.
+const CLIENT: NodeNumber = 0;
+
+/// An event that can happen next.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Event {
     /// All nodes start for the first time.
     Start,
     /// A client sends this request.
-    Request(u64),
+    Request(PacketHash),
     /// This message arrives.
-    Arrive(u64),
+    Arrive(PacketHash),
     /// This message arrives, and a copy of it stays in the network.
-    Repeat(u64),
+    Duplicate(PacketHash),
     /// This message is lost.
-    Lose(u64),
+    Lose(PacketHash),
     /// The first sync of this node ends.
-    Sync(u64),
+    Sync(NodeNumber),
     /// The earliest timer of all nodes fires. It belongs to this node.
-    Timer(u64),
+    Timer(NodeNumber),
     /// The process of this node is killed, and a new one starts.
-    Kill(u64),
-    /// This node loses power and this number of its last records. Then it starts again.
-    PowerLoss(u64, usize),
+    Kill(NodeNumber),
+    /// This node loses power and its last `lost_count` records. Then it starts again.
+    PowerLoss { node: NodeNumber, lost_count: usize },
 }
 
-/// A message between nodes, or a request of a client. The sender of a request is 0.
+/// A message between nodes, or a request of a client. The sender of a request is [`CLIENT`].
 struct Packet<I> {
     from: u64,
     to: u64,
@@ -122,6 +130,11 @@ impl<I: Hash> Packet<I> {
         let mut hasher = Fingerprint::default();
         (from, to, &input).hash(&mut hasher);
         Rc::new(Packet { from, to, input, hash: hasher.finish() })
+    }
+
+    /// Returns the key by which messages in flight are sorted. Of those with the same key, only the first can arrive.
+    fn order_key(&self, may_reorder: bool) -> (NodeNumber, NodeNumber, Option<PacketHash>) {
+        (self.from, self.to, may_reorder.then_some(self.hash))
     }
 }
 
@@ -199,12 +212,12 @@ impl<P: Explorable> State<P> {
             return Vec::new();
         }
         let request_number = to_u64(self.world.requests.len()) + 1;
-        let draw = |draw: u64| {
-            let mut rng = Seed::new(request_number).stream("request", draw);
+        let sample_request = |sample_number: u64| {
+            let mut rng = Seed::new(request_number).stream("request", sample_number);
             let (to, input) = self.protocol.request(RequestId(request_number), self.nodes(), &mut rng)?;
-            Some(Packet::new(0, to, input))
+            Some(Packet::new(CLIENT, to, input))
         };
-        let mut requests: Vec<_> = (0..REQUEST_SAMPLES).filter_map(draw).collect();
+        let mut requests: Vec<_> = (0..REQUEST_SAMPLES).filter_map(sample_request).collect();
         requests.sort_by_key(|request| request.hash);
         requests.dedup_by_key(|request| request.hash);
         requests
@@ -220,22 +233,23 @@ impl<P: Explorable> State<P> {
     fn deliverable_messages(&self) -> Vec<u64> {
         let may_reorder = self.protocol.survives(FaultKind::Reordering);
         let mut packets: Vec<&Rc<Packet<Input<P>>>> = self.in_flight.iter().collect();
-        packets.dedup_by_key(|packet| (packet.from, packet.to, if may_reorder { packet.hash } else { 0 }));
+        packets.dedup_by_key(|packet| packet.order_key(may_reorder));
         packets.into_iter().map(|packet| packet.hash).collect()
     }
 
     /// Returns the time of the earliest timer, and all nodes that have a timer at that time.
-    fn next_timers(&self) -> Option<(u64, Vec<u64>)> {
-        let due = |(node_number, node): (u64, &Node<P>)| {
-            let due = node.running.as_ref()?.next_deadline()?;
-            Some((node.clock.world(due).max(self.world.now), node_number))
-        };
-        let timers: Vec<(u64, u64)> = (1..).zip(&self.world.nodes).filter_map(due).collect();
+    fn next_timers(&self) -> Option<(u64, Vec<NodeNumber>)> {
+        let mut timers = Vec::new();
+        for (node_number, node) in (1..).zip(&self.world.nodes) {
+            if let Some(running) = &node.running
+                && let Some(deadline) = running.next_deadline()
+            {
+                timers.push((node.clock.world(deadline).max(self.world.now), node_number));
+            }
+        }
         let earliest_at = timers.iter().map(|(at, _)| *at).min()?;
-        Some((
-            earliest_at,
-            timers.into_iter().filter(|(at, _)| *at == earliest_at).map(|(_, node)| node).collect(),
-        ))
+        let earliest_timers = timers.into_iter().filter(|(at, _)| *at == earliest_at);
+        Some((earliest_at, earliest_timers.map(|(_, node_number)| node_number).collect()))
     }
 
     /// Returns the time for the next request or answer.
@@ -264,7 +278,7 @@ impl<P: Explorable> State<P> {
                 self.world.assert_node_exists(request.to);
                 self.handle(request.to, request.input.clone())?;
             }
-            Event::Arrive(hash) | Event::Repeat(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
+            Event::Arrive(hash) | Event::Duplicate(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
             Event::Sync(node) => {
                 let index = self.pending_syncs.iter().position(|sync| sync.node == node);
                 let PendingSync { records, input, .. } =
@@ -277,7 +291,7 @@ impl<P: Explorable> State<P> {
                 self.remaining_limits.kills -= 1;
                 self.start(node)?;
             }
-            Event::PowerLoss(node, lost_count) => {
+            Event::PowerLoss { node, lost_count } => {
                 self.remaining_limits.power_losses -= 1;
                 self.world.node(node).disk.lose_last(lost_count);
                 self.start(node)?;
@@ -303,7 +317,7 @@ impl<P: Explorable> State<P> {
     /// Delivers a message, delivers it and keeps a copy, or loses it.
     fn deliver(&mut self, event: Event, hash: u64) -> Verdict {
         let index = self.in_flight.iter().position(|packet| packet.hash == hash).expect("it is on its way");
-        if matches!(event, Event::Repeat(_)) {
+        if matches!(event, Event::Duplicate(_)) {
             self.remaining_limits.copies -= 1;
             let packet = Rc::clone(&self.in_flight[index]);
             return self.handle(packet.to, packet.input.clone());
@@ -333,7 +347,9 @@ impl<P: Explorable> State<P> {
 
     fn fire_timer(&mut self, node_number: u64) -> Verdict {
         self.remaining_limits.timers -= 1;
-        self.world.now = self.next_timers().map_or(self.world.now, |(at, _)| at);
+        if let Some((fires_at, _)) = self.next_timers() {
+            self.world.now = fires_at;
+        }
         let (running, now) = self.running(node_number);
         match running.take_due_timer(now) {
             Some(input) => running.machine.handle(now, input),
@@ -380,8 +396,7 @@ impl<P: Explorable> State<P> {
                 // If messages may overtake each other, their order does not matter. Sorting them makes equal states
                 // look equal.
                 let may_reorder = self.protocol.survives(FaultKind::Reordering);
-                let order_key = |packet: &Rc<Packet<_>>| if may_reorder { packet.hash } else { 0 };
-                self.in_flight.sort_by_key(|packet| (packet.from, packet.to, order_key(packet)));
+                self.in_flight.sort_by_key(|packet| packet.order_key(may_reorder));
             }
             Action::Write(record) => self.world.node(node_number).disk.write(record),
             Action::Sync(input) => {
@@ -428,16 +443,18 @@ impl<P: Explorable> State<P> {
                 format!("request {number} arrives at node {}: {:?}", request.to, request.input)
             }
             Event::Arrive(hash) => describe_message(hash, "arrives"),
-            Event::Repeat(hash) => describe_message(hash, "arrives, and will arrive again"),
+            Event::Duplicate(hash) => describe_message(hash, "arrives, and will arrive again"),
             Event::Lose(hash) => describe_message(hash, "is lost"),
             Event::Sync(node) => format!("a sync of node {node} ends"),
             Event::Timer(node) => format!("a timer of node {node} fires"),
             Event::Kill(node) => format!("node {node} is killed, and starts again"),
-            Event::PowerLoss(node, 0) => format!("node {node} loses power but no record, and starts again"),
-            Event::PowerLoss(node, 1) => {
+            Event::PowerLoss { node, lost_count: 0 } => {
+                format!("node {node} loses power but no record, and starts again")
+            }
+            Event::PowerLoss { node, lost_count: 1 } => {
                 format!("node {node} loses power and its last record, and starts again")
             }
-            Event::PowerLoss(node, lost_count) => {
+            Event::PowerLoss { node, lost_count } => {
                 format!("node {node} loses power and its last {lost_count} records, and starts again")
             }
         }
@@ -462,7 +479,8 @@ impl<P: Explorable> SmallWorld for State<P> {
                 let unsynced_count = node.disk.unsynced_count();
                 let lost_min = if has_torn_writes { 0 } else { unsynced_count };
                 events.extend(
-                    (lost_min..=unsynced_count).map(|lost_count| Event::PowerLoss(node_number, lost_count)),
+                    (lost_min..=unsynced_count)
+                        .map(|lost_count| Event::PowerLoss { node: node_number, lost_count }),
                 );
             }
             if self.pending_syncs.iter().any(|sync| sync.node == node_number) {
@@ -479,7 +497,7 @@ impl<P: Explorable> SmallWorld for State<P> {
                 events.push(Event::Lose(hash));
             }
             if remaining.copies > 0 {
-                events.push(Event::Repeat(hash));
+                events.push(Event::Duplicate(hash));
             }
             events.push(Event::Arrive(hash));
         }

@@ -44,9 +44,10 @@ impl Network {
         if from == to {
             return Some(Delivery { at: now, duplicate_at: None });
         }
-        let Fate::Delivered { delay, overtakes, again: duplicate_delay, .. } =
-            self.faults.fate(from, to, 0, now, effects)
-        else {
+        // No fault of a custom protocol depends on the length of a message.
+        let length = 0;
+        let fate = self.faults.fate(from, to, length, now, effects);
+        let Fate::Delivered { delay, overtakes, again: duplicate_delay, .. } = fate else {
             return None;
         };
         let at = self.arrivals.schedule((from, to), now + delay * MICROSECOND, overtakes);

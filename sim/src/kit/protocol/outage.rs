@@ -78,9 +78,8 @@ impl<P: Protocol> Run<'_, P> {
                 return self.start(node_number);
             }
             Fault::Pause { .. } => {
-                let queued_events =
-                    node.running.as_mut().and_then(|running| running.events_while_paused.take());
-                for event in queued_events.into_iter().flatten() {
+                let Some(running) = &mut node.running else { return Ok(()) };
+                for event in running.events_while_paused.take().unwrap_or_default() {
                     self.dispatch(node_number, event)?;
                 }
             }

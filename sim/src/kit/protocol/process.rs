@@ -40,14 +40,16 @@ impl<P: Protocol> Run<'_, P> {
         match event {
             NodeEvent::Input { message, input } => self.handle(node_number, Cause::Message(message), input),
             NodeEvent::Synced { process: process_number, records, input } => {
-                if process_number != node.process_count {
+                let is_of_earlier_process = process_number != node.process_count;
+                if is_of_earlier_process {
                     return Ok(());
                 }
                 node.disk.mark_durable(records);
                 self.handle(node_number, Cause::Sync, input)
             }
             NodeEvent::Timer { process: process_number, at } => {
-                if process_number != node.process_count || running.wakes_at != Some(at) {
+                let is_stale = process_number != node.process_count || running.wakes_at != Some(at);
+                if is_stale {
                     return Ok(());
                 }
                 running.wakes_at = None;
@@ -144,7 +146,7 @@ impl<P: Protocol> Run<'_, P> {
                 }
             }
             Action::Reply { to, reply } => {
-                let message = self.message(Host(node_number));
+                let message = self.next_message(Host(node_number));
                 drawing::reply(&self.trace, now, message, to, &reply);
                 if let Some(delivery) =
                     self.network.send(Host(node_number), Host::CLIENTS, now, &mut self.report.effects)
@@ -160,7 +162,7 @@ impl<P: Protocol> Run<'_, P> {
     pub(super) fn send(&mut self, from: Host, to: u64, input: Input<P>) {
         self.world.assert_node_exists(to);
         let now = self.world.now;
-        let message = self.message(from);
+        let message = self.next_message(from);
         drawing::send(&self.trace, now, message, to, &input);
         let Some(delivery) = self.network.send(from, Host(to), now, &mut self.report.effects) else {
             return self.trace.record_text(now, format_args!("lost on the way to node {to}: {input:?}"));
@@ -184,6 +186,7 @@ impl<P: Protocol> Run<'_, P> {
             duration_micros += self.choices.choose(Draw::Fault, *id, delay_max_ms * 1000);
             self.report.effects.count(*id, FaultKind::SlowSync);
         }
+        // Syncs end in the order in which they began.
         node.last_sync_ends_at = (now + duration_micros * MICROSECOND).max(node.last_sync_ends_at + 1);
         let event =
             NodeEvent::Synced { process: node.process_count, records: node.disk.records().len(), input };

@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use super::{Protocol, RegisterAction, RegisterCall, Verdict, Violation, World};
 use crate::kit::linearizability::{Undecided, linearizable_calls};
 
-/// A call with its start and end times, in nanoseconds. The end is `u64::MAX` if the client got no answer.
+/// End time of a call that got no answer.
+const NEVER_RETURNED: u64 = u64::MAX;
+
+/// A call with its start and end times, in nanoseconds.
 pub(super) type Call = (Range<u64>, RegisterCall);
 
 /// Returns all requests that are calls of registers.
@@ -14,7 +17,7 @@ pub(super) fn calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
     let calls = world.requests.iter().filter_map(|request| {
         let (returned_at, reply) = match &request.reply {
             Some((at, reply)) => (at.as_nanos(), Some(reply)),
-            None => (u64::MAX, None),
+            None => (NEVER_RETURNED, None),
         };
         let call = protocol.register(&request.input, reply)?;
         Some((request.called.as_nanos()..returned_at, call))
@@ -38,20 +41,21 @@ pub(super) fn check(mut calls: Vec<Call>) -> Result<Verdict, Undecided> {
                 }
             }
             // Any write may be the reason why the comparison failed, so all writes of this register stay.
-            RegisterAction::CompareAndSet { .. } => drop(compared_keys.insert(key.clone())),
+            RegisterAction::CompareAndSet { .. } => {
+                compared_keys.insert(key.clone());
+            }
             RegisterAction::Write { .. } => {}
         }
     }
     calls.retain(|(interval, RegisterCall { key, action })| match action {
         RegisterAction::Write { value } => {
-            interval.end < u64::MAX
-                || compared_keys.contains(key)
-                || read_values.contains(&(key.clone(), value.clone()))
+            let is_answered = interval.end != NEVER_RETURNED;
+            is_answered || compared_keys.contains(key) || read_values.contains(&(key.clone(), value.clone()))
         }
         RegisterAction::Read { .. } | RegisterAction::CompareAndSet { .. } => true,
     });
     let verdict = linearizable_calls(calls)?;
-    Ok(verdict.map_err(|found| Violation::new(Violation::LINEARIZABILITY, found.what)))
+    Ok(verdict.map_err(|violation| Violation::new(Violation::LINEARIZABILITY, violation.what)))
 }
 
 #[cfg(test)]

@@ -131,7 +131,8 @@ impl Scenario {
                     "fault {id} lasts from {begins} to {ends} ms; it must end by {latest_end_ms} ms"
                 ));
             }
-            if !ids.insert(id) || *id > u64::from(u32::MAX) {
+            let is_unique = ids.insert(id);
+            if !is_unique || *id > u64::from(u32::MAX) {
                 return Err(format!("fault {id}: the ID is too large or not unique"));
             }
         }
@@ -152,8 +153,11 @@ impl Shrink for Scenario {
 }
 
 fn without_last_node(scenario: &Scenario) -> Option<Scenario> {
+    if scenario.nodes <= 1 {
+        return None;
+    }
     let mut smaller = scenario.clone();
-    smaller.nodes = scenario.nodes.checked_sub(1).filter(|nodes| *nodes > 0)?;
+    smaller.nodes -= 1;
     smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.nodes));
     Some(smaller)
 }

@@ -12,7 +12,7 @@ use super::{Answer, Protocol, Question, Report, Scenario, Trace, Violation, run}
 use crate::kit::faults::Effects;
 use crate::kit::search::inevitable::search;
 use crate::kit::search::shrink::{Shrunk, shrink_any};
-use crate::kit::search::{COVERING_SEEDS, each_seed, processors};
+use crate::kit::search::{COVERING_SEEDS, UNSHARDED, each_seed, processors};
 
 /// The seeds that a [`sweep`] runs. A range such as `1..=100` converts into it.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ impl From<RangeInclusive<u64>> for Seeds {
     /// Selects all seeds of the range, with one thread per CPU.
     fn from(range: RangeInclusive<u64>) -> Seeds {
         let jobs = processors();
-        Seeds { range: *range.start()..range.end().saturating_add(1), shard: (1, 1), jobs }
+        Seeds { range: *range.start()..range.end().saturating_add(1), shard: UNSHARDED, jobs }
     }
 }
 
@@ -61,12 +61,16 @@ impl Summary {
         self.simulated += report.simulated;
         self.requests += report.requests;
         self.replies += report.replies;
-        self.undecided += u64::from(report.undecided);
+        if report.undecided {
+            self.undecided += 1;
+        }
         self.effects.add(&report.effects);
         for (mark, count) in &report.marks {
             *self.marks.entry(*mark).or_default() += count;
         }
-        self.violations.extend(report.violation.iter().map(|violation| (seed, violation.clone())));
+        if let Some(violation) = &report.violation {
+            self.violations.push((seed, violation.clone()));
+        }
     }
 
     /// Returns the coverage marks that no run reached.
@@ -74,8 +78,10 @@ impl Summary {
     /// The result is empty after fewer than 800 seeds, which may be too few to reach every mark.
     #[must_use]
     pub fn missed_marks(&self) -> Vec<&'static str> {
-        let missed_marks =
-            self.marks.iter().filter(|(_, count)| **count == 0 && self.seeds >= COVERING_SEEDS);
+        if self.seeds < COVERING_SEEDS {
+            return Vec::new();
+        }
+        let missed_marks = self.marks.iter().filter(|(_, count)| **count == 0);
         missed_marks.map(|(mark, _)| *mark).collect()
     }
 }
@@ -116,8 +122,8 @@ pub fn shrink<P: Protocol>(
             return None;
         }
         let report = run(protocol, scenario, Trace::off());
-        let violation = report.violation.filter(|violation| violation.rule == rule)?;
-        Some((violation, report.simulated))
+        let violation = report.violation?;
+        (violation.rule == rule).then_some((violation, report.simulated))
     };
     Some(shrink_any(scenario, violation, runs_max, &fails))
 }

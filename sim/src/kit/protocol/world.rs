@@ -238,6 +238,7 @@ pub(super) struct Running<P: Protocol> {
     pub(super) machine: P::Machine,
     /// Inputs of its timers, by due time on the clock of the process, and then by the order in which they were set.
     pub(super) timers: SortedMap<(Instant, u64), Input<P>>,
+    /// Sequence number of the timer that was set last.
     pub(super) last_timer_sequence: u64,
     /// Time of the queued event for the next timer, in nanoseconds since the start of the run.
     pub(super) wakes_at: Option<u64>,
@@ -270,7 +271,7 @@ impl<P: Protocol> Running<P> {
 
     /// Removes the first timer that is due at `now`, and returns its input.
     pub(super) fn take_due_timer(&mut self, now: Instant) -> Option<Input<P>> {
-        self.timers.pop_first_if(|(due, _), _| *due <= now).map(|(_, timer)| timer)
+        self.timers.pop_first_if(|(due, _), _| *due <= now).map(|(_, input)| input)
     }
 }
 

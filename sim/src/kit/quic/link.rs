@@ -20,6 +20,7 @@ use turmoil::net::UdpSocket;
 use super::clock::sim_nanos;
 use super::plan::Plan;
 use super::socket::{AlwaysWritable, Datagrams, SimSocket};
+use crate::kit::runtime::MICROSECOND;
 
 /// Maximum length of a packet on turmoil's network: the time of sending and the delay, 8 bytes each, then the datagram.
 const PACKET_BYTES_MAX: usize = 16 + 65_535;
@@ -72,7 +73,7 @@ impl LinkSocket {
         let sent_at_ns = u64::from_le_bytes(*sent_at_ns);
         let delay_micros = u64::from_le_bytes(*delay_micros);
         // The hosts run one after the other in each tick, so a datagram can arrive before the time when it was sent.
-        let due_at_ns = sent_at_ns.max(sim_nanos()).saturating_add(delay_micros.saturating_mul(1000));
+        let due_at_ns = sent_at_ns.max(sim_nanos()).saturating_add(delay_micros.saturating_mul(MICROSECOND));
         self.datagrams.deliver(from, self.mailbox.address, due_at_ns, datagram);
     }
 }

@@ -245,7 +245,7 @@ impl Network {
         lock(&self.effects).clone()
     }
 
-    /// Opens a socket on the current turmoil host, whose name is `host`. One that the network lacks meets the faults of clients.
+    /// Opens a socket on the current turmoil host, whose name is `host`. An unknown host counts as a client.
     pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         for (host_number, name) in (1..).zip(&*self.hosts) {
             self.datagrams.register_host(turmoil::lookup(name.as_str()), Host(host_number));

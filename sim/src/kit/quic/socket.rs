@@ -24,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::sim_nanos;
 use crate::kit::faults::{Effects, Fate, Host, NetworkFaults};
+use crate::kit::runtime::MICROSECOND;
 use crate::kit::trace::{Record, Trace};
 
 /// First port that is tried for a socket that is bound to port 0.
@@ -53,10 +54,22 @@ struct SocketTable {
 /// Datagrams in flight to one socket, ordered by the time when they are due. Those of the same time keep their order.
 #[derive(Default)]
 struct Mailbox {
-    /// Sender and bytes of each datagram, by its due time and its sequence number.
-    in_flight: SortedMap<(u64, u64), (SocketAddr, Vec<u8>)>,
+    in_flight: SortedMap<ArrivalOrder, Datagram>,
     /// Wakes the task that waits for the next datagram.
     waker: Option<Waker>,
+}
+
+/// The position of a datagram in a mailbox.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ArrivalOrder {
+    /// Time in nanoseconds.
+    due_at: u64,
+    sequence: u64,
+}
+
+struct Datagram {
+    sender: SocketAddr,
+    bytes: Vec<u8>,
 }
 
 impl Datagrams {
@@ -122,18 +135,19 @@ impl Datagrams {
         if let Some(damage) = damage {
             damage.apply(&mut datagram);
         }
-        for delay_micros in [duplicate_delay, Some(delay_micros)].into_iter().flatten() {
-            on_delivery(delay_micros, &datagram);
+        if let Some(duplicate_delay) = duplicate_delay {
+            on_delivery(duplicate_delay, &datagram);
         }
+        on_delivery(delay_micros, &datagram);
     }
 
     /// Puts a datagram into the mailbox of its destination, which can read it from the time `due` on, in nanoseconds.
     pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due: u64, datagram: &[u8]) {
         let mut sockets = lock(&self.sockets);
         sockets.last_sequence += 1;
-        let due = (due, sockets.last_sequence);
+        let order = ArrivalOrder { due_at: due, sequence: sockets.last_sequence };
         let mailbox = sockets.mailboxes.entry(to).or_default();
-        mailbox.in_flight.insert(due, (from, datagram.to_vec()));
+        mailbox.in_flight.insert(order, Datagram { sender: from, bytes: datagram.to_vec() });
         if let Some(waker) = mailbox.waker.take() {
             waker.wake();
         }
@@ -142,20 +156,24 @@ impl Datagrams {
     /// Returns the IP address of a host.
     #[cfg(feature = "application")]
     pub(crate) fn address_of(&self, host: Host) -> io::Result<IpAddr> {
-        let placed = lock(&self.sockets).hosts.iter().find(|(_, placed)| **placed == host).map(|(ip, _)| *ip);
-        placed.ok_or(io::ErrorKind::AddrNotAvailable.into())
+        let sockets = lock(&self.sockets);
+        let entry = sockets.hosts.iter().find(|(_, candidate)| **candidate == host);
+        entry.map(|(ip, _)| *ip).ok_or(io::ErrorKind::AddrNotAvailable.into())
     }
 
     fn bind(&self, ip: IpAddr, port: u16) -> io::Result<SocketAddr> {
         let mut sockets = lock(&self.sockets);
         let is_free = |port: &u16| !sockets.bound_addresses.contains(&SocketAddr::new(ip, *port));
-        let port =
-            if port == 0 { (EPHEMERAL_PORT_MIN..u16::MAX).find(is_free) } else { Some(port).filter(is_free) };
-        let address = SocketAddr::new(ip, port.ok_or(io::ErrorKind::AddrInUse)?);
+        let free_port = if port == 0 {
+            (EPHEMERAL_PORT_MIN..u16::MAX).find(is_free)
+        } else {
+            is_free(&port).then_some(port)
+        };
+        let address = SocketAddr::new(ip, free_port.ok_or(io::ErrorKind::AddrInUse)?);
         sockets.bound_addresses.insert(address);
         // Datagrams that were due while no socket was bound to the address are lost.
         let mailbox = sockets.mailboxes.entry(address).or_default();
-        mailbox.in_flight = mailbox.in_flight.split_off(&(sim_nanos(), 0));
+        mailbox.in_flight = mailbox.in_flight.split_off(&ArrivalOrder { due_at: sim_nanos(), sequence: 0 });
         Ok(address)
     }
 }
@@ -188,7 +206,7 @@ impl AsyncUdpSocket for SimSocket {
         let to = transmit.destination;
         let now = sim_nanos();
         self.datagrams.send(from, to, transmit.contents, |delay_micros, datagram| {
-            self.datagrams.deliver(from, to, now + delay_micros * 1000, datagram);
+            self.datagrams.deliver(from, to, now + delay_micros * MICROSECOND, datagram);
         });
         Ok(())
     }
@@ -202,10 +220,11 @@ impl AsyncUdpSocket for SimSocket {
         let mut sockets = lock(&self.datagrams.sockets);
         let mailbox = sockets.mailboxes.entry(self.address).or_default();
         let now = sim_nanos();
-        let Some((&(due_at, sequence), _)) = mailbox.in_flight.first_key_value() else {
+        let Some((&first_arrival, _)) = mailbox.in_flight.first_key_value() else {
             mailbox.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
+        let due_at = first_arrival.due_at;
         if due_at > now {
             mailbox.waker = Some(cx.waker().clone());
             let mut timer = lock(&self.timer);
@@ -216,7 +235,8 @@ impl AsyncUdpSocket for SimSocket {
             }
             return Poll::Pending;
         }
-        let (from, datagram) = mailbox.in_flight.remove(&(due_at, sequence)).expect("it is the first");
+        let Datagram { sender: from, bytes: datagram } =
+            mailbox.in_flight.remove(&first_arrival).expect("it is the first");
         let length = datagram.len().min(bufs[0].len());
         bufs[0][..length].copy_from_slice(&datagram[..length]);
         meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };

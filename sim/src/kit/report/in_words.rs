@@ -4,8 +4,9 @@
 //! are in nanoseconds.
 
 use super::node_view::{NodeView, Role};
-use super::picture::{Lane, Picture};
+use super::picture::{Lane, MessageKey, Picture};
 use super::words::{Kind, TEXT_MAX, truncate};
+use crate::kit::runtime::MICROSECOND;
 
 /// Identifies a message of a run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -21,21 +22,21 @@ pub struct MessageId {
 impl Picture {
     /// Adds an event.
     pub fn event(&mut self, at: u64, lane: Lane, kind: Kind, text: String) {
-        self.push(at / 1000, lane, kind, truncate(text, TEXT_MAX));
+        self.push(at / MICROSECOND, lane, kind, truncate(text, TEXT_MAX));
     }
 
     /// Adds the sending of a message.
     ///
     /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
     pub fn sends(&mut self, at: u64, message: MessageId, text: String) {
-        let event = self.push(at / 1000, message.from, Kind::Sent, truncate(text, TEXT_MAX));
-        self.begin_arrow(event, (message.from, message.to, message.number));
+        let event = self.push(at / MICROSECOND, message.from, Kind::Sent, truncate(text, TEXT_MAX));
+        self.begin_arrow(event, MessageKey::new(message.from, message.to, message.number));
     }
 
     /// Adds the arrival of a message. A second arrival is drawn as the arrival of a copy.
     pub fn arrives(&mut self, at: u64, message: MessageId, text: String) {
-        let event = self.push(at / 1000, message.to, Kind::Arrived, truncate(text, TEXT_MAX));
-        self.end_arrow(event, (message.from, message.to, message.number));
+        let event = self.push(at / MICROSECOND, message.to, Kind::Arrived, truncate(text, TEXT_MAX));
+        self.end_arrow(event, MessageKey::new(message.from, message.to, message.number));
     }
 
     /// Adds the state of a running node, if it has changed.

@@ -11,6 +11,9 @@ const PARTITIONS_MAX: usize = 12;
 /// Value of a number that does not apply, as the scripts of the page expect it.
 const NOT_APPLICABLE: i64 = -1;
 
+/// Value of [`NodeView::leader`] if the node knows no leader.
+const NO_LEADER: i64 = 0;
+
 /// Role of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Role {
@@ -61,7 +64,7 @@ impl NodeView {
         NodeView {
             role: Role::Down,
             term: NOT_APPLICABLE,
-            leader: 0,
+            leader: NO_LEADER,
             commit: NOT_APPLICABLE,
             applied: NOT_APPLICABLE,
             epoch: NOT_APPLICABLE,
@@ -111,7 +114,7 @@ impl NodeView {
             raft::Role::Leader => Role::Leader,
         };
         self.term = saturating_i64(soft_state.term.value());
-        self.leader = soft_state.leader.map_or(0, |leader| saturating_i64(leader.value()));
+        self.leader = soft_state.leader.map_or(NO_LEADER, |leader| saturating_i64(leader.value()));
     }
 
     fn add_replicas<S: StateMachine>(&mut self, node: &Node<S>) {

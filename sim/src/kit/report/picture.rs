@@ -16,6 +16,7 @@ use super::words;
 use super::words::Kind;
 use crate::kit::faults::Fault;
 use crate::kit::record::Record;
+use crate::kit::runtime::MICROSECOND;
 
 /// A picture that a world draws and its caller reads.
 pub type SharedPicture = Arc<Mutex<Picture>>;
@@ -93,11 +94,22 @@ pub(super) struct Band {
     pub(super) text: String,
 }
 
-/// Identifies a message: its sender, its receiver, and the hash of its bytes.
+/// Identifies a message: its sender, its receiver, and a number, which is usually the hash of its bytes.
 ///
 /// For requests of clients and their answers, the number identifies the request. The sender of such an answer is always
 /// [`Lane::World`]. Messages of [other protocols](super::in_words) have numbers of their own.
-pub(super) type MessageKey = (Lane, Lane, u64);
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct MessageKey {
+    from: Lane,
+    to: Lane,
+    number: u64,
+}
+
+impl MessageKey {
+    pub(super) fn new(from: Lane, to: Lane, number: u64) -> MessageKey {
+        MessageKey { from, to, number }
+    }
+}
 
 /// The picture of a run so far.
 #[derive(Clone, Debug)]
@@ -114,6 +126,7 @@ pub struct Picture {
     /// Client request that arrives with the next input.
     expected_request: Option<MessageKey>,
     pub(super) bands: Vec<Band>,
+    /// The states of each node, with the times in microseconds at which they began.
     pub(super) node_views: SortedMap<Lane, Vec<(u64, NodeView)>>,
 }
 
@@ -160,7 +173,7 @@ impl Picture {
 
     /// Adds a record of a trace. `at` is its simulated time in nanoseconds.
     pub fn record(&mut self, at: u64, record: &Record<'_>) {
-        let at = at / 1000;
+        let at = at / MICROSECOND;
         match record {
             // Datagrams are not drawn. The fate of messages in the pure world follows from their arrivals.
             Record::Datagram { .. } | Record::Message { .. } => {}
@@ -184,48 +197,51 @@ impl Picture {
         }
     }
 
-    /// Adds the state of a node, if it has changed.
+    /// Adds the state of a node that has returned all its outputs, if that state has changed.
     pub fn settled(&mut self, at: u64, node: u64, node_view: NodeView) {
         let node_views = self.node_views.entry(Lane::Node(node)).or_default();
         if node_views.last().is_none_or(|(_, last)| *last != node_view) {
-            node_views.push((at / 1000, node_view));
+            node_views.push((at / MICROSECOND, node_view));
         }
     }
 
     /// Adds the end of a node's process.
     pub fn ended(&mut self, at: u64, node: u64) {
-        self.push(at / 1000, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.push(at / MICROSECOND, Lane::Node(node), Kind::End, "the process ends".to_owned());
         self.settled(at, node, NodeView::down());
     }
 
     /// Adds the start of a node's process.
     pub fn started(&mut self, at: u64, node: u64) {
-        self.push(at / 1000, Lane::Node(node), Kind::Start, "a process starts".to_owned());
+        self.push(at / MICROSECOND, Lane::Node(node), Kind::Start, "a process starts".to_owned());
     }
 
     /// Adds a request that a client sends to a node. `request_id` identifies it among the requests of the client.
     pub fn client_sends(&mut self, at: u64, client: u64, node: u64, request_id: u64, what: &impl Debug) {
         let text = format!("to node {node}: {}", words::brief(what));
-        let event = self.push(at / 1000, Lane::Client(client), Kind::Sent, text);
-        self.begin_arrow(event, (Lane::Client(client), Lane::Node(node), request_id));
+        let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Sent, text);
+        self.begin_arrow(event, MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Announces that the next input of the node is this request.
     pub fn client_reaches(&mut self, client: u64, node: u64, request_id: u64) {
-        self.expected_request = Some((Lane::Client(client), Lane::Node(node), request_id));
+        self.expected_request = Some(MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Marks the last event, an output of a node, as the answer to this request.
     pub fn client_is_answered(&mut self, client: u64, request_id: u64) {
         if self.events() > 0 {
-            self.begin_arrow(self.events() - 1, (Lane::World, Lane::Client(client), request_id));
+            self.begin_arrow(
+                self.events() - 1,
+                MessageKey::new(Lane::World, Lane::Client(client), request_id),
+            );
         }
     }
 
     /// Adds the result that the client gets. It ends an arrow if a node has answered.
     pub fn client_hears(&mut self, at: u64, client: u64, request_id: u64, what: &impl Debug) {
-        let event = self.push(at / 1000, Lane::Client(client), Kind::Arrived, words::brief(what));
-        self.end_arrow(event, (Lane::World, Lane::Client(client), request_id));
+        let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(what));
+        self.end_arrow(event, MessageKey::new(Lane::World, Lane::Client(client), request_id));
     }
 
     fn add_input(&mut self, at: u64, node: u64, input: &Input) {
@@ -262,6 +278,7 @@ impl Picture {
         }
     }
 
+    /// Adds an event at a time in microseconds, and returns its number.
     pub(super) fn push(&mut self, at: u64, lane: Lane, kind: Kind, text: String) -> usize {
         // While a host is dropped, its time may be unknown, and is then 0.
         let at = self.events.back().map_or(at, |last| last.at.max(at));
@@ -275,8 +292,7 @@ impl Picture {
 
     pub(super) fn begin_arrow(&mut self, from: usize, key: MessageKey) {
         self.open_arrows.entry(key).or_default().push_back(self.arrows.len());
-        let (_, to, _) = key;
-        self.arrows.push(Arrow { from, to, end: End::Open });
+        self.arrows.push(Arrow { from, to: key.to, end: End::Open });
     }
 
     /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
@@ -298,9 +314,11 @@ impl Picture {
 #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else comes from another node")]
 fn arrival_key(lane: Lane, input: &Input) -> Option<MessageKey> {
     match input {
-        Input::Message { from, message } => Some((node_lane(*from), lane, xxh3_64(&codec::encode(message)))),
+        Input::Message { from, message } => {
+            Some(MessageKey::new(node_lane(*from), lane, xxh3_64(&codec::encode(message))))
+        }
         Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => {
-            Some((node_lane(*from), lane, xxh3_64(bytes)))
+            Some(MessageKey::new(node_lane(*from), lane, xxh3_64(bytes)))
         }
         _ => None,
     }
@@ -311,10 +329,10 @@ fn arrival_key(lane: Lane, input: &Input) -> Option<MessageKey> {
 fn sending_key(lane: Lane, output: &Output) -> Option<MessageKey> {
     match output {
         Output::Send { to: Peer::Node(to), message } => {
-            Some((lane, node_lane(*to), xxh3_64(&codec::encode(message))))
+            Some(MessageKey::new(lane, node_lane(*to), xxh3_64(&codec::encode(message))))
         }
         Output::Gossip(swim::Output::Datagram { to, bytes }) => {
-            Some((lane, node_lane(to.id?), xxh3_64(bytes)))
+            Some(MessageKey::new(lane, node_lane(to.id?), xxh3_64(bytes)))
         }
         _ => None,
     }

@@ -40,6 +40,7 @@ impl Skew {
     pub fn world(&self, instant: Instant) -> u64 {
         let ahead_nanos = i128::from(instant.as_nanos().saturating_sub(self.local_nanos));
         let rate = MILLION + i128::from(self.ppm);
+        // The division rounds up.
         let elapsed_nanos = (ahead_nanos * MILLION + rate - 1) / rate;
         self.changed_at.saturating_add(saturating_u64(elapsed_nanos))
     }

@@ -9,7 +9,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// Returns the message of the panic.
 pub fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
+        if let Some(message) = panic.downcast_ref::<String>() {
+            return message.clone();
+        }
+        panic.downcast_ref::<&str>().copied().unwrap_or("no message").to_owned()
     })
 }

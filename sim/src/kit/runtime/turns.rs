@@ -33,6 +33,7 @@ struct State {
     running_thread: u64,
     /// Threads that have not ended.
     threads: BTreeSet<u64>,
+    /// Number of the thread that was started last.
     last_thread: u64,
     /// Text of the first panic of a thread.
     panic: Option<String>,
@@ -40,7 +41,7 @@ struct State {
 
 impl State {
     /// Gives the turn to a random thread, and returns its number.
-    fn next(&mut self) -> u64 {
+    fn switch_thread(&mut self) -> u64 {
         let index = below(&mut self.rng, self.threads.len());
         let next_thread = self.threads.iter().nth(index);
         self.running_thread = next_thread.copied().unwrap_or_default();
@@ -65,7 +66,7 @@ impl Turns {
         if !should_switch {
             return;
         }
-        let next_thread = state.next();
+        let next_thread = state.switch_thread();
         if next_thread != THREAD_NUMBER.get() {
             drop(state);
             self.await_turn();
@@ -76,7 +77,7 @@ impl Turns {
     pub fn wait_until(&self, is_done: impl Fn() -> bool) {
         while !is_done() {
             assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");
-            let next_thread = lock(&self.0.state).next();
+            let next_thread = lock(&self.0.state).switch_thread();
             if next_thread != THREAD_NUMBER.get() {
                 self.await_turn();
             }
@@ -111,7 +112,7 @@ impl Turns {
                 state.panic.get_or_insert(panic);
             }
             state.threads.remove(&thread_number);
-            state.next();
+            state.switch_thread();
             turns.0.changed.notify_all();
         };
         std::thread::Builder::new().spawn(thread_main).expect("the system can start a thread");

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::{ArgMatches, Args, Command, FromArgMatches, arg, value_parser};
 use rivven_cluster::primitives::{saturating_u64, to_u64, to_usize};
 
-use super::{each_seed, jobs_flag, value};
+use super::{UNSHARDED, each_seed, jobs_flag, value};
 use crate::kit::report::Picture;
 use crate::kit::rule::Rule;
 
@@ -86,7 +86,8 @@ impl FromArgMatches for Question {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Question::from_arg_matches(matches).map(|question| *self = question)
+        *self = Question::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
@@ -197,7 +198,9 @@ impl Answer {
 fn steepest_rise(shares: &[Share], draws: u64) -> Option<(Share, Share)> {
     let neighbours = shares.windows(2).map(|pair| (pair[0], pair[1]));
     let rise = |(before, after): &(Share, Share)| after.failed.saturating_sub(before.failed);
-    neighbours.rev().max_by_key(rise).filter(|(before, after)| is_significant_rise(*before, *after, draws))
+    // Of equal elements, `max_by_key` returns the last.
+    let (before, after) = neighbours.rev().max_by_key(rise)?;
+    is_significant_rise(before, after, draws).then_some((before, after))
 }
 
 /// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
@@ -207,6 +210,7 @@ fn is_significant_rise(before: Share, after: Share, draws: u64) -> bool {
     let rise = to_u128(after.failed.saturating_sub(before.failed));
     let failed_runs = to_u128(before.failed + after.failed);
     let total_runs = 2 * to_u128(draws);
+    // A two-proportion z-test for z > 3, squared and multiplied out so that it needs only integers.
     rise * rise * total_runs > 9 * failed_runs * total_runs.saturating_sub(failed_runs)
 }
 
@@ -217,9 +221,11 @@ fn count_failures(
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Vec<Share> {
     let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
-    each_seed(0..to_u64(times.len()) * question.draws, (1, 1), question.jobs, |run_number| {
+    let run_count = to_u64(times.len()) * question.draws;
+    each_seed(0..run_count, UNSHARDED, question.jobs, |run_number| {
         let time_index = to_usize(run_number / question.draws);
-        if violates(times[time_index], run_number % question.draws) {
+        let attempt = run_number % question.draws;
+        if violates(times[time_index], attempt) {
             failure_counts[time_index].fetch_add(1, Ordering::Relaxed);
         }
         true

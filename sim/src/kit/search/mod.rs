@@ -14,6 +14,10 @@ use rivven_cluster::primitives::lock;
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const COVERING_SEEDS: u64 = 800;
 
+/// The shard that has all seeds: the first of one.
+#[doc(hidden)]
+pub const UNSHARDED: (u64, u64) = (1, 1);
+
 /// Calls `work` for each seed of a shard (the i-th of n), on `jobs` threads. Stops when `work` returns `false`.
 pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl Fn(u64) -> bool + Sync) {
     let (shard_number, shard_count) = shard;
@@ -22,7 +26,12 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
     let worker = || {
         while !is_done.load(Ordering::Relaxed) {
             let Some(seed) = lock(&seeds).next() else { return };
-            if seed % shard_count == shard_number % shard_count && !work(seed) {
+            let is_in_shard = seed % shard_count == shard_number % shard_count;
+            if !is_in_shard {
+                continue;
+            }
+            let should_continue = work(seed);
+            if !should_continue {
                 is_done.store(true, Ordering::Relaxed);
             }
         }
@@ -40,15 +49,14 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
 ///
 /// A message for the user.
 pub fn parse_shard(text: &str) -> Result<(u64, u64), String> {
-    let parts = text.split_once('/').and_then(|(shard_number, shard_count)| {
-        Some((shard_number.parse().ok()?, shard_count.parse().ok()?))
-    });
-    match parts {
-        Some((shard_number, shard_count)) if 1 <= shard_number && shard_number <= shard_count => {
-            Ok((shard_number, shard_count))
-        }
-        Some(_) | None => Err(format!("{text:?} is no part: say 1/4 for the first of four")),
+    if let Some((shard_number, shard_count)) = text.split_once('/')
+        && let Ok(shard_number) = shard_number.parse::<u64>()
+        && let Ok(shard_count) = shard_count.parse::<u64>()
+        && (1..=shard_count).contains(&shard_number)
+    {
+        return Ok((shard_number, shard_count));
     }
+    Err(format!("{text:?} is no part: say 1/4 for the first of four"))
 }
 
 /// Returns the number of CPUs, which is the default number of runs in parallel.

@@ -49,8 +49,8 @@ pub fn shrink_any<S: Shrink, V>(
     runs_max: u64,
     fails: &dyn Fn(&S) -> Option<(V, Duration)>,
 ) -> Shrunk<S, V> {
-    let fail = |scenarios: &[S]| scenarios.iter().map(fails).collect();
-    Shrinker { runs_max, jobs: 1, fail: &fail, keep: &|_| true }.shrink(scenario, violation)
+    let run_all = |scenarios: &[S]| scenarios.iter().map(fails).collect();
+    Shrinker { runs_max, jobs: 1, fail: &run_all, keep: &|_| true }.shrink(scenario, violation)
 }
 
 /// The violation of a run and its simulated time, if the run has failed.
@@ -70,7 +70,8 @@ pub(crate) struct Shrinker<'a, S, V> {
 impl<S: Shrink, V> Shrinker<'_, S, V> {
     pub(crate) fn shrink(mut self, scenario: &S, violation: V) -> Shrunk<S, V> {
         let mut best = Shrunk { scenario: scenario.clone(), violation, runs: 1 };
-        if (self.keep)(&best) {
+        let should_continue = (self.keep)(&best);
+        if should_continue {
             self.remove_faults_after_violation(&mut best);
             self.remove_fault_groups(&mut best);
             self.apply_while_failing(&mut best, S::REDUCTIONS.len(), &|scenario, index| {
@@ -85,20 +86,30 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
 
     /// Adopts the first candidate that breaks the same rule as the best scenario, and returns its index.
     fn adopt_first_failing(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
-        let is_new = |scenario: &S| *scenario != best.scenario && scenario.is_within_budget();
-        let candidates = candidates
-            .into_iter()
-            .enumerate()
-            .filter_map(|(index, candidate)| Some((index, candidate.filter(is_new)?)));
         let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
-        let (indexes, scenarios): (Vec<usize>, Vec<S>) = candidates.take(runs_left).unzip();
+        let mut indexes = Vec::new();
+        let mut scenarios = Vec::new();
+        for (index, candidate) in candidates.into_iter().enumerate() {
+            if scenarios.len() == runs_left {
+                break;
+            }
+            if let Some(scenario) = candidate
+                && scenario != best.scenario
+                && scenario.is_within_budget()
+            {
+                indexes.push(index);
+                scenarios.push(scenario);
+            }
+        }
         let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.fail);
         for ((index, scenario), failure) in indexes.into_iter().zip(&scenarios).zip(failures) {
             best.runs += 1;
             let Some((violation, _)) = failure else { continue };
             best.scenario = scenario.clone();
             best.violation = violation;
-            if !(self.keep)(best) {
+            let should_continue = (self.keep)(best);
+            if !should_continue {
+                // Without a budget, all remaining phases end at once.
                 self.runs_max = 0;
             }
             return Some(index);
@@ -109,7 +120,8 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     /// Removes the faults that begin after the violation, because they cannot have caused it.
     fn remove_faults_after_violation(&mut self, best: &mut Shrunk<S, V>) {
         best.runs += 1;
-        let Some((_, simulated)) = (self.fail)(core::slice::from_ref(&best.scenario)).remove(0) else {
+        let failure = (self.fail)(core::slice::from_ref(&best.scenario)).remove(0);
+        let Some((_, simulated)) = failure else {
             return;
         };
         let violated_at_ms = saturating_u64(simulated.as_millis());

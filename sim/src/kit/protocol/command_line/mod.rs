@@ -23,6 +23,10 @@ use super::{
 use crate::kit::faults::Window;
 use crate::kit::search::value;
 
+const EXIT_SUCCESS: u8 = 0;
+const EXIT_VIOLATION: u8 = 1;
+const EXIT_ERROR: u8 = 2;
+
 /// Runs the command line of a protocol. Call it from your own `main`.
 ///
 /// The commands are `run`, `replay`, `sweep`, `shrink`, `report`, `inevitable` and `explore`.
@@ -45,14 +49,15 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
     protocol.setting().assert_valid();
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let program = arguments.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default();
-    if arguments.iter().skip(1).all(|argument| argument == "--") {
+    let has_no_command = arguments.iter().skip(1).all(|argument| argument == "--");
+    if has_no_command {
         arguments = vec![program.clone().into(), "sweep".into()];
     }
     let matches = match commands().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => {
             let _ = error.print();
-            return if error.use_stderr() { 2 } else { 0 };
+            return if error.use_stderr() { EXIT_ERROR } else { EXIT_SUCCESS };
         }
     };
     if std::env::var_os("RUST_BACKTRACE").is_none() {
@@ -60,11 +65,11 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
         std::panic::set_hook(Box::new(|_| {}));
     }
     match execute(protocol, &matches, &program) {
-        Ok(true) => 0,
-        Ok(false) => 1,
+        Ok(true) => EXIT_SUCCESS,
+        Ok(false) => EXIT_VIOLATION,
         Err(error) => {
             eprintln!("error: {error}");
-            2
+            EXIT_ERROR
         }
     }
 }
@@ -112,7 +117,8 @@ fn load_scenario<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scen
 
 /// Writes a scenario to a file, if there is a path.
 fn save_scenario(path: Option<&Path>, scenario: &Scenario) -> Result<(), String> {
-    path.map_or(Ok(()), |path| save(path, &(scenario.to_text() + "\n")))
+    let Some(path) = path else { return Ok(()) };
+    save(path, &(scenario.to_text() + "\n"))
 }
 
 fn run_and_print<P: Protocol>(

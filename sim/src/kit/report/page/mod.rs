@@ -98,14 +98,20 @@ struct EventColumns {
 
 #[derive(Default, Serialize)]
 struct MessageColumns {
+    /// The event that sends the message.
     from: Vec<usize>,
+    /// The event at which it arrives, or [`NO_ARRIVAL`](Self::NO_ARRIVAL).
     to: Vec<i64>,
+    /// Whether it has arrived, was lost or duplicated, or is still in flight.
     fate: Vec<u8>,
+    /// The lane of its receiver.
     lane: Vec<usize>,
 }
 
-/// The values of the column `fate`.
 impl MessageColumns {
+    const NO_ARRIVAL: i64 = -1;
+
+    // The values of the column `fate`.
     const ARRIVED: u8 = 0;
     const LOST: u8 = 1;
     const DUPLICATED: u8 = 2;
@@ -233,10 +239,11 @@ fn message_columns(
     last_event_at: u64,
 ) -> MessageColumns {
     let mut columns = MessageColumns::default();
-    for Arrow { from, to, end: arrival } in &picture.arrows {
-        let Some(from) = from.checked_sub(picture.first) else { continue };
+    for Arrow { from: send_event, to, end } in &picture.arrows {
+        // The picture no longer has the events before its first one.
+        let Some(from) = send_event.checked_sub(picture.first) else { continue };
         let sent_at = picture.events[from].at;
-        let (arrival, fate) = match arrival {
+        let (arrival, fate) = match end {
             End::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
             End::Copied(event) => (Some(*event), MessageColumns::DUPLICATED),
             End::Open if sent_at + IN_FLIGHT_WINDOW_MICROS > last_event_at => {
@@ -247,7 +254,7 @@ fn message_columns(
         // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
         let arrival = arrival.and_then(|event| i64::try_from(event - picture.first).ok());
         columns.from.push(from);
-        columns.to.push(arrival.unwrap_or(-1));
+        columns.to.push(arrival.unwrap_or(MessageColumns::NO_ARRIVAL));
         columns.fate.push(fate);
         columns.lane.push(lane_indexes[to]);
     }
@@ -256,8 +263,10 @@ fn message_columns(
 
 fn states<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut Texts<'a>) -> StateColumns {
     let mut columns = StateColumns::default();
-    for (at, node_view) in node_views.into_iter().flatten() {
+    let Some(node_views) = node_views else { return columns };
+    for (at, node_view) in node_views {
         columns.at.push(*at);
+        // The scripts of the page identify a role by this number.
         columns.role.push(match node_view.role {
             Role::Down => 0,
             Role::Follower => 1,
