@@ -1,6 +1,6 @@
 //! Changes or inserts a value with one search.
 
-use super::{Position, SortedMap};
+use super::map::{Position, SortedMap};
 
 /// A key of a [`SortedMap`], which may have no value yet.
 pub struct Entry<'a, K, V> {

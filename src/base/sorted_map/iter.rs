@@ -7,7 +7,7 @@ use core::mem;
 use core::ops::RangeBounds;
 use std::vec;
 
-use super::{Chunk, Position, SortedMap};
+use super::map::{Chunk, Position, SortedMap};
 
 impl<K, V> SortedMap<K, V> {
     /// Iterates over the entries.

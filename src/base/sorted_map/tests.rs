@@ -1,5 +1,7 @@
 //! Compares a [`SortedMap`] with a `BTreeMap` under random operations, and checks the sizes of its chunks.
 
+use core::mem;
+use core::ops::Bound;
 use std::collections::BTreeMap;
 
 use super::*;

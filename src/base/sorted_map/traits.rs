@@ -11,7 +11,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::SortedMap;
+use super::map::SortedMap;
 
 // Public generic types contain a map, and were released with these auto traits of `BTreeMap`.
 impl<K, V> Unpin for SortedMap<K, V> {}
