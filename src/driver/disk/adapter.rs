@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tokio::time::timeout;
 
-use super::{Completion, Disk, PendingInput};
+use super::interface::{Completion, Disk, PendingInput};
 use crate::base::first::first_of;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;

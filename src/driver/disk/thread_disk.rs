@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Completion, Disk, PendingInput, PendingUpkeep};
+use super::interface::{Completion, Disk, PendingInput, PendingUpkeep};
 use crate::application::state_machine::{Frozen, catch_panic};
 use crate::base::id::{ReadId, WriteId};
 use crate::driver::storage_thread::{Operation, OperationKind};
