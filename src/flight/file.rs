@@ -17,7 +17,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::disguise::{Hashes, Key};
-use super::{Flight, Payloads, Reason, Step};
+use super::recording::{Flight, Payloads, Reason};
+use super::step::Step;
 use crate::base::codec;
 use crate::base::payload::disguised;
 use crate::base::primitives::to_u64;

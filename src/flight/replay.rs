@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::disguise::Digests;
-use super::{Digest, Key, Step};
+use super::disguise::{Digests, Key};
+use super::step::{Digest, Step};
 use crate::application::state_machine::StateMachine;
 use crate::base::codec;
 use crate::base::machine::Machine;

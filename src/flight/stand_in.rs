@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::Step;
+use super::step::Step;
 use crate::application::state_machine::{Frozen, Hashes, QueryContext, Replay, RestoreError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::compat::said::Playback;

@@ -16,9 +16,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::disguise::Key;
 use super::file::Chunks;
+use super::recording::{Payloads, Reason};
 use super::replay::Digester;
-use super::{Digest, Key, Payloads, Reason, Step};
+use super::step::{Digest, Step};
 use crate::application::state_machine::StateMachine;
 use crate::base::codec;
 use crate::base::id::NodeId;
