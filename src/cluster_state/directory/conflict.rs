@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Directory;
+use super::listing::Directory;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 
