@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{ClusterState, Effect, activate, context_of, version_of};
+use super::effect::{Effect, context_of};
+use super::version::{activate, version_of};
 use crate::application::state_machine::{Context, RulesInForce};
 use crate::cluster_state::session::{Applied, Call, ControlEntry, Sessions};
 use crate::partition::metadata::Outcome;
@@ -10,22 +11,14 @@ use crate::raft::Entry;
 
 /// A copy of the parts of the cluster state that decide which calls the state machine gets.
 pub(crate) struct DryRun {
-    sessions: Sessions,
-    rules: Option<RulesInForce>,
-    level: u16,
-}
-
-impl ClusterState {
-    /// Returns a copy that shares its memory with this state.
-    pub(crate) fn dry_run(&self) -> DryRun {
-        let sessions = self.sessions.clone();
-        let rules = self.rules.clone();
-        DryRun { sessions, rules, level: self.metadata.feature_level() }
-    }
+    pub(super) sessions: Sessions,
+    pub(super) rules: Option<RulesInForce>,
+    pub(super) level: u16,
 }
 
 impl DryRun {
-    /// Applies an entry as [`ClusterState::apply_by`] does, and passes its effects to `perform`.
+    /// Applies an entry as [`ClusterState::apply_by`](super::ClusterState::apply_by) does, and passes its effects to
+    /// `perform`.
     ///
     /// Returns whether another entry may follow. None may after one that can change the feature level or halt the node,
     /// or at which the node looks at the state.

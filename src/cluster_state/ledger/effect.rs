@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::application::state_machine::{ApplyError, Context, RulesInForce, StateMachine};
 use crate::base::id::LogIndex;
-use crate::cluster_state::session::{Call, ControlEntry};
+use crate::cluster_state::session::{Call, ClusterTime, ControlEntry};
 
 /// A call that changes the state machine.
 #[derive(Clone, Copy, Debug)]
@@ -54,4 +54,27 @@ impl<'a> Effect<'a> {
         }
         Ok(Bytes::new())
     }
+}
+
+pub(super) fn context_of(
+    call: Call<'_>,
+    index: LogIndex,
+    level: u16,
+    version: u16,
+    time: ClusterTime,
+) -> Context {
+    let mut context = context_at(index, level, version, time);
+    if let Call::Execute(session, caller, _) = call {
+        context.session = session;
+        context.caller = caller.copied();
+    }
+    context
+}
+
+/// Returns the context of an entry, without a session.
+pub(super) fn context_at(index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
+    let mut context = Context::new(index, level);
+    context.time = time.elapsed();
+    context.version = version;
+    context
 }

@@ -15,12 +15,15 @@
 
 mod dry_run;
 mod effect;
+mod version;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::dry_run::DryRun;
 pub(crate) use self::effect::Effect;
+use self::effect::{context_at, context_of};
+use self::version::{activate, version_of};
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
@@ -40,8 +43,6 @@ use crate::raft::{Change, Entry, Position, Step};
 const LENGTH_BYTES: usize = 8;
 /// Bit of the length field that is set if the snapshot contains the active version.
 const HAS_RULES: u64 = 1 << 63;
-/// Version of the state machine that is active until the log records one.
-const FIRST_VERSION: u16 = 1;
 
 /// Renamed to [`ClusterState`].
 #[deprecated(note = "renamed to `ClusterState`")]
@@ -411,6 +412,13 @@ impl ClusterState {
     pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
         split_snapshot(snapshot).map(|parts| parts.rules)
     }
+
+    /// Returns a copy that shares its memory with this state.
+    pub(crate) fn dry_run(&self) -> DryRun {
+        let sessions = self.sessions.clone();
+        let rules = self.rules.clone();
+        DryRun { sessions, rules, level: self.metadata.feature_level() }
+    }
 }
 
 struct SnapshotParts<'a> {
@@ -450,42 +458,6 @@ fn decode_optional<'a, T: Default>(
 
 fn undecodable(error: codec::CodecError) -> RestoreError {
     RestoreError(error.to_string())
-}
-
-fn version_of(rules: Option<&RulesInForce>) -> u16 {
-    rules.map_or(FIRST_VERSION, |rules| rules.version)
-}
-
-/// Returns whether `next` supersedes the active version: it is the first one, has a new name, or is later.
-fn supersedes(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
-    in_force.is_none_or(|in_force| in_force.name != next.name || in_force.version < next.version)
-}
-
-/// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
-fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
-    let Call::Control(ControlEntry::InForce(next)) = call else { return true };
-    if !supersedes(rules.as_ref(), next) {
-        return false;
-    }
-    *rules = Some(next.clone());
-    true
-}
-
-fn context_of(call: Call<'_>, index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
-    let mut context = context_at(index, level, version, time);
-    if let Call::Execute(session, caller, _) = call {
-        context.session = session;
-        context.caller = caller.copied();
-    }
-    context
-}
-
-/// Returns the context of an entry, without a session.
-fn context_at(index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
-    let mut context = Context::new(index, level);
-    context.time = time.elapsed();
-    context.version = version;
-    context
 }
 
 /// Encodes a copy of the metadata, as [`ClusterState::metadata_snapshot`] does.
