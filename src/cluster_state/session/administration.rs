@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterTime, Sessions};
+use super::table::Sessions;
+use super::termination::{Release, Termination};
 use crate::application::access::Principal;
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
+use crate::cluster_state::time::ClusterTime;
 
 /// Maximum number of sessions that one request looks at or ends.
 pub(crate) const SESSIONS_PER_PAGE: usize = 1024;
@@ -26,26 +28,6 @@ pub enum SessionSelector {
     Of(Principal),
     /// The one with this ID.
     Id(LogIndex),
-}
-
-/// When the locks and keys of a session that an operator has ended are released.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub enum Release {
-    /// When the rest of its lifetime (TTL) is over. Its client has stopped relying on it by then.
-    AtExpiry,
-    /// At once. A holder that still runs can then work beside the next one.
-    UnsafeImmediate,
-}
-
-/// The log entry with which an operator ends sessions. It is idempotent.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct Termination {
-    /// IDs of the sessions.
-    pub sessions: Vec<LogIndex>,
-    /// When they leave the table.
-    pub release: Release,
 }
 
 /// A part of the session table.

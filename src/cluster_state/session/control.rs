@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterTime, Record, Termination};
+use super::termination::Termination;
 use crate::application::access;
 use crate::application::state_machine::{Hashes, RulesInForce};
-use crate::base::codec;
 use crate::base::id::{ClusterId, LogIndex, NodeId};
 use crate::cluster_state::enrollment;
 use crate::cluster_state::lineage::Generation;
@@ -66,53 +64,3 @@ pub(crate) enum ControlEntry {
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Reserved {}
-
-impl Termination {
-    /// Decodes a log entry of this kind.
-    #[must_use]
-    pub fn in_entry(entry: &[u8]) -> Option<Termination> {
-        let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
-        Some(termination)
-    }
-}
-
-impl ControlEntry {
-    /// Encodes the entry that a leader appends at `time`.
-    pub(crate) fn seal(self, time: ClusterTime) -> Bytes {
-        codec::encode(&Record::Control(time, self)).into()
-    }
-
-    /// Decodes the bytes of a log entry, if it is a control entry.
-    pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
-        // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
-        if entry.first() != Some(&KIND) {
-            return None;
-        }
-        match codec::decode_borrowed(entry).ok()? {
-            Record::Control(_, control) => Some(control),
-            Record::Command(..)
-            | Record::Once(..)
-            | Record::Open(..)
-            | Record::List(..)
-            | Record::Metadata(..)
-            | Record::Time(_) => None,
-        }
-    }
-}
-
-/// First byte of a control entry.
-const KIND: u8 = 6;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_note_is_found_by_its_first_byte() {
-        let control = ControlEntry::Mark { with_state: true };
-        let sealed = control.clone().seal(ClusterTime::default());
-        assert_eq!(sealed[0], KIND);
-        assert_eq!(ControlEntry::read(&sealed), Some(control));
-        assert_eq!(ControlEntry::read(&super::super::seal_time(ClusterTime::default())), None);
-    }
-}

@@ -5,9 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterTime, LEASES_MAX, Record, Sessions, Ticket};
+use super::record::{Record, time_in};
+use super::table::{LEASES_MAX, Sessions};
+use super::termination::Termination;
+use super::ticket::Ticket;
 use crate::base::id::LogIndex;
 use crate::base::sorted_map::SortedMap;
+use crate::cluster_state::time::ClusterTime;
 
 /// What some committed entries will do to the session table. It is valid from feature level
 /// [`SESSIONS_END`](super::SESSIONS_END) on, where no session is evicted.
@@ -33,8 +37,8 @@ impl Lookahead {
     /// Reads the next entry. Returns whether it only renews a session, and certainly will.
     pub(crate) fn read(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
         self.last = index;
-        self.time = self.time.max(sessions.time).max(super::time_in(entry).unwrap_or_default());
-        if let Some(termination) = super::Termination::in_entry(entry) {
+        self.time = self.time.max(sessions.time).max(time_in(entry).unwrap_or_default());
+        if let Some(termination) = Termination::in_entry(entry) {
             self.expiries.extend(termination.sessions.into_iter().map(|session| (session, None)));
         }
         let Some((caller_info, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };

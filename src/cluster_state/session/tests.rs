@@ -1,11 +1,15 @@
 //! What sessions promise, held against a state machine that counts.
 
 use core::assert_matches;
+use std::sync::Arc;
 
+use super::table::Session;
 use super::*;
 use crate::base::features::{ACCESS_CHANGES, LEASES, SESSIONS_END};
-use crate::base::id::Term;
+use crate::base::id::{LogIndex, Term};
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
+use crate::raft::Position;
 
 /// Sessions around a state machine that counts how often it executed anything.
 #[derive(Default)]

@@ -1,0 +1,175 @@
+//! The encoding of a log entry, and the functions that read or write one.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::caller::CallerInfo;
+use super::control::ControlEntry;
+use super::termination::Termination;
+use super::ticket::Ticket;
+use crate::application::access::Principal;
+use crate::base::codec;
+use crate::base::id::NodeId;
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::time::ClusterTime;
+use crate::partition::metadata;
+
+/// Content of a log entry: a proposal with the cluster time at which the leader appended it.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Record<'a> {
+    Command(ClusterTime, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
+    Once(ClusterTime, Ticket, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
+    Open(ClusterTime, u64),
+    List(ClusterTime, NodeId, Listing),
+    Metadata(ClusterTime, Cow<'a, metadata::Command>),
+    /// Only advances the time. Needs feature level [`LEASES`](super::LEASES).
+    Time(ClusterTime),
+    /// A control entry, which is not passed to the state machine as a command. Needs feature level
+    /// [`SESSIONS_END`](super::SESSIONS_END).
+    Control(ClusterTime, ControlEntry),
+    // The next first byte is that of a `CallerInfo`, which a record follows.
+}
+
+impl Record<'_> {
+    /// Decodes an entry.
+    pub(super) fn read(entry: &[u8]) -> Option<(Option<CallerInfo>, Record<'_>)> {
+        let (caller_info, record) = CallerInfo::split(entry);
+        Some((caller_info, codec::decode_borrowed(record).ok()?))
+    }
+}
+
+/// Encodes the entry with which a leader adds a member to the directory at `time`.
+#[must_use]
+pub fn seal_listing(time: ClusterTime, node: NodeId, listing: Listing) -> Bytes {
+    Bytes::from(codec::encode(&Record::List(time, node, listing)))
+}
+
+/// Encodes the entry with which a leader ends sessions at `time`.
+#[must_use]
+pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
+    Bytes::from(codec::encode(&Record::Time(time)))
+}
+
+/// Returns the cluster time of a log entry, or `None` if the entry cannot be decoded.
+#[must_use]
+pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
+    let (_, record) = Record::read(entry)?;
+    Some(match record {
+        Record::Command(time, _)
+        | Record::Once(time, ..)
+        | Record::Open(time, _)
+        | Record::List(time, ..)
+        | Record::Metadata(time, _)
+        | Record::Time(time)
+        | Record::Control(time, _) => time,
+    })
+}
+
+/// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
+pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
+    let (kind, rest) = entry.split_first()?;
+    if !CLUSTER_KINDS.contains(kind) {
+        return None;
+    }
+    let (time, _) = codec::decode_prefix(rest).ok()?;
+    Some(time)
+}
+
+/// First bytes of [`Record::List`] and [`Record::Metadata`].
+const CLUSTER_KINDS: [u8; 2] = [3, 4];
+
+/// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
+#[must_use]
+pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
+    let (_, record) = Record::read(entry)?;
+    match record {
+        Record::Command(_, command) => Some((None, command)),
+        Record::Once(_, ticket, command) => Some((Some(ticket), command)),
+        Record::Open(..)
+        | Record::List(..)
+        | Record::Metadata(..)
+        | Record::Time(_)
+        | Record::Control(..) => None,
+    }
+}
+
+/// Returns the caller that has proposed a log entry, or `None` if the entry does not record one.
+#[must_use]
+pub fn caller_in(entry: &[u8]) -> Option<Principal> {
+    let (caller_info, _) = CallerInfo::split(entry);
+    caller_info.map(|info| info.caller)
+}
+
+/// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
+/// the bytes are not an entry.
+#[must_use]
+pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
+    let (_, record) = CallerInfo::split(entry);
+    let rewritten = match codec::decode_borrowed(record).ok()? {
+        Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
+        Record::Once(time, ticket, command) => codec::encode(&Record::Once(time, ticket, &rewrite(command))),
+        Record::Open(..)
+        | Record::List(..)
+        | Record::Metadata(..)
+        | Record::Time(_)
+        | Record::Control(..) => {
+            return Some(Bytes::copy_from_slice(entry));
+        }
+    };
+    Some([&entry[..entry.len() - record.len()], &rewritten].concat().into())
+}
+
+/// A byte that no encoded proposal starts with.
+pub const NO_RECORD: u8 = 0xfa;
+
+impl Termination {
+    /// Decodes a log entry of this kind.
+    #[must_use]
+    pub fn in_entry(entry: &[u8]) -> Option<Termination> {
+        let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
+        Some(termination)
+    }
+}
+
+impl ControlEntry {
+    /// Encodes the entry that a leader appends at `time`.
+    pub(crate) fn seal(self, time: ClusterTime) -> Bytes {
+        codec::encode(&Record::Control(time, self)).into()
+    }
+
+    /// Decodes the bytes of a log entry, if it is a control entry.
+    pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
+        // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
+        if entry.first() != Some(&KIND) {
+            return None;
+        }
+        match codec::decode_borrowed(entry).ok()? {
+            Record::Control(_, control) => Some(control),
+            Record::Command(..)
+            | Record::Once(..)
+            | Record::Open(..)
+            | Record::List(..)
+            | Record::Metadata(..)
+            | Record::Time(_) => None,
+        }
+    }
+}
+
+/// First byte of a control entry.
+const KIND: u8 = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_is_found_by_its_first_byte() {
+        let control = ControlEntry::Mark { with_state: true };
+        let sealed = control.clone().seal(ClusterTime::default());
+        assert_eq!(sealed[0], KIND);
+        assert_eq!(ControlEntry::read(&sealed), Some(control));
+        assert_eq!(ControlEntry::read(&seal_time(ClusterTime::default())), None);
+    }
+}
