@@ -16,7 +16,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Range;
+use super::range::Range;
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
 use crate::base::shared_map::SharedMap;

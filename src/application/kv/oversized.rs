@@ -3,7 +3,7 @@
 //! The history is part of the snapshot, so it drops such a command at once: otherwise deleting keys would not shrink the
 //! snapshot on a full disk. A node keeps the command in memory instead, until the history drops the next one.
 
-use super::Entry;
+use super::transaction::Entry;
 use crate::application::history::{Change, History};
 use crate::base::id::LogIndex;
 

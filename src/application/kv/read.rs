@@ -7,10 +7,11 @@ use bytes::Bytes;
 use super::key::Key;
 use super::last_changes::LastChanges;
 use super::range::Range;
+use super::store::{ENTRY_BYTES, KeyValue};
+use super::system::SYSTEM_PREFIX;
 use super::transaction::{
     Changes, Entry, Page, Query, Refusal, SCANNED_BYTES_MAX, SCANNED_MAX, Scan, encode_answer,
 };
-use super::{ENTRY_BYTES, KeyValue, SYSTEM_PREFIX};
 use crate::application::history::{Change, Compacted};
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;

@@ -6,10 +6,11 @@
 //!   rivven/program/00000000000004d2     the description of a session
 //! ```
 
-use super::SYSTEM_PREFIX;
 use crate::application::access::Grant;
 use crate::base::id::LogIndex;
 
+/// Key prefix of locks, elections, semaphores, barriers and services. Do not use it for application keys.
+pub const SYSTEM_PREFIX: &str = "rivven/";
 /// Kinds of keys that belong to a lock, an election, a semaphore, a barrier or a service.
 const QUEUE_KINDS: [&str; 6] = ["lock", "election", "semaphore", "barrier", "opened", "service"];
 /// Kinds of keys that belong to a consumer group.

@@ -3,12 +3,19 @@
 use std::assert_matches;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 
+use super::command::encode_value;
+use super::key::Key;
+use super::store::{EPHEMERAL_COMMAND_BYTES_MAX, VersionedEntry};
 use super::*;
 use crate::application::history::{CHANGE_BYTES_MAX, Change, Compacted};
+use crate::application::state_machine::{Context, StateMachine};
+use crate::base::codec;
 use crate::base::features::{EXACT_SCANS, INDEXES, SYSTEM_KEYS, TRANSACTIONS};
+use crate::base::id::LogIndex;
 use crate::base::primitives::{to_u64, to_usize};
 
 const MEBIBYTE: usize = 1024 * 1024;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Range;
+use super::range::Range;
 use crate::application::history::{Change, Compacted};
 use crate::base::codec::{self, CodecError};
 use crate::base::features::TRANSACTIONS;

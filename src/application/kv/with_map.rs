@@ -4,8 +4,8 @@ use core::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
-use super::KeyValue;
 use super::own::{OWN_COMMAND, OWN_QUERY, own_query, strip_own_command, strip_own_query};
+use super::store::KeyValue;
 use crate::application::access::Authorizer;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,

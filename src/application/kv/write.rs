@@ -5,11 +5,12 @@ use bytes::Bytes;
 use super::command::{Answer, ReceivedCommand};
 use super::key::Key;
 use super::last_changes::LastChanges;
+use super::store::{KeyValue, Tracked, VersionedEntry, untracked};
+use super::system::SYSTEM_PREFIX;
 use super::transaction::{
     DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
     Test, Transacted, Transaction,
 };
-use super::{KeyValue, SYSTEM_PREFIX, Tracked, VersionedEntry, untracked};
 use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::application::state_machine::Context;
 use crate::base::features::{EXACT_SCANS, INDEXES, LASTING_ATTACHMENTS};

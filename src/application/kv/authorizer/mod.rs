@@ -6,7 +6,9 @@
 use bytes::Bytes;
 
 use super::command::ReceivedCommand;
-use super::{Operation, Query, Range, SYSTEM_PREFIX, Transaction, system};
+use super::range::Range;
+use super::system::{self, SYSTEM_PREFIX};
+use super::transaction::{Operation, Query, Transaction};
 use crate::application::access::{Access, Authorizer, Denial, Permissions, Resource, quoted};
 use crate::base::codec;
 

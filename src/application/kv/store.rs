@@ -1,0 +1,279 @@
+//! The state of the key-value store, and its implementation of [`StateMachine`].
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::authorizer;
+use super::command::{Answer, ReceivedCommand, encode_value};
+use super::key::Key;
+use super::last_changes::LastChanges;
+use super::oversized::Oversized;
+use super::transaction::{Entry, Operation, Query, Refusal, Transacted, Transaction, encode_answer};
+use crate::application::access::Authorizer;
+use crate::application::history::History;
+use crate::application::state_machine::{
+    Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine,
+};
+use crate::base::codec;
+use crate::base::features::{SYSTEM_KEYS, TRANSACTIONS};
+use crate::base::id::LogIndex;
+use crate::base::shared_map::SharedMap;
+
+/// The built-in state machine: an ordered key-value store with transactions, watches and ephemeral keys.
+///
+/// Keys and values are arbitrary bytes, and every node holds all of them in memory. Locks, leader election, semaphores,
+/// barriers, service discovery and consumer groups are built on this store. `rivven-cluster run` starts a node with it.
+///
+/// To embed it, pass `KeyValue::default()` to a node, and then read and write through a [`Client`](crate::Client). To
+/// run it next to your own state machine, use [`WithMap`](super::WithMap).
+///
+/// # Example
+///
+/// ```no_run
+/// use rivven_cluster::kv::{Operation, Test, Transaction};
+/// use rivven_cluster::{KeyValue, RaftNode};
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
+///     node.wait_ready().await?;
+///     let client = node.client();
+///
+///     client.put("color", "blue").await?;
+///     println!("the color is {:?}", client.get("color").await?);
+///
+///     // Write two keys atomically, unless another client has changed the color.
+///     let repaint = Transaction::new()
+///         .when("color", Test::Value("blue".into()))
+///         .then(Operation::put("color", "green"))
+///         .then(Operation::put("previous", "blue"));
+///     println!("repainted: {}", client.transact(&repaint).await?.is_met);
+///     Ok(node.stopped().await?)
+/// }
+/// ```
+///
+/// The [`kv`](crate::kv) module describes revisions, ephemeral keys and system keys. `docs/develop/keys-and-watches.md`
+/// covers transactions and watches.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct KeyValue {
+    pub(super) keys: SharedMap<Key, VersionedEntry>,
+    /// `None` before the first transaction.
+    pub(super) tracked: Option<Tracked>,
+    /// `None` before the first command at feature level [`SYSTEM_KEYS`].
+    pub(super) last_changes: Option<LastChanges>,
+    /// Size of all keys and values.
+    pub(super) bytes: usize,
+    pub(super) oversized: Oversized,
+}
+
+/// A value in the store.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct VersionedEntry {
+    pub(super) entry: Entry,
+    /// Number of times that the key was set since it was created.
+    pub(super) version: u64,
+}
+
+impl From<Entry> for VersionedEntry {
+    fn from(entry: Entry) -> VersionedEntry {
+        VersionedEntry { entry, version: 1 }
+    }
+}
+
+/// State that only transactions and watches need.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Tracked {
+    /// Index of the last command.
+    pub(super) last: LogIndex,
+    pub(super) history: History<Entry>,
+    /// Ephemeral keys, ordered by session.
+    pub(super) held: SharedMap<(LogIndex, Bytes), ()>,
+}
+
+impl Tracked {
+    pub(super) fn held_by(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
+        // The tuple is the lowest one of its session.
+        let held = self.held.iter_from((session, Bytes::new()));
+        held.take_while(move |((holder, _), ())| *holder == session).map(|((_, key), ())| key)
+    }
+}
+
+impl KeyValue {
+    /// The name of this state machine in its [`Rules`].
+    pub const NAME: &str = "rivven/map";
+
+    /// Returns whether a transaction has started the history, which needs feature level [`TRANSACTIONS`].
+    pub(super) fn has_history(&self) -> bool {
+        self.tracked.is_some()
+    }
+
+    /// Returns whether the store follows feature level [`SYSTEM_KEYS`]: it counts versions, and hides system keys.
+    pub(super) fn has_versions(&self) -> bool {
+        self.last_changes.is_some()
+    }
+
+    pub(super) fn entry(&self, key: &[u8]) -> Option<&Entry> {
+        self.stored(key).map(|stored| &stored.entry)
+    }
+
+    pub(super) fn stored(&self, key: &[u8]) -> Option<&VersionedEntry> {
+        Key::find(&self.keys, key)
+    }
+
+    /// Returns the number of times that a key was set since it was created; 0 if it does not exist.
+    pub(super) fn version(&self, key: &[u8]) -> u64 {
+        self.stored(key).map_or(0, |stored| stored.version)
+    }
+
+    pub(super) fn value(&self, key: &[u8]) -> Option<Bytes> {
+        self.entry(key).map(|entry| entry.value.clone())
+    }
+
+    /// Returns the index of the last command; 0 before the first transaction.
+    pub(super) fn last(&self) -> LogIndex {
+        self.tracked.as_ref().map_or(LogIndex::default(), |tracked| tracked.last)
+    }
+
+    pub(super) fn history(&self) -> Result<&History<Entry>, Refusal> {
+        self.tracked.as_ref().map(|tracked| &tracked.history).ok_or(Refusal::NoHistory)
+    }
+}
+
+/// Returns an entry whose indexes are 0, for a store that does not record them yet.
+pub(super) fn untracked(value: Bytes) -> Entry {
+    let zero = LogIndex::default();
+    Entry { value, created: zero, modified: zero, session: None }
+}
+
+/// Longest command, in bytes, whose ephemeral keys do not count as growing the state.
+pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
+/// Approximate size of an entry in an answer, without its key and value, in bytes.
+pub(super) const ENTRY_BYTES: usize = 24;
+
+impl StateMachine for KeyValue {
+    fn rules(&self) -> Rules {
+        Rules::new(KeyValue::NAME, 1..=1)
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::new(index, 1), command)
+    }
+
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        if self.has_history() {
+            self.track(context.index);
+        }
+        if context.feature_level >= SYSTEM_KEYS {
+            self.begin_versions();
+        }
+        let answer = match Transaction::decode(command) {
+            None => {
+                let command = codec::decode_borrowed::<ReceivedCommand<'_>>(command);
+                command.map_or(Answer::Malformed, |command| self.execute(context, &command)).encode()
+            }
+            Some(_) if context.feature_level < TRANSACTIONS => {
+                encode_answer::<Transacted>(&Err(Refusal::FeatureLevel { level: context.feature_level }))
+            }
+            // Releases before 0.1.2 cannot decode `Test::Version`, and all replicas must return the same result.
+            Some(Ok(transaction)) if context.feature_level < SYSTEM_KEYS && transaction.needs_versions() => {
+                encode_answer::<Transacted>(&Err(Refusal::Malformed))
+            }
+            Some(Err(_)) => encode_answer::<Transacted>(&Err(Refusal::Malformed)),
+            Some(Ok(transaction)) => encode_answer(&self.transact(context, transaction)),
+        };
+        self.trim_history();
+        answer
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        authorizer::authorizer()
+    }
+
+    fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        let Some(tracked) = &mut self.tracked else { return };
+        tracked.last = context.index;
+        let held: Vec<Bytes> = tracked.held_by(session).cloned().collect();
+        for key in held {
+            drop(self.set(key, None));
+        }
+        self.trim_history();
+    }
+
+    fn recovered(&mut self, context: &Context) {
+        let Some(tracked) = &mut self.tracked else { return };
+        tracked.last = context.index;
+        tracked.history = History::begin(context.index);
+        self.oversized = Oversized::default();
+        if self.has_versions() {
+            self.last_changes = Some(LastChanges::begin(context.index));
+        }
+    }
+
+    /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
+    fn grows(&self, command: &[u8]) -> bool {
+        let is_long = command.len() > EPHEMERAL_COMMAND_BYTES_MAX;
+        let puts = |operation: &Operation| matches!(operation, Operation::Put { is_held, .. } if is_long || !is_held);
+        match Transaction::decode(command) {
+            Some(transaction) => transaction
+                .is_ok_and(|transaction| transaction.then.iter().chain(&transaction.otherwise).any(puts)),
+            None => !matches!(codec::decode_borrowed(command), Ok(ReceivedCommand::Get { .. })),
+        }
+    }
+
+    /// Answers a [`Query`]. Any other bytes are treated as a key, whose value is returned as [`Answer::Value`].
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.query_again(query, LogIndex::default())
+    }
+
+    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
+        match Query::decode(query) {
+            None => encode_value(self.entry(query).map(|entry| &entry.value)),
+            Some(Ok(query)) => self.answer(&query, seen),
+            Some(Err(_)) => encode_answer::<()>(&Err(Refusal::Malformed)),
+        }
+    }
+
+    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        let Some(Ok(Query::Watch { range, after })) = Query::decode(query) else { return None };
+        let has_changes = self.changes_after(&range, after).ok()?.next().is_some();
+        (!has_changes).then(|| range.common_prefix())
+    }
+
+    fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+        // No query waits before there is a history.
+        let Ok(history) = self.history() else { return Some(Vec::new()) };
+        history.keys_after(after)
+    }
+
+    fn runs_inline(&self) -> bool {
+        true
+    }
+
+    fn snapshot(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        self.append_snapshot(&mut bytes);
+        bytes.into()
+    }
+
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        Some(self.snapshot_bytes_min() > bytes)
+    }
+
+    fn freeze(&self) -> Frozen {
+        let copy = self.clone();
+        Frozen::appending(move |bytes| copy.append_snapshot(bytes))
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        let mut map = KeyValue::default();
+        Some(Decoder::new(|_, snapshot| map.restore(snapshot).map(|()| map)))
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        decoded.swap(self)
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.read_snapshot(snapshot)
+    }
+}
