@@ -7,8 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED_PREFIX};
-use super::format::is_cbor;
-use super::{Replicated, SnapshotFormat, depth, round_trip};
+use super::format::{SnapshotFormat, is_cbor};
+use super::replicated::Replicated;
+use super::{depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::kv::strip_own_command;
 use crate::application::state_machine::{

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Replicated, depth};
+use super::depth;
 use crate::application::kv::{own_command, own_query, strip_own_command, strip_own_query};
 use crate::application::state_machine::Rules;
 use crate::base::codec::{self, CodecError};
@@ -22,7 +22,8 @@ pub(super) const TYPED_PREFIX: u8 = 0xfd;
 /// Default limit on the nesting of a command or a query.
 pub(super) const DEPTH_MAX: usize = 1024;
 
-/// What a typed client needs to know of a [`Replicated`] state or a database. Other crates cannot name this trait.
+/// What a typed client needs to know of a [`Replicated`](super::Replicated) state or a database. Other crates cannot
+/// name this trait.
 pub trait Messages {
     type Command: DeserializeOwned + Serialize;
     type Answer: DeserializeOwned + Serialize;
@@ -37,25 +38,6 @@ pub trait Messages {
     /// Returns the limit on the nesting under the latest version.
     #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only a client asks"))]
     fn depth_max() -> usize;
-}
-
-impl<T: Replicated> Messages for T {
-    type Command = T::Command;
-    type Answer = T::Answer;
-    type Query = T::Query;
-    type Reply = T::Reply;
-
-    fn supported() -> Rules {
-        T::rules()
-    }
-
-    fn version_for(command: &T::Command) -> u16 {
-        T::needs(command)
-    }
-
-    fn depth_max() -> usize {
-        T::max_depth(*T::rules().versions().end())
-    }
 }
 
 /// Result of a typed command.

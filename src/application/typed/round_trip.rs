@@ -7,9 +7,9 @@
 //! - Its encoding has the same bytes in another order, and loads to the same fields. A `HashMap` reorders the bytes, and so
 //!   does a `load` that confuses two fields. Only the latter changes the value again in a second round trip.
 
-use super::Replicated;
 use super::digest::{self, Fields};
 use super::format::is_cbor_of;
+use super::replicated::Replicated;
 use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
 use crate::base::codec;
 

@@ -4,13 +4,14 @@ use core::hash::BuildHasher as _;
 use core::sync::atomic::{AtomicU8, Ordering};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{CommandResult, TYPED_PREFIX, decode_command_result};
 use super::*;
 use crate::application::kv::own_command;
-use crate::application::state_machine::Verified;
-use crate::application::state_machine::{Encoding, StateMachine};
+use crate::application::state_machine::{Context, Encoding, RestoreError, Rules, StateMachine, Verified};
+use crate::base::id::LogIndex;
 
 /// A counter whose second version can be reset.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
