@@ -4,7 +4,7 @@ use core::any::Any;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::RestoreError;
+use super::restore_error::RestoreError;
 
 /// A function that decodes one snapshot without access to the running state machine.
 ///

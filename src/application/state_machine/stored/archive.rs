@@ -19,7 +19,8 @@ use super::journal::{self, Header, Phase, Record, Revision, length_of, seal, uns
 use super::messages::{FileChunk, Rows};
 use super::readers::{DatabaseReader, Reader};
 use super::source::{hash_rows, read_file, read_rows};
-use crate::application::state_machine::{CallError, Context};
+use crate::application::state_machine::context::Context;
+use crate::application::state_machine::panics::CallError;
 use crate::base::id::LogIndex;
 
 #[derive(Debug, Deserialize, Serialize)]

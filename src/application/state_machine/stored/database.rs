@@ -9,7 +9,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::application::access::Authorizer;
-use crate::application::state_machine::{Context, QueryContext, Rules, SHORT_COMMAND_BYTES};
+use crate::application::rules::Rules;
+use crate::application::state_machine::context::{Context, QueryContext};
+use crate::application::state_machine::growth::SHORT_COMMAND_BYTES;
 use crate::base::id::LogIndex;
 
 /// The result of a call of a [`Database`] or a [`View`]. The `?` operator converts any error into it.

@@ -1,7 +1,7 @@
 //! The reasons why a node cannot use a database.
 
 use super::journal::{FORMAT, StateGap};
-use crate::application::state_machine::CallError;
+use crate::application::state_machine::panics::CallError;
 
 /// The reason why a node cannot use a [`Database`](super::Database).
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

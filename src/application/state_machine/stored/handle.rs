@@ -15,7 +15,7 @@ use super::messages::{Fragment, Request};
 use super::readers::{DatabaseReader, Retention};
 use super::source::{RowDigest, ServeOptions, hash_rows};
 use super::transfer_source::EncodedChunk;
-use crate::application::state_machine::CallError;
+use crate::application::state_machine::panics::CallError;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
 use crate::base::time::Instant;

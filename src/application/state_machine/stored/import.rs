@@ -5,8 +5,11 @@
 
 use core::any::Any;
 
+use bytes::Bytes;
+
 use super::database::{Database, DatabaseResult};
-use crate::application::state_machine::StateMachine;
+use super::journal::{Call, CallKind};
+use crate::application::state_machine::interface::StateMachine;
 
 pub(crate) const STATE_IN_MEMORY_ERROR: &str = "it holds a state in memory, but this binary has its state on disk; to move it, restore a backup with `Stored::open_with_import`";
 
@@ -35,6 +38,21 @@ impl<D: Database, M: StateMachine + Send> Importer for TypedImporter<D, M> {
     fn import(&mut self, database: &mut dyn AnyDatabase, version: u16) -> DatabaseResult<()> {
         let database: &mut dyn Any = database;
         (self.import)(database.downcast_mut().expect("both were opened together"), &self.machine, version)
+    }
+}
+
+impl Call {
+    /// Makes the call on a state machine that is being imported, and returns its answer.
+    pub(super) fn execute_in_memory(&self, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
+        let context = self.context();
+        match &self.kind {
+            CallKind::Command(command) => return Ok(machine.try_apply(&context, command)?),
+            CallKind::SessionEnd(session) => machine.session_ended(&context, *session),
+            CallKind::Raise => machine.raised(&context),
+            CallKind::Timer => machine.deadline_reached(&context),
+            CallKind::Recovery => machine.recovered(&context),
+        }
+        Ok(Bytes::new())
     }
 }
 

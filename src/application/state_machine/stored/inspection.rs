@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Stored;
 use super::engine::Engine;
 use super::journal::{HEADER_RECORD, Header, Phase, Record, length_of, unseal};
-use crate::application::state_machine::Context;
+use crate::application::state_machine::context::Context;
 use crate::base::id::LogIndex;
 
 impl Stored {

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::database::{Database, DatabaseResult, View};
 use crate::application::access::Principal;
-use crate::application::state_machine::{Context, StateMachine};
+use crate::application::state_machine::context::Context;
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::{saturating_u64, to_u64};
@@ -104,20 +104,7 @@ impl Call {
         }
     }
 
-    /// Makes the call on a state machine that is being imported, and returns its answer.
-    pub(super) fn execute_in_memory(&self, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
-        let context = self.context();
-        match &self.kind {
-            CallKind::Command(command) => return Ok(machine.try_apply(&context, command)?),
-            CallKind::SessionEnd(session) => machine.session_ended(&context, *session),
-            CallKind::Raise => machine.raised(&context),
-            CallKind::Timer => machine.deadline_reached(&context),
-            CallKind::Recovery => machine.recovered(&context),
-        }
-        Ok(Bytes::new())
-    }
-
-    fn context(&self) -> Context {
+    pub(super) fn context(&self) -> Context {
         let Call { index, time, session, caller, feature_level, version, .. } = *self;
         Context { index, time, session, caller, feature_level, version }
     }

@@ -84,9 +84,14 @@ pub(crate) use self::source::{RowDigest, ServeOptions};
 #[cfg(feature = "storage")]
 pub(crate) use self::space::BALLAST_FILE;
 pub(crate) use self::space::disk_cost;
-use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};
+use super::apply_error::ApplyError;
+use super::context::{Context, QueryContext};
+use super::frozen::Frozen;
+use super::interface::StateMachine;
+use super::panics::CallError;
+use super::restore_error::RestoreError;
 use crate::application::access::Authorizer;
-use crate::application::state_machine::CallError;
+use crate::application::rules::Rules;
 use crate::base::id::LogIndex;
 
 /// First bytes of a snapshot.

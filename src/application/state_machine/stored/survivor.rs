@@ -13,7 +13,8 @@ use super::engine::Engine;
 use super::handle::DatabaseHandle;
 use super::journal::{self, Call, CallKind, Phase, Revision, StateGap};
 use super::position::OnMismatch;
-use crate::application::state_machine::{CallError, Context};
+use crate::application::state_machine::context::Context;
+use crate::application::state_machine::panics::CallError;
 use crate::base::id::LogIndex;
 
 impl Engine {
