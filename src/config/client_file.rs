@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::RENEWAL_INTERVAL;
+use super::file::RENEWAL_INTERVAL;
 use crate::base::id::PeerName;
 use crate::node::Lineage;
 use crate::quic::DEFAULT_TIMEOUT;

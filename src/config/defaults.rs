@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::file::AppliedDefaults;
-use super::{NodeFile, NodeFileError, Settings, TlsPaths};
+use super::file::{AppliedDefaults, NodeFile, NodeFileError};
+use super::settings::{Settings, TlsPaths};
 use crate::base::id::PeerName;
 use crate::quic::own_address;
 

@@ -34,7 +34,7 @@ impl Directive {
 
     /// Returns a warning if a file is readable, and lacks this line.
     pub(super) fn warning_for(&self, path: &Path) -> Option<String> {
-        let text = super::decode(&fs::read(path).ok()?).ok()?;
+        let text = super::text::decode(&fs::read(path).ok()?).ok()?;
         if self.is_in(&text) {
             return None;
         }

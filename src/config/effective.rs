@@ -3,7 +3,9 @@
 use core::fmt::{Display, Write as _};
 use core::time::Duration;
 
-use super::{GossipSettings, PartitioningSettings, Settings, limits};
+use super::limits;
+use super::partitioning::PartitioningSettings;
+use super::settings::{GossipSettings, Settings};
 use crate::node::StartOptions;
 use crate::quic::MemoryBudget;
 

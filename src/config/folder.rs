@@ -15,6 +15,7 @@ use super::directive::{ENROLLED, FOUNDED};
 use super::file::{NodeFile, NodeFileError};
 use super::founding::{is_unused, write_founding_record};
 use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, has_store};
+use super::settings::check_address;
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::redact::redact_path;
@@ -213,7 +214,7 @@ impl NodeFolder {
         address: &PeerName,
         options: &NodeOptions,
     ) -> Result<JoinToken, FolderError> {
-        template::check_address(address).map_err(FolderError::Invalid)?;
+        check_address(address).map_err(FolderError::Invalid)?;
         let lock = self.lock()?;
         let data = self.path.join("data");
         self.check_no_restore()?;
@@ -274,7 +275,7 @@ impl NodeFolder {
             ));
         }
         let certificate = fs::read(self.path.join(AUTHORITY).join("ca.pem")).unwrap_or_default();
-        let is_used = FOUNDED.is_in(&super::decode(&certificate).unwrap_or_default());
+        let is_used = FOUNDED.is_in(&super::text::decode(&certificate).unwrap_or_default());
         if is_used && !is_repeated && !self.reuses_authority {
             return Err(self.occupied(format!(
                 "has the CA of an existing cluster in {AUTHORITY}: use `join` to add this host to that cluster, or `restore` for \

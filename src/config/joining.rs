@@ -35,8 +35,9 @@ use super::data::DataState;
 use super::file::NodeFile;
 use super::folder::{FolderError, FolderState, NodeFolder};
 use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, REMOVED_PREFIX, has_store, is_permanent_entry};
+use super::settings::{TlsPaths, check_address};
 use super::template::{self, NodeOptions};
-use super::{TlsPaths, decode};
+use super::text::decode;
 use crate::application::access::{DenialKind, Principal};
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::JoinRefusal;
@@ -143,7 +144,7 @@ impl NodeFolder {
         options: &NodeOptions,
     ) -> Result<Joined, FolderError> {
         self.check_token(&config.token)?;
-        template::check_address(&config.address).map_err(FolderError::Invalid)?;
+        check_address(&config.address).map_err(FolderError::Invalid)?;
         let file_before = fs::read(self.file()).ok();
         let explicit_replaces = config.replaces;
         let mut config = config.clone();

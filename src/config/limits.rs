@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, check_positive, invalid_value};
+use super::error::{ConfigError, check_positive, invalid_value};
 use crate::base::primitives::{saturating_u64, to_usize};
 use crate::node::Limits;
 use crate::quic::{ConnectionLimits, MemoryBudget};

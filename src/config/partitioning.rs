@@ -5,7 +5,7 @@ use core::time::Duration;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, check_positive, invalid_value, line_of};
+use super::error::{ConfigError, check_positive, invalid_value, line_of};
 use crate::node::Partitioning;
 use crate::partition::controller::{Settings, SettingsError};
 use crate::partition::metadata::FEATURE_LEVEL;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, TlsPaths, invalid_value};
+use super::error::{ConfigError, invalid_value};
+use super::settings::TlsPaths;
 use crate::base::redact::find_key;
 
 /// The section `tls` of a file.

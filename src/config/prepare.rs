@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use super::{GossipSettings, Runnable, Settings};
+use super::settings::{GossipSettings, Runnable, Settings};
 use crate::base::id::PeerName;
 use crate::driver::recorder;
 use crate::node::{Config, Gossip, Limits};

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, invalid_value};
+use super::error::{ConfigError, invalid_value};
 use crate::base::primitives::to_usize;
 use crate::flight::Payloads;
 use crate::quic::MemoryBudget;

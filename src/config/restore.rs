@@ -28,8 +28,9 @@ use super::folder::{FolderError, NodeFolder, sync};
 use super::joining::remove_if_present;
 use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER};
 use super::offline::{OfflineError, check_none_answers};
+use super::settings::{Settings, check_address};
 use super::template::{self, NodeOptions};
-use super::{Settings, decode};
+use super::text::decode;
 use crate::application::access::{Policy, Principal, Revocation};
 use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
@@ -205,7 +206,7 @@ impl NodeFolder {
         }
         let address =
             address.ok_or_else(|| self.occupied("needs an address for the node (`--address`)".to_owned()))?;
-        template::check_address(&address).map_err(FolderError::Invalid)?;
+        check_address(&address).map_err(FolderError::Invalid)?;
         Ok(address)
     }
 

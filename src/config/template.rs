@@ -3,8 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use super::Parsed;
-use super::{Settings, TlsPaths, edit};
+use super::edit;
+use super::parser::Parsed;
+use super::settings::{Settings, TlsPaths};
 use crate::base::id::{NodeId, PeerName};
 use crate::quic::{Setting, SharedSettings};
 
@@ -116,20 +117,6 @@ fn missing<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<S
 
 pub(super) fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
     Setting { section: section.map(str::to_owned), key: key.to_owned(), value: value.to_string() }
-}
-
-/// Checks that other hosts can connect to an address.
-///
-/// # Errors
-///
-/// Says what is wrong with a wildcard, multicast or broadcast address.
-pub fn check_address(address: &PeerName) -> Result<(), String> {
-    let kind = match address.host().parse::<IpAddr>().map(|ip| ip.to_canonical()) {
-        Ok(ip) if ip.is_unspecified() => "wildcard",
-        Ok(ip) if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => "multicast or broadcast",
-        Ok(_) | Err(_) => return Ok(()),
-    };
-    Err(format!("peers cannot connect to a {kind} address: use the name or IP address of this host"))
 }
 
 /// Returns the address on which a node listens. A name may have addresses of either family, now or later.

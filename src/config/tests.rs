@@ -1,10 +1,19 @@
 //! Tests for reading the configuration file, and for its error messages.
 
+use core::time::Duration;
 use std::assert_matches;
+use std::collections::BTreeSet;
 use std::io::Write as _;
+use std::path::Path;
 
+use serde::de::value::MapDeserializer;
+
+use super::parser::{Cluster, Gossip, Parsed, Raft};
 use super::*;
-use crate::quic::{MemoryBudget, NodeSettings, RaftConfig};
+use crate::base::id::{ClusterName, PeerName};
+use crate::node::Limits;
+use crate::quic::{ConnectionLimits, MemoryBudget, NodeSettings, RaftConfig};
+use crate::swim;
 
 const PUBLISHED: &str = r#"cluster:
   node_id: 1

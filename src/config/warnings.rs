@@ -2,41 +2,11 @@
 
 use core::time::Duration;
 
-use super::file::VIRTUAL_NODES_MAX;
-use super::{Cluster, NodeFile, Settings, prepare::config_of};
+use super::file::{NodeFile, VIRTUAL_NODES_MAX};
+use super::prepare::config_of;
+use super::settings::Settings;
 use crate::base::primitives::to_u64;
-use crate::node::Limits;
 use crate::quic::ignored;
-
-/// Returns the warnings that depend on which keys are written.
-pub(super) fn of_keys(cluster: &Cluster) -> Vec<String> {
-    let has_zones = cluster.gossip.is_some() || cluster.partitioning.is_some();
-    let retains_more = cluster
-        .raft
-        .retained_bytes
-        .as_ref()
-        .is_some_and(|bytes| bytes.value > Limits::default().retained_bytes);
-    let mut warnings = Vec::new();
-    if cluster.rack.is_some() && !has_zones {
-        warnings.push("rack has no effect without the section gossip or partitioning".to_owned());
-    }
-    if retains_more && cluster.memory_bytes.is_none() {
-        warnings.push(format!(
-            "raft.retained_bytes does not lift the other limit of the retained log, which is {} entries",
-            Limits::default().retained_entries
-        ));
-    }
-    if cluster.limits.admits_only_more_nodes() {
-        let warning =
-            "limits.connections_max admits no further clients; also raise limits.client_connections_max";
-        warnings.push(warning.to_owned());
-    }
-    if cluster.recorder.has_ignored_keys() {
-        let warning = "recorder.memory_bytes and recorder.payloads have no effect with `enabled: false`";
-        warnings.push(warning.to_owned());
-    }
-    warnings
-}
 
 impl NodeFile {
     /// Describes each setting that is valid, but probably does not have the intended effect. A node logs these when it starts.

@@ -1,0 +1,44 @@
+//! The error that names a key of the file and its line.
+
+use core::fmt;
+
+use serde_saphyr::{Location, Spanned};
+
+use crate::base::redact::redact;
+
+/// An error in a configuration file. It never quotes a private key.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub struct ConfigError {
+    /// Path of the key, such as `cluster.raft.peers`.
+    pub key: String,
+    /// Line of the key, counted from 1, if the key is in the file.
+    pub line: Option<u64>,
+    /// Description of the problem, usually with a hint about valid values.
+    pub problem: String,
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.line {
+            Some(line) => write!(f, "line {line}, {}: {}", self.key, self.problem),
+            None => write!(f, "{}: {}", self.key, self.problem),
+        }
+    }
+}
+
+pub(super) fn check_positive(key: &str, value: Option<&Spanned<u64>>) -> Result<(), ConfigError> {
+    match value {
+        Some(value) if value.value == 0 => Err(invalid_value(key, value, "0 is not allowed: use 1 or more")),
+        Some(_) | None => Ok(()),
+    }
+}
+
+pub(super) fn invalid_value<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError {
+    ConfigError { key: key.to_owned(), line: line_of(given.referenced), problem: redact(problem) }
+}
+
+pub(super) fn line_of(location: Location) -> Option<u64> {
+    // The parser reports an unknown location as line 0.
+    let line = location.line();
+    (line > 0).then_some(line)
+}

@@ -1,0 +1,450 @@
+//! Parses the `cluster` section of a file, and validates it.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use serde::de::value::MapDeserializer;
+use serde::{Deserialize, Deserializer};
+use serde_saphyr::Spanned;
+
+use super::error::{ConfigError, check_positive, invalid_value, line_of};
+use super::settings::{GossipSettings, Settings};
+use super::{limits, partitioning, paths, quantity, recorder, top_level};
+use crate::base::id::{NodeId, PeerName};
+use crate::base::redact::{KEY_PLACEHOLDER, find_key, is_base64, redact};
+use crate::node::{Limits, StartOptions};
+use crate::raft::{Timing, TimingError};
+use crate::swim;
+
+/// Deserializes a section. If all its keys are omitted, it has its defaults.
+fn section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    match Option::deserialize(deserializer)? {
+        Some(section) => Ok(section),
+        None => T::deserialize(MapDeserializer::new(core::iter::empty::<(&str, &str)>())),
+    }
+}
+
+fn optional_section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    section(deserializer).map(Some)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cluster {
+    node_id: Option<Spanned<u64>>,
+    name: Option<Spanned<String>>,
+    bind_address: Option<Spanned<String>>,
+    advertise_address: Option<Spanned<String>>,
+    data_dir: Option<Spanned<PathBuf>>,
+    rack: Option<String>,
+    tls: Option<paths::Tls>,
+    metrics_address: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "quantity::bytes")]
+    memory_bytes: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "section")]
+    raft: Raft,
+    #[serde(default, deserialize_with = "section")]
+    limits: limits::Section,
+    #[serde(default, deserialize_with = "optional_section")]
+    gossip: Option<Gossip>,
+    #[serde(default, deserialize_with = "optional_section")]
+    partitioning: Option<partitioning::Section>,
+    #[serde(default, deserialize_with = "section")]
+    recorder: recorder::Section,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Raft {
+    #[serde(default)]
+    peers: Vec<Spanned<String>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
+    election_timeout_min_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
+    election_timeout_max_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
+    heartbeat_interval_ms: Option<Spanned<u64>>,
+    snapshot_entries: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::bytes")]
+    snapshot_bytes: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::bytes")]
+    retained_bytes: Option<Spanned<u64>>,
+    #[serde(default)]
+    learner: bool,
+    #[serde(default, deserialize_with = "quantity::seconds")]
+    replace_after_s: Option<Spanned<u64>>,
+    #[serde(default)]
+    lease_reads: bool,
+    #[serde(default)]
+    priority: u8,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Gossip {
+    bind_port: Option<Spanned<u16>>,
+    #[serde(default)]
+    known_peers: Vec<Spanned<String>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
+    protocol_period_ms: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "quantity::millis")]
+    suspect_timeout_ms: Option<Spanned<u64>>,
+}
+
+/// Everything in a configuration file.
+pub(super) struct Parsed {
+    pub(super) settings: Settings,
+    /// The keys that [`Settings`] has no field for, because it cannot grow.
+    pub(super) options: StartOptions,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Parsed {
+    pub(super) fn read(text: &str, dir: &Path) -> Result<Parsed, ConfigError> {
+        let cluster = read(text)?.cluster;
+        let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s.as_ref());
+        let options = StartOptions {
+            priority: cluster.raft.priority,
+            scrub_rate: scrub_rate.map(|rate| rate.value),
+            ..StartOptions::default()
+        };
+        let warnings = key_warnings(&cluster);
+        Ok(Parsed { settings: Settings::of_section(cluster, dir)?, options, warnings })
+    }
+}
+
+impl Settings {
+    /// Parses and validates the text of a configuration file. Relative paths are resolved against `folder`.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`] for the first problem.
+    pub fn parse(text: &str, folder: &Path) -> Result<Settings, ConfigError> {
+        Parsed::read(text, folder).map(|parsed| parsed.settings)
+    }
+
+    fn of_section(cluster: Cluster, dir: &Path) -> Result<Settings, ConfigError> {
+        let (node_id, bind_address) = required(&cluster)?;
+        let timing = timing(&cluster.raft)?;
+        let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
+        let limits = limits::of_requests(
+            &cluster.limits,
+            raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
+        )?;
+        let connections = limits::of_connections(&cluster.limits, memory)?;
+        let metrics_address = cluster.metrics_address.as_ref();
+        let metrics_address =
+            metrics_address.map(|given| listen_address("cluster.metrics_address", given)).transpose()?;
+        let partitioning = cluster.partitioning.as_ref();
+        let partitioning = partitioning
+            .map(|given| partitioning::read(given, cluster.rack.as_deref(), memory))
+            .transpose()?;
+        let recorder = recorder::read(&cluster.recorder, memory)?;
+        let node_id = NodeId::new(node_id.value)
+            .ok_or_else(|| invalid_value("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
+        let name = cluster.name.as_ref().map(|name| parse_name("cluster.name", name)).transpose()?;
+        let bind_address = listen_address("cluster.bind_address", bind_address)?;
+        let advertise_address = advertise_address(&cluster, bind_address)?;
+        let peers = peers(&cluster.raft, advertise_address.as_ref())?;
+        let gossip = gossip(&cluster, bind_address)?;
+        let tls = cluster.tls.as_ref().map(|tls| tls.read(dir)).transpose()?;
+        let data_dir = cluster.data_dir.as_ref();
+        let data_dir = data_dir.map(|given| paths::read("cluster.data_dir", given, dir)).transpose()?;
+        let rack = cluster.rack;
+        Ok(Settings {
+            node_id,
+            name,
+            bind_address,
+            advertise_address,
+            data_dir,
+            rack,
+            tls,
+            peers,
+            timing,
+            limits,
+            connections,
+            metrics_address,
+            votes: !cluster.raft.learner,
+            gossip,
+            partitioning,
+            recorder,
+        })
+    }
+}
+
+/// Parses the YAML. Converts an error of the parser into one that names the key and the line.
+fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
+    let mut path = None;
+    // Templates often quote numbers and booleans, and the application's own keys may have tags.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
+    let file = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
+        serde_path_to_error::deserialize(deserializer).map_err(|error| {
+            path = Some(error.path().to_string());
+            error.into_inner()
+        })
+    });
+    file.map_err(|error| {
+        let error = error.without_snippet();
+        let path = path.filter(|path| path != ".");
+        let key = path.map_or("the file".to_owned(), |path| path.trim_end_matches(".value").to_owned());
+        let line = error.location().map(|location| location.line());
+        if !has_cluster_section(text) {
+            return not_a_node_file(text, line);
+        }
+        let number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
+        let source = number.checked_sub(1).and_then(|number| text.lines().nth(number));
+        let problem = explain(&error.to_string(), source);
+        // A short line of a key cannot be recognized without the other lines.
+        let is_of_key =
+            |source: &&str| !source.is_empty() && source.chars().all(is_base64) && find_key(text).is_some();
+        let hide = |quoted: &str| match source.map(str::trim).filter(is_of_key) {
+            Some(source) => redact(&quoted.replace(source, KEY_PLACEHOLDER)),
+            None => redact(quoted),
+        };
+        ConfigError { key: hide(&key), line, problem: hide(&problem) }
+    })
+}
+
+/// Returns whether a text that may be invalid YAML has the key `cluster`.
+fn has_cluster_section(text: &str) -> bool {
+    text.match_indices("cluster").any(|(start, key)| {
+        let is_word = !text[..start].ends_with(is_base64);
+        is_word && text[start + key.len()..].trim_start_matches(['"', '\'', ' ']).starts_with(':')
+    })
+}
+
+/// Returns the error for a file of another kind. It quotes nothing, because that file may be a key in any encoding.
+fn not_a_node_file(text: &str, line: Option<u64>) -> ConfigError {
+    let problem = if text.trim().is_empty() {
+        "it is empty: use the file of a node, with the section `cluster`, or a client's file from `access issue`"
+    } else if find_key(text).is_some() {
+        "it is a certificate or a key: use the YAML file of a node, and pass a certificate as `--operator` in the CLI"
+    } else {
+        "it has no section `cluster`: use the YAML file of a node, or begin its settings with the line `cluster:`"
+    };
+    ConfigError { key: "the file".to_owned(), line, problem: problem.to_owned() }
+}
+
+/// A character that some editors insert instead of a space.
+const NO_BREAK_SPACE: char = '\u{a0}';
+
+/// Describes an error of the parser in terms of the file. `source` is the line that it refers to.
+fn explain(error: &str, source: Option<&str>) -> String {
+    let message = error.lines().next().unwrap_or_default();
+    let message = message.rsplit_once(" at line ").map_or(message, |(message, _)| message);
+    // The parser's advice is meant for programmers, not for the author of the file.
+    let message = message.split_once(", set DuplicateKeyPolicy").map_or(message, |(message, _)| message);
+    let message = match message {
+        "invalid u64" | "invalid u16" => "expected a whole number, 0 or more",
+        "invalid u8" => "expected a whole number from 0 to 255",
+        other => other,
+    };
+    match source {
+        Some(source) if source.contains(NO_BREAK_SPACE) => {
+            format!(
+                "{message}; the line has a no-break space, which YAML does not accept as a space: replace it"
+            )
+        }
+        Some(source) => format!("{}; the line reads {:?}", redact(message), redact(source.trim())),
+        None => message.to_owned(),
+    }
+}
+
+/// Returns the two keys that have no default, or an error that names all that are missing.
+fn required(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), ConfigError> {
+    if let Some(node_id) = &cluster.node_id
+        && let Some(bind_address) = &cluster.bind_address
+    {
+        return Ok((node_id, bind_address));
+    }
+    let mut missing = Vec::new();
+    if cluster.node_id.is_none() {
+        missing.push("`node_id: 1`");
+    }
+    if cluster.bind_address.is_none() {
+        missing.push("`bind_address: \"0.0.0.0:9093\"`");
+    }
+    Err(ConfigError {
+        key: "cluster".to_owned(),
+        line: None,
+        problem: format!("missing field: add {}", missing.join(" and ")),
+    })
+}
+
+fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
+    let default = Timing::default();
+    let millis = |given: &Option<Spanned<u64>>, default: Duration| {
+        given.as_ref().map_or(default, |given| Duration::from_millis(given.value))
+    };
+    let shortest = millis(&raft.election_timeout_min_ms, default.election_timeout.start);
+    let longest = millis(&raft.election_timeout_max_ms, default.election_timeout.end);
+    let heartbeat_interval = millis(&raft.heartbeat_interval_ms, default.heartbeat_interval);
+    let timing = Timing { election_timeout: shortest..longest, heartbeat_interval };
+    timing.validate().map_err(|error| {
+        let min = raft.election_timeout_min_ms.as_ref();
+        let max = raft.election_timeout_max_ms.as_ref();
+        let heartbeat = raft.heartbeat_interval_ms.as_ref();
+        let (key, given) = match error {
+            TimingError::HeartbeatTooShort(_) => ("cluster.raft.heartbeat_interval_ms", heartbeat),
+            TimingError::TooLong(_) => ("cluster.raft.election_timeout_max_ms", max),
+            TimingError::EmptyRange(_) | TimingError::TooFewHeartbeats { .. } => {
+                ("cluster.raft.election_timeout_min_ms", min)
+            }
+        };
+        // The wrong key may be missing from the file and have its default. The error then has the line of a related key.
+        let first_given = [given, min, max, heartbeat].into_iter().flatten().next();
+        let line = first_given.and_then(|value| line_of(value.referenced));
+        ConfigError { key: key.to_owned(), line, problem: error.to_string() }
+    })?;
+    Ok(timing)
+}
+
+fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
+    check_positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
+    check_positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
+    let given = |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
+    Ok(Limits {
+        snapshot_entries: given(&raft.snapshot_entries, default.snapshot_entries),
+        snapshot_bytes: given(&raft.snapshot_bytes, default.snapshot_bytes),
+        retained_bytes: given(&raft.retained_bytes, default.retained_bytes),
+        replace_after: Duration::from_secs(given(&raft.replace_after_s, default.replace_after.as_secs())),
+        lease_reads: raft.lease_reads,
+        ..default
+    })
+}
+
+/// Default port for gossip.
+const GOSSIP_PORT: u16 = 7946;
+
+fn gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
+    let Some(given) = &cluster.gossip else { return Ok(None) };
+    let bind_port = given.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
+    if let Some(port) = given.bind_port.as_ref().filter(|port| port.value == 0) {
+        return Err(invalid_value("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
+    }
+    if bind_port == bind.port() {
+        let key = "cluster.gossip.bind_port";
+        let problem = "this is the port of bind_address: gossip needs another one".to_owned();
+        let line = given.bind_port.as_ref().and_then(|port| line_of(port.referenced));
+        return Err(ConfigError { key: key.to_owned(), line, problem });
+    }
+    let zone = cluster.rack.as_deref().map_or(0, zone_of);
+    let known_peers = known_peers(cluster, given, bind_port)?;
+    let timing = gossip_timing(given)?;
+    Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
+}
+
+fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet<PeerName>, ConfigError> {
+    let key = |number: usize| format!("cluster.gossip.known_peers[{number}]");
+    let given = gossip.known_peers.iter().enumerate();
+    let mut peers: BTreeSet<PeerName> =
+        given.map(|(number, peer)| parse_name(&key(number), peer)).collect::<Result<_, _>>()?;
+    if peers.is_empty() {
+        let hosts =
+            cluster.raft.peers.iter().filter_map(|peer| peer.value.rsplit_once(':').map(|(host, _)| host));
+        peers.extend(hosts.filter_map(|host| format!("{host}:{port}").parse().ok()));
+    }
+    Ok(peers)
+}
+
+fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
+    let default = swim::Timing::LAN;
+    let given = gossip.protocol_period_ms.as_ref();
+    let period = given.map_or(default.period, |given| Duration::from_millis(given.value));
+    let suspicion = gossip.suspect_timeout_ms.as_ref().map(|given| Duration::from_millis(given.value));
+    let timing = swim::Timing {
+        period,
+        probe_timeout: default.probe_timeout.min(period / 2),
+        suspicion_min: suspicion.filter(|suspicion| !suspicion.is_zero()),
+        ..default
+    };
+    timing.validate().map_err(|error| ConfigError {
+        key: "cluster.gossip.protocol_period_ms".to_owned(),
+        line: given.and_then(|given| line_of(given.referenced)),
+        problem: error.to_string(),
+    })?;
+    Ok(timing)
+}
+
+/// Returns the gossip zone of a rack. If two racks hash to the same zone, indirect probes merely treat them as one.
+fn zone_of(rack: &str) -> u16 {
+    let hash = xxhash_rust::xxh3::xxh3_64(rack.as_bytes());
+    u16::try_from(hash % 65_535 + 1).expect("at most 65535")
+}
+
+fn listen_address(key: &str, given: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
+    let problem =
+        format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", given.value);
+    let address: SocketAddr = given.value.parse().map_err(|_| invalid_value(key, given, &problem))?;
+    if address.port() == 0 {
+        return Err(invalid_value(key, given, "peers cannot connect to port 0: use 1 to 65535"));
+    }
+    Ok(address)
+}
+
+fn advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
+    match &cluster.advertise_address {
+        Some(given) => parse_name("cluster.advertise_address", given).map(Some),
+        None if bind.ip().is_unspecified() => Ok(None),
+        None => Ok(bind.to_string().parse().ok()),
+    }
+}
+
+fn peers(raft: &Raft, own: Option<&PeerName>) -> Result<BTreeSet<PeerName>, ConfigError> {
+    let mut peers = BTreeSet::new();
+    for (number, given) in raft.peers.iter().enumerate() {
+        let key = format!("cluster.raft.peers[{number}]");
+        let peer: PeerName = parse_name(&key, given)?;
+        if own == Some(&peer) {
+            return Err(invalid_value(&key, given, "this is the node itself: list only the other nodes"));
+        }
+        if !peers.insert(peer) {
+            return Err(invalid_value(&key, given, "this peer is listed twice: list each once"));
+        }
+    }
+    Ok(peers)
+}
+
+fn parse_name<T: core::str::FromStr<Err = crate::base::id::NameError>>(
+    key: &str,
+    given: &Spanned<String>,
+) -> Result<T, ConfigError> {
+    given
+        .value
+        .parse()
+        .map_err(|error: crate::base::id::NameError| invalid_value(key, given, &error.to_string()))
+}
+
+/// Returns the warnings that depend on which keys are written.
+fn key_warnings(cluster: &Cluster) -> Vec<String> {
+    let has_zones = cluster.gossip.is_some() || cluster.partitioning.is_some();
+    let retains_more = cluster
+        .raft
+        .retained_bytes
+        .as_ref()
+        .is_some_and(|bytes| bytes.value > Limits::default().retained_bytes);
+    let mut warnings = Vec::new();
+    if cluster.rack.is_some() && !has_zones {
+        warnings.push("rack has no effect without the section gossip or partitioning".to_owned());
+    }
+    if retains_more && cluster.memory_bytes.is_none() {
+        warnings.push(format!(
+            "raft.retained_bytes does not lift the other limit of the retained log, which is {} entries",
+            Limits::default().retained_entries
+        ));
+    }
+    if cluster.limits.admits_only_more_nodes() {
+        let warning =
+            "limits.connections_max admits no further clients; also raise limits.client_connections_max";
+        warnings.push(warning.to_owned());
+    }
+    if cluster.recorder.has_ignored_keys() {
+        let warning = "recorder.memory_bytes and recorder.payloads have no effect with `enabled: false`";
+        warnings.push(warning.to_owned());
+    }
+    warnings
+}
