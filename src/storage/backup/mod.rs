@@ -36,7 +36,8 @@ pub use self::files::{
 #[cfg(feature = "config-base")]
 pub(crate) use self::files::{abandon_restore, begin_restore, has_node_data, lock_output, restart_restore};
 pub use self::format::BACKUP_FORMAT;
-pub use self::online::{OnlineBackupError, back_up_cluster};
+pub use self::online::OnlineBackupError;
+pub use self::online::blocking::back_up_cluster;
 pub use self::restore::Backup;
 pub use self::stopped::{back_up, back_up_with};
 pub use self::summary::{Contents, Report};

@@ -11,8 +11,9 @@ use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
 
 use super::cluster::{BoxFuture, Cluster};
+use super::error::OnlineBackupError;
 use super::log_copy::{Copier, LogCopy, Replicas, StepResult};
-use super::{OnlineBackupError, Sink};
+use super::output::Sink;
 use crate::base::id::{ClusterName, LogIndex, PeerName};
 use crate::base::primitives::lock;
 use crate::base::rng::Seed;

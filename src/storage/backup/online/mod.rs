@@ -22,54 +22,22 @@
 //!
 //! The code is `async`, but needs no runtime: a [`Cluster`](cluster::Cluster) supplies the requests and the time.
 
-mod blocking;
+pub(super) mod blocking;
 pub(crate) mod cluster;
+mod error;
 pub(crate) mod log_copy;
+mod output;
 mod records;
 mod state;
 
-use std::io;
-
-use self::cluster::BoxFuture;
 use self::log_copy::Copier;
 use super::format::{BackupFrame, Format, Writer};
-use super::{BackupError, Contents, OnGap, Report};
-use crate::base::id::PeerName;
-use crate::client::ClientError;
+use super::{Contents, OnGap, Report};
 use crate::node::Owner;
 
-pub use self::blocking::back_up_cluster;
-
-/// The reason why the backup of a running cluster has failed. The cluster is unchanged.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum OnlineBackupError {
-    /// The cluster has no quorum, the certificate is not an operator's, or no node supports backups yet.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// The node that supplied the replicated state has failed before all of it was read. Take the backup again.
-    #[error("{address} has stopped sending its state: {reason}; take the backup again")]
-    Interrupted {
-        /// Address of the node.
-        address: PeerName,
-        /// What has happened.
-        reason: String,
-    },
-    /// The output cannot be written, or some records cannot be read.
-    #[error(transparent)]
-    Backup(#[from] BackupError),
-}
-
-impl From<io::Error> for OnlineBackupError {
-    fn from(error: io::Error) -> OnlineBackupError {
-        BackupError::Io(error).into()
-    }
-}
-
-/// Receives the bytes of a backup. It waits for a slow writer, which bounds the memory.
-pub(crate) trait Sink: Send {
-    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>>;
-}
+pub use self::error::OnlineBackupError;
+use self::output::Output;
+pub(crate) use self::output::Sink;
 
 pub(crate) async fn copy(
     client: &dyn Copier,
@@ -94,20 +62,4 @@ pub(crate) async fn copy(
     output.flush().await?;
     let contents = Contents { owner, last, partitions, record_bytes: output.writer.record_bytes };
     Ok(Report { contents, gaps, deleted_topics, partitions_elsewhere: Vec::new() })
-}
-
-/// Encodes a backup.
-struct Output<'a> {
-    writer: Writer<Vec<u8>>,
-    sink: &'a mut dyn Sink,
-}
-
-impl Output<'_> {
-    /// Passes on what was encoded.
-    async fn flush(&mut self) -> io::Result<()> {
-        if self.writer.out.is_empty() {
-            return Ok(());
-        }
-        self.sink.put(core::mem::take(&mut self.writer.out)).await
-    }
 }

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::cluster::BoxFuture;
+use super::error::OnlineBackupError;
 use super::log_copy::{Copier, CopyError, LogCopy, Replicas, StepResult};
-use super::{OnlineBackupError, Output};
+use super::output::Output;
 use crate::base::first::first_of;
 use crate::base::id::{LogIndex, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;

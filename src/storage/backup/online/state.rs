@@ -5,7 +5,8 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::cluster::Cluster;
-use super::{OnlineBackupError, Output};
+use super::error::OnlineBackupError;
+use super::output::Output;
 use crate::application::access::DenialKind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, PeerName};
