@@ -1,9 +1,9 @@
 //! The store of a node that has never run. It has at most the [founding record](crate::formation#a-founding-record).
 
 use super::content::{LoadedSegment, has_later_record, read_file};
+use super::file_names::is_store_file;
 use super::folder::AnyFolder;
 use super::format::{Change, Record};
-use super::is_store_file;
 use super::record::{SEGMENT_HEADER_BYTES, Segment, record_bytes};
 use super::spares::{Creation, segment_name};
 use crate::formation::FormationState;

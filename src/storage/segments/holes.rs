@@ -2,10 +2,10 @@
 
 use std::io;
 
-use super::SegmentLog;
 use super::content::SegmentError;
 use super::current::FullSegment;
 use super::gap::{self, Gap, quarantine};
+use super::segment_log::SegmentLog;
 use super::spares::{is_full, segment_name};
 use crate::storage::folder::is_lost;
 

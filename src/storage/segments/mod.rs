@@ -45,6 +45,7 @@
 mod checkpoint;
 mod content;
 mod current;
+mod file_names;
 mod folder;
 mod format;
 mod founding;
@@ -65,6 +66,7 @@ mod salvage;
 mod scrub;
 mod scrub_ahead;
 mod scrub_state;
+mod segment_log;
 mod snapshots;
 mod space;
 mod spares;
@@ -73,185 +75,37 @@ mod trailer;
 mod verification;
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use self::checkpoint::Checkpoints;
-use self::current::{CurrentSegment, FullSegment, Mover};
-use self::folder::{AnyFolder, File};
+use self::current::CurrentSegment;
 use self::format::{Change, Record, SnapshotMetadata, State};
-use self::index::Index;
 use self::logs::{LogRecord, LogWrites};
-use self::position_cache::PositionCache;
 use self::positions::BatchPositions;
 use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, Segment, record_bytes};
-use self::recovery::{Scope, lost_records_error};
-use self::scrub_ahead::ScrubAhead;
-use self::scrub_state::Scrub;
-use self::snapshots::{SharedSnapshots, SnapshotFiles, SnapshotState};
-use self::spares::{Preallocator, Spares};
-use super::{Owner, SnapshotSaver, Storage, StorageError};
+use self::recovery::lost_records_error;
+use self::snapshots::SnapshotFiles;
+use super::{SnapshotSaver, Storage, StorageError};
 use crate::base::codec;
 use crate::base::id::PartitionId;
-use crate::base::knobs::Knob;
 use crate::base::primitives::{lock, to_u64};
 use crate::node::{Durable, WriteBatch};
-use crate::partition::log::{self, Logs, Read, Room};
+use crate::partition::log::{self, Logs, Read};
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 
+pub(crate) use self::file_names::is_store_file;
 pub(crate) use self::founding::has_unused_store;
 pub use self::public::SegmentStorage;
 pub use self::recovery::Progress;
 pub use self::salvage::Salvage;
+use self::segment_log::SegmentLog;
 pub use self::sweep::Survey;
 
-/// Length of a segment, in bytes, unless a single batch needs more.
-const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Maximum length of a record that is written and synced in one call, in bytes.
 const SHORT_RECORD_BYTES: usize = 4096;
-/// Default memory for the positions of batches in their segments, in bytes.
-const INDEX_BYTES: usize = 64 * 1024 * 1024;
-
-/// Prefixes of the names of all files of a segment log.
-const FILE_PREFIXES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
-
-/// Returns whether a file with this name belongs to a segment log.
-pub(crate) fn is_store_file(name: &str) -> bool {
-    FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
-}
-
-/// A [`SegmentStorage`] without the type of its directory, so that it is compiled only once.
-struct SegmentLog {
-    folder: Box<dyn AnyFolder>,
-    owner: u64,
-    salt: u64,
-    segment_bytes: u64,
-    /// Segments before the current one, oldest first.
-    full: VecDeque<FullSegment>,
-    spares: Spares,
-    preallocator: Preallocator,
-    checkpoints: Checkpoints,
-    /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
-    last_compaction_segment: u64,
-    /// Whether the disk had no space for the last new file.
-    is_out_of_space: bool,
-    /// Whether the log has reported a full disk, and has not found space since.
-    has_reported_full: bool,
-    /// Whether the node measures the space, and so stops writing records by itself.
-    is_measured: bool,
-    /// Whether Raft entries may use the margin of the current segment, because the node rations it.
-    is_margin_rationed: bool,
-    current: CurrentSegment,
-    state: State,
-    recovered: Option<Durable>,
-    snapshots: SnapshotFiles,
-    snapshot_state: SharedSnapshots,
-    /// Segments that contain each partition's log, and the positions of batches in the segments that were read
-    /// last.
-    index: Index,
-    position_cache: PositionCache,
-    mover: Mover,
-    scrub: Scrub,
-    scrub_ahead: ScrubAhead,
-    /// The full segment that was read last.
-    last_read: Option<OpenSegment>,
-    /// Buffer for the next record, kept to reuse its memory.
-    buffer: Vec<u8>,
-    /// Whether an empty record follows the last batch.
-    is_confirmed: bool,
-    /// Number of reads that have met damage in a segment whose positions were cached.
-    failed_reads: u64,
-    corrected_bits: usize,
-}
-
-/// The open file of a full segment.
-struct OpenSegment {
-    number: u64,
-    file: File,
-}
 
 impl SegmentLog {
-    fn open(
-        folder: Box<dyn AnyFolder>,
-        owner: &Owner,
-        salt: u64,
-        segment_bytes: u64,
-        scope: &Scope<'_>,
-    ) -> Result<SegmentLog, StorageError> {
-        let owner = record::owner_hash(owner);
-        let recovered =
-            recovery::recover(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
-        let mut replay = recovered.replay;
-        let logs = replay.take_logs();
-        let mut scrub = Scrub::default();
-        for segment in replay.damaged_segments() {
-            scrub.mark_suspect(segment);
-        }
-        let current = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
-        let snapshot_state = Arc::new(Mutex::new(SnapshotState { current, ..SnapshotState::default() }));
-        let snapshots =
-            SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_state), recovered.spares.clone());
-        let snapshot = match &replay.state.snapshot {
-            Some(metadata) => Some(snapshots.load("", metadata.at, &metadata.membership)?),
-            None => None,
-        };
-        let State { boot, standing, hard_state, .. } = replay.state.clone();
-        let entries = replay.entries;
-        let mut storage = SegmentLog {
-            scrub_ahead: ScrubAhead::new(folder.share()),
-            preallocator: Preallocator::new(folder.share()),
-            checkpoints: Checkpoints::new(folder.share(), recovered.current.segment.number),
-            folder,
-            owner,
-            salt,
-            segment_bytes,
-            full: replay.full,
-            spares: recovered.spares,
-            last_compaction_segment: recovered.current.segment.number,
-            is_out_of_space: false,
-            has_reported_full: false,
-            is_measured: false,
-            is_margin_rationed: false,
-            current: recovered.current,
-            state: replay.state,
-            recovered: None,
-            snapshots,
-            snapshot_state,
-            index: replay.index,
-            position_cache: PositionCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
-            mover: Mover::default(),
-            scrub,
-            last_read: None,
-            buffer: Vec::new(),
-            is_confirmed: false,
-            failed_reads: 0,
-            corrected_bits: recovered.corrected_bits,
-        };
-        storage.position_cache.add_current(storage.current.segment.number, recovered.positions);
-        let room = storage
-            .check_space_at_start(replay.awaiting_snapshot)
-            .map_err(|error| storage.storage_error(&error))?;
-        let is_disk_full = room.missing.is_some() || room.lacks_snapshot;
-        let mut logs = logs.with_room(room).with_damage(recovered.damage.map(|error| error.to_string()));
-        if is_disk_full {
-            logs.space_for_entries = storage.space_for_entries();
-        }
-        storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
-        Ok(storage)
-    }
-
-    /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
-    fn check_space_at_start(&mut self, awaiting_snapshot: u64) -> io::Result<Room> {
-        let missing = self.missing_space()?;
-        if missing.is_some() {
-            self.snapshots.remove_obsolete()?;
-        }
-        let lacks_snapshot = self.snapshots.has_disk_full_marker()?;
-        Ok(Room { awaiting_snapshot, missing, lacks_snapshot })
-    }
-
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
         self.append_with(batch, LogWrites::of(&batch.logs))
     }

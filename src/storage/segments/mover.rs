@@ -5,10 +5,10 @@
 
 use std::io;
 
-use super::SegmentLog;
 use super::current::Mover;
 use super::logs::{LogWrites, placeholder};
 use super::recovery::lost_records_error;
+use super::segment_log::SegmentLog;
 use crate::base::id::Offset;
 use crate::base::primitives::to_usize;
 use crate::partition::log::Read;

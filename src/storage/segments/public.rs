@@ -5,8 +5,8 @@ use core::panic::AssertUnwindSafe;
 
 use super::position_cache::PositionCache;
 use super::recovery::{Progress, Scope};
+use super::segment_log::SegmentLog;
 use super::sweep::Survey;
-use super::{SEGMENT_BYTES, SegmentLog};
 use crate::base::id::PartitionId;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Logs, Read};
@@ -15,6 +15,9 @@ use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 use crate::storage::folder::Folder;
 use crate::storage::{Owner, SnapshotSaver, Storage, StorageError};
+
+/// Length of a segment, in bytes, unless a single batch needs more.
+const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The default [`Storage`]: a checksummed write-ahead log in preallocated segment files.
 ///

@@ -29,10 +29,11 @@
 
 use std::io;
 
+use super::gap;
 use super::index::Index;
 use super::record::record_bytes;
+use super::segment_log::SegmentLog;
 use super::spares::{Creation, DISK_FULL_ADVICE, RESERVED_FILES_MAX, is_full, segment_name};
-use super::{SegmentLog, gap};
 use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
 use crate::partition::log::What;

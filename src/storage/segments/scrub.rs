@@ -14,11 +14,11 @@
 use core::ops::Range;
 use std::io;
 
-use super::SegmentLog;
 use super::current::FullSegment;
 use super::logs::LogWrites;
 use super::position_cache::scan;
 use super::positions::BatchPositions;
+use super::segment_log::SegmentLog;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::SegmentLog;
+use super::segment_log::SegmentLog;
 use super::spares::RESERVED_FILES_MAX;
 use crate::base::id::PartitionId;
 use crate::base::primitives::to_u64;

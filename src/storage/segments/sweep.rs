@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::SegmentLog;
 use super::content::{LoadedSegment, SegmentError};
 use super::current::FullSegment;
 use super::index::LogExtent;
 use super::logs::placeholder;
 use super::positions::BatchPositions;
 use super::recovery::lost_records_error;
+use super::segment_log::SegmentLog;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_u64;

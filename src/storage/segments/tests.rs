@@ -6,8 +6,12 @@ use std::fs;
 use rustix::io::Errno;
 use tempfile::TempDir;
 
+use super::checkpoint::Checkpoints;
 use super::content::{LoadedSegment, has_later_record, read_zeroing_lost};
+use super::current::FullSegment;
+use super::folder::AnyFolder;
 use super::gap::Gap;
+use super::recovery::Scope;
 use super::spares::segment_name;
 use super::*;
 use crate::base::id::{BootId, LeaderEpoch, NodeId, Offset, TopicId};
@@ -16,6 +20,7 @@ use crate::formation::FormationState;
 use crate::partition::log::What;
 use crate::partition::records::OpaqueBatch;
 use crate::raft::{Membership, Position, Snapshot};
+use crate::storage::Owner;
 use crate::storage::folder::{Bytes as FileBytes, SystemFolder};
 
 const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };

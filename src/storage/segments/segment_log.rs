@@ -1,0 +1,156 @@
+//! The state of an open segment log, and how it is built at the start.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use super::checkpoint::Checkpoints;
+use super::current::{CurrentSegment, FullSegment, Mover};
+use super::folder::{AnyFolder, File};
+use super::format::State;
+use super::index::Index;
+use super::position_cache::PositionCache;
+use super::record::{self, Segment};
+use super::recovery::{self, Scope};
+use super::scrub_ahead::ScrubAhead;
+use super::scrub_state::Scrub;
+use super::snapshots::{SharedSnapshots, SnapshotFiles, SnapshotState};
+use super::spares::{Preallocator, Spares};
+use crate::base::knobs::Knob;
+use crate::node::Durable;
+use crate::partition::log::Room;
+use crate::storage::{Owner, StorageError};
+
+/// Default memory for the positions of batches in their segments, in bytes.
+const INDEX_BYTES: usize = 64 * 1024 * 1024;
+
+/// A [`SegmentStorage`](super::SegmentStorage) without the type of its directory, so that it is compiled only once.
+pub(super) struct SegmentLog {
+    pub(super) folder: Box<dyn AnyFolder>,
+    pub(super) owner: u64,
+    pub(super) salt: u64,
+    pub(super) segment_bytes: u64,
+    /// Segments before the current one, oldest first.
+    pub(super) full: VecDeque<FullSegment>,
+    pub(super) spares: Spares,
+    pub(super) preallocator: Preallocator,
+    pub(super) checkpoints: Checkpoints,
+    /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
+    pub(super) last_compaction_segment: u64,
+    /// Whether the disk had no space for the last new file.
+    pub(super) is_out_of_space: bool,
+    /// Whether the log has reported a full disk, and has not found space since.
+    pub(super) has_reported_full: bool,
+    /// Whether the node measures the space, and so stops writing records by itself.
+    pub(super) is_measured: bool,
+    /// Whether Raft entries may use the margin of the current segment, because the node rations it.
+    pub(super) is_margin_rationed: bool,
+    pub(super) current: CurrentSegment,
+    pub(super) state: State,
+    pub(super) recovered: Option<Durable>,
+    pub(super) snapshots: SnapshotFiles,
+    pub(super) snapshot_state: SharedSnapshots,
+    /// Segments that contain each partition's log, and the positions of batches in the segments that were read
+    /// last.
+    pub(super) index: Index,
+    pub(super) position_cache: PositionCache,
+    pub(super) mover: Mover,
+    pub(super) scrub: Scrub,
+    pub(super) scrub_ahead: ScrubAhead,
+    /// The full segment that was read last.
+    pub(super) last_read: Option<OpenSegment>,
+    /// Buffer for the next record, kept to reuse its memory.
+    pub(super) buffer: Vec<u8>,
+    /// Whether an empty record follows the last batch.
+    pub(super) is_confirmed: bool,
+    /// Number of reads that have met damage in a segment whose positions were cached.
+    pub(super) failed_reads: u64,
+    pub(super) corrected_bits: usize,
+}
+
+/// The open file of a full segment.
+pub(super) struct OpenSegment {
+    pub(super) number: u64,
+    pub(super) file: File,
+}
+
+impl SegmentLog {
+    pub(super) fn open(
+        folder: Box<dyn AnyFolder>,
+        owner: &Owner,
+        salt: u64,
+        segment_bytes: u64,
+        scope: &Scope<'_>,
+    ) -> Result<SegmentLog, StorageError> {
+        let owner = record::owner_hash(owner);
+        let recovered =
+            recovery::recover(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let mut replay = recovered.replay;
+        let logs = replay.take_logs();
+        let mut scrub = Scrub::default();
+        for segment in replay.damaged_segments() {
+            scrub.mark_suspect(segment);
+        }
+        let current = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
+        let snapshot_state = Arc::new(Mutex::new(SnapshotState { current, ..SnapshotState::default() }));
+        let snapshots =
+            SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_state), recovered.spares.clone());
+        let snapshot = match &replay.state.snapshot {
+            Some(metadata) => Some(snapshots.load("", metadata.at, &metadata.membership)?),
+            None => None,
+        };
+        let State { boot, standing, hard_state, .. } = replay.state.clone();
+        let entries = replay.entries;
+        let mut storage = SegmentLog {
+            scrub_ahead: ScrubAhead::new(folder.share()),
+            preallocator: Preallocator::new(folder.share()),
+            checkpoints: Checkpoints::new(folder.share(), recovered.current.segment.number),
+            folder,
+            owner,
+            salt,
+            segment_bytes,
+            full: replay.full,
+            spares: recovered.spares,
+            last_compaction_segment: recovered.current.segment.number,
+            is_out_of_space: false,
+            has_reported_full: false,
+            is_measured: false,
+            is_margin_rationed: false,
+            current: recovered.current,
+            state: replay.state,
+            recovered: None,
+            snapshots,
+            snapshot_state,
+            index: replay.index,
+            position_cache: PositionCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
+            mover: Mover::default(),
+            scrub,
+            last_read: None,
+            buffer: Vec::new(),
+            is_confirmed: false,
+            failed_reads: 0,
+            corrected_bits: recovered.corrected_bits,
+        };
+        storage.position_cache.add_current(storage.current.segment.number, recovered.positions);
+        let room = storage
+            .check_space_at_start(replay.awaiting_snapshot)
+            .map_err(|error| storage.storage_error(&error))?;
+        let is_disk_full = room.missing.is_some() || room.lacks_snapshot;
+        let mut logs = logs.with_room(room).with_damage(recovered.damage.map(|error| error.to_string()));
+        if is_disk_full {
+            logs.space_for_entries = storage.space_for_entries();
+        }
+        storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
+        Ok(storage)
+    }
+
+    /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
+    fn check_space_at_start(&mut self, awaiting_snapshot: u64) -> io::Result<Room> {
+        let missing = self.missing_space()?;
+        if missing.is_some() {
+            self.snapshots.remove_obsolete()?;
+        }
+        let lacks_snapshot = self.snapshots.has_disk_full_marker()?;
+        Ok(Room { awaiting_snapshot, missing, lacks_snapshot })
+    }
+}
