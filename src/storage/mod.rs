@@ -3,6 +3,7 @@
 //! A custom driver calls [`open`], and passes the results to [`NodeMachine`](crate::node::NodeMachine).
 
 pub mod backup;
+mod clock;
 mod database_directory;
 mod dsync;
 pub(crate) mod folder;
@@ -14,8 +15,8 @@ pub(crate) mod redb_store;
 pub(crate) mod segments;
 pub(crate) mod starting;
 
-use crate::base::time::WallSeconds;
-
+#[cfg(feature = "driver-core")]
+pub(crate) use self::clock::system_time;
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use self::opening::open;
 #[cfg(feature = "quic-base")]
@@ -25,10 +26,3 @@ pub use self::read_only::{ReadOnly, ReadOnlyFile};
 pub use self::segments::{Progress, Salvage, SegmentStorage, Survey};
 pub use self::starting::StartReport;
 pub use crate::node::{Owner, SnapshotSaver, Storage, StorageError};
-
-/// Reads the wall clock of the host.
-#[expect(clippy::disallowed_types, reason = "this is the clock of the system")]
-pub(crate) fn system_time() -> WallSeconds {
-    let since = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    WallSeconds::from_unix(since)
-}

@@ -3,9 +3,11 @@
 use core::hash::BuildHasher as _;
 use std::path::Path;
 
-use super::{
-    Owner, SegmentStorage, StartReport, StorageError, SystemFolder, open_or_quarantine, quarantine_store,
-};
+use super::folder::SystemFolder;
+use super::quarantine::{open_or_quarantine, quarantine_store};
+use super::segments::SegmentStorage;
+use super::starting::StartReport;
+use super::{Owner, StorageError};
 use crate::node::Durable;
 
 /// Locks a data directory, which is created if it is missing, and recovers the segment log in it.

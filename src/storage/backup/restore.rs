@@ -19,7 +19,8 @@ use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::{Copies, Metadata};
 use crate::raft::Snapshot;
-use crate::storage::{Owner, Storage, system_time};
+use crate::storage::clock::system_time;
+use crate::storage::{Owner, Storage};
 
 /// An open backup whose header has been validated.
 pub struct Backup<R> {

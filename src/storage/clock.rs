@@ -1,0 +1,10 @@
+//! The wall clock of the host.
+
+use crate::base::time::WallSeconds;
+
+/// Reads the wall clock of the host.
+#[expect(clippy::disallowed_types, reason = "this is the clock of the system")]
+pub(crate) fn system_time() -> WallSeconds {
+    let since = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    WallSeconds::from_unix(since)
+}
