@@ -36,7 +36,9 @@ use crate::application::state_machine::{Context, DatabaseResult, Rules};
 /// }
 ///
 /// // In `Database::apply`:
-/// let (context, command, mut sum) = (Context::default(), Counter::encode_command(&5), 0);
+/// let context = Context::default();
+/// let command = Counter::encode_command(&5);
+/// let mut sum = 0;
 /// Counter::serve_command(&context, &command, |amount| {
 ///     sum += amount;
 ///     Ok(sum)
