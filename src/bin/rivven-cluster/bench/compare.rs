@@ -13,8 +13,9 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::load::Workload;
+use super::measurement::{Bench, PARTITIONING, measure_disk};
+use super::options::Options;
 use super::report::{Disk, Row};
-use super::{Bench, Options, PARTITIONING, measure_disk};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 

@@ -21,9 +21,10 @@ use serde::Serialize;
 
 use super::counters::{Callgrind, Perf};
 use super::load::{Load, Workload};
+use super::measurement::connect;
+use super::options::Options;
 use super::pace::Plan;
 use super::report::to_float;
-use super::{Options, connect};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 

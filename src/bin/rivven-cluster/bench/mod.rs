@@ -16,188 +16,29 @@ mod counters;
 mod counts;
 mod load;
 mod machine;
+mod measurement;
+mod options;
 mod pace;
 mod report;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use rivven_cluster::access::{Access, Grant, Resource};
 use rivven_cluster::node::Caller;
-use rivven_cluster::quic::Client;
 
-use self::attack::{Attack, Attackers};
-use self::load::{Load, Measured, Workload};
-use self::pace::Plan;
-use self::report::{Baseline, Disk, Report, Row};
+use self::attack::Attackers;
+use self::measurement::{Bench, PARTITIONING, measure_disk};
+use self::options::Operation;
+pub use self::options::Options;
+use self::report::{Baseline, Report, Row};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
-/// Number of keys.
-const KEYS: u64 = 100_000;
-/// Default number of connections to the cluster.
-const CONNECTIONS: usize = 16;
-/// Maximum time that a client waits for one operation.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Duration of the measurement of the disk alone.
-const DISK_PROBE_DURATION: Duration = Duration::from_secs(2);
-
-/// Operation to measure.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-pub enum Operation {
-    /// Write a key.
-    Write,
-    /// Read a key with a linearizable read.
-    Read,
-    /// Produce a record, and wait for all replicas.
-    Produce,
-    /// Consume a topic from the start. Throughput counts records; latency is per poll of up to 1 MiB.
-    Consume,
-}
-
-/// Numbers of partitions of the topics.
-const PARTITIONS: [u32; 3] = [1, 6, 100];
-/// Numbers of concurrent callers.
-const CALLERS: [u64; 5] = [1, 16, 64, 256, 1000];
-/// Numbers of concurrent consumers. A node has memory for about 120 of their answers at a time, so more consumers would
-/// mostly wait.
-const CONSUMERS: [u64; 3] = [1, 16, 64];
-/// Configuration that enables partitioning.
-const PARTITIONING: &str = "  partitioning: {}\n";
 /// Configuration of a memory budget of 1 GiB. Releases before 0.1.3 always have these sizes.
 const MEMORY: &str = "  memory_bytes: 1073741824\n";
 
 /// Configuration that disables the recorder.
 const NO_RECORDER: &str = "  recorder: {enabled: false}\n";
-
-/// Measure the throughput and latency of three nodes on this host, with 1 GiB of memory each.
-///
-/// Prints one row for each operation and number of clients; --op, --clients and --partitions select rows. The nodes'
-/// files are deleted afterwards.
-#[derive(clap::Args)]
-pub struct Options {
-    /// Measure only this operation.
-    #[arg(long)]
-    op: Option<Operation>,
-    /// Measure `produce` and `consume` only with this number of partitions.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    partitions: Option<u32>,
-    /// Measure only with this number of concurrent clients.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
-    clients: Option<u64>,
-    /// Number of connections that the clients share. Each has one producer.
-    #[arg(long, default_value_t = CONNECTIONS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=256))]
-    connections: usize,
-    /// Measurement time for each row, in seconds.
-    #[arg(long, default_value_t = 8, value_parser = crate::values::seconds::<u64, 1, 3600>)]
-    seconds: u64,
-    /// Warm-up time before each measurement, in seconds.
-    ///
-    /// New nodes write faster after about ten seconds, once they have allocated their files.
-    #[arg(long, default_value_t = 1, value_parser = crate::values::seconds::<u64, 0, 3600>)]
-    warm_up: u64,
-    /// Directory for the nodes' data, which selects the disk [default: the temporary directory].
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Repeat each row while the benchmark's nodes are under this attack, and show the remaining throughput.
-    #[arg(long, value_name = "KIND")]
-    under_attack: Option<Attack>,
-    /// Compare each row with a cluster that has no flight recorder.
-    #[arg(long, conflicts_with = "under_attack")]
-    recorder_cost: bool,
-    /// Repeat each row with clients that are restricted to their keys and topics, and show the remaining throughput.
-    #[arg(long, conflicts_with_all = ["under_attack", "recorder_cost", "against"])]
-    restriction_cost: bool,
-    /// Compare each row with another `rivven-cluster` binary.
-    ///
-    /// Shows the ratio of this build's throughput to the other's, and the same ratio for the nodes' CPU time per
-    /// operation.
-    #[arg(long, value_name = "BINARY", conflicts_with_all = ["under_attack", "recorder_cost"])]
-    against: Option<PathBuf>,
-    /// With --against: number of times that each row is measured on both clusters.
-    ///
-    /// If the lowest ratio is below 1 and the highest is above 1, measure more turns.
-    #[arg(long, default_value_t = 5, requires = "against", value_parser = clap::value_parser!(u32).range(1..=1000))]
-    turns: u32,
-    /// Offer this many operations per second, and measure each latency from the intended time of sending.
-    ///
-    /// --clients limits the operations in flight [default: 1000].
-    #[arg(long, value_name = "OPS", conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "against"], value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
-    rate: Option<u32>,
-    /// Let each client pause before each operation, outside of the measured latency.
-    #[arg(long, value_name = "MILLISECONDS", conflicts_with_all = ["rate", "counts"], value_parser = clap::value_parser!(u64).range(1..=60_000))]
-    pause_ms: Option<u64>,
-    /// Count the nodes' instructions, allocations, system calls, context switches, datagrams and page faults per operation.
-    ///
-    /// The first two need Valgrind. The others need perf, and the permission to use tracepoints. With --against, both builds
-    /// are counted.
-    #[arg(long, conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "rate", "turns", "seconds", "warm_up"])]
-    counts: bool,
-    /// Print JSON instead of a table.
-    #[arg(long)]
-    json: bool,
-}
-
-/// How long a row is loaded before it is measured, and how long it is measured.
-#[derive(Clone, Copy, Debug)]
-struct Timing {
-    warm_up: Plan,
-    measured: Plan,
-}
-
-impl Options {
-    fn timing(&self) -> Timing {
-        Timing { warm_up: self.plan(self.warm_up), measured: self.plan(self.seconds) }
-    }
-
-    fn plan(&self, seconds: u64) -> Plan {
-        let duration = Duration::from_secs(seconds);
-        match (self.rate, self.pause_ms.map(Duration::from_millis)) {
-            (Some(per_second), _) => Plan::Rate { per_second, seconds },
-            (None, Some(pause)) => Plan::Paused { duration, pause },
-            (None, None) => Plan::For(duration),
-        }
-    }
-
-    /// Returns whether consumers can be measured. One of their requests is no fixed number of operations.
-    fn allows_consumers(&self) -> bool {
-        !self.counts && self.rate.is_none() && self.pause_ms.is_none()
-    }
-
-    /// Returns the work and the number of callers of each row.
-    fn rows(&self) -> Vec<(Workload, u64)> {
-        let operations = match self.op {
-            Some(operation) => vec![operation],
-            None if self.allows_consumers() => {
-                vec![Operation::Write, Operation::Read, Operation::Produce, Operation::Consume]
-            }
-            None => vec![Operation::Write, Operation::Read, Operation::Produce],
-        };
-        let topics = match self.partitions {
-            Some(partitions) => vec![partitions],
-            None if self.counts => vec![6],
-            None => PARTITIONS.to_vec(),
-        };
-        let of_topics =
-            |workload: fn(u32) -> Workload| topics.iter().copied().map(workload).collect::<Vec<Workload>>();
-        let works = operations.into_iter().flat_map(|operation| match operation {
-            Operation::Write => vec![Workload::Write],
-            Operation::Read => vec![Workload::Read],
-            Operation::Produce => of_topics(|partitions| Workload::Produce { partitions }),
-            Operation::Consume => of_topics(|partitions| Workload::Consume { partitions }),
-        });
-        let counts = |workload: Workload| match (self.clients, workload) {
-            (Some(clients), _) => vec![clients],
-            (None, _) if self.counts => vec![1, 256],
-            (None, _) if self.rate.is_some() => vec![1000],
-            (None, Workload::Consume { .. }) => CONSUMERS.to_vec(),
-            (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLERS.to_vec(),
-        };
-        works
-            .flat_map(|workload| counts(workload).into_iter().map(move |clients| (workload, clients)))
-            .collect()
-    }
-}
 
 pub async fn bench(options: &Options) -> Result<(), Failure> {
     let directory = options.dir.clone().unwrap_or_else(std::env::temp_dir);
@@ -252,33 +93,6 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A cluster with its callers.
-struct Bench<'a> {
-    cluster: &'a Cluster,
-    operator: Client,
-    load: Load,
-}
-
-impl<'a> Bench<'a> {
-    async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
-        let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
-        let load = connect(cluster, options.connections, KEYS).await?;
-        Ok(Bench { cluster, operator, load })
-    }
-
-    async fn row(&mut self, workload: Workload, clients: u64, timing: Timing) -> Result<Row, Failure> {
-        measure_row(self.cluster, &self.operator, &mut self.load, workload, clients, timing).await
-    }
-}
-
-/// Opens the connections of the callers, and writes their keys.
-async fn connect(cluster: &Cluster, connections: usize, keys: u64) -> Result<Load, Failure> {
-    let connections = (0..connections).map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT));
-    let load = Load::new(connections.collect::<Result<_, _>>()?, keys)?;
-    load.fill().await?;
-    Ok(load)
-}
-
 async fn measure(
     cluster: &Cluster,
     unrecorded: Option<&Cluster>,
@@ -322,90 +136,17 @@ async fn measure(
     Ok(Report { rows, disk })
 }
 
-/// Measures the disk that has the data of the nodes.
-async fn measure_disk(cluster: &Cluster) -> Result<Disk, Failure> {
-    let directory = cluster.directory().to_owned();
-    tokio::task::spawn_blocking(move || machine::measure_disk(&directory, DISK_PROBE_DURATION)).await?
-}
-
 /// Compares a row with the mean of the rows before and after it, which cancels out a gradual slowdown of the host.
 fn with_baseline(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Baseline) -> [Row; 3] {
     row.against = Some(against(row.ops_s / ((before.ops_s + after.ops_s) / 2.0)));
     [before, row, after]
 }
 
-async fn measure_row(
-    cluster: &Cluster,
-    operator: &Client,
-    load: &mut Load,
-    workload: Workload,
-    clients: u64,
-    timing: Timing,
-) -> Result<Row, Failure> {
-    load.run(workload, clients, timing.warm_up).await?;
-    let before = Usage::measure(cluster, operator).await?;
-    let Measured { completed, elapsed } = load.run(workload, clients, timing.measured).await?;
-    let after = Usage::measure(cluster, operator).await?;
-    if completed.operations == 0 {
-        return Err(Failure(format!("{workload}: no operation was completed within {elapsed:.0?}")));
-    }
-    let count = report::to_float(completed.operations);
-    Ok(Row {
-        system: "rivven-cluster",
-        op: workload.to_string(),
-        clients,
-        ops_s: count / elapsed.as_secs_f64(),
-        p50_us: completed.latencies.value_at_quantile(0.5),
-        p99_us: completed.latencies.value_at_quantile(0.99),
-        p999_us: completed.latencies.value_at_quantile(0.999),
-        cpu_s_per_op: (after.node_cpu_seconds - before.node_cpu_seconds) / count,
-        client_cpu_s_per_op: (after.client_cpu_seconds - before.client_cpu_seconds) / count,
-        fdatasync_per_op: report::to_float(after.syncs - before.syncs) / count,
-        snapshots: after.snapshots - before.snapshots,
-        pause_ms: if let Plan::Paused { pause, .. } = timing.measured {
-            Some(pause.as_millis())
-        } else {
-            None
-        },
-        offered_ops_s: if let Plan::Rate { per_second, .. } = timing.measured {
-            Some(per_second)
-        } else {
-            None
-        },
-        against: None,
-    })
-}
-
-/// The resources that the client and all nodes have used so far.
-struct Usage {
-    node_cpu_seconds: f64,
-    client_cpu_seconds: f64,
-    /// One for each batch.
-    syncs: u64,
-    snapshots: u64,
-}
-
-impl Usage {
-    async fn measure(cluster: &Cluster, operator: &Client) -> Result<Usage, Failure> {
-        let mut usage = Usage {
-            node_cpu_seconds: machine::cpu_of(&cluster.processes())?,
-            client_cpu_seconds: machine::own_cpu()?,
-            syncs: 0,
-            snapshots: 0,
-        };
-        for name in cluster.peer_names().values() {
-            let stats = operator.status(name).await?.stats;
-            usage.syncs += stats.writes;
-            usage.snapshots += stats.snapshots_built;
-        }
-        Ok(usage)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
 
+    use super::options::{CALLERS, CONSUMERS};
     use super::*;
 
     #[derive(Parser)]

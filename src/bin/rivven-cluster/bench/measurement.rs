@@ -1,0 +1,129 @@
+//! The measurement of one row on a running cluster.
+
+use std::time::Duration;
+
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::Client;
+
+use super::load::{Load, Measured, Workload};
+use super::options::{Options, Timing};
+use super::pace::Plan;
+use super::report::{Disk, Row};
+use super::{machine, report};
+use crate::cluster::Cluster;
+use crate::output::Failure;
+
+/// Number of keys.
+const KEYS: u64 = 100_000;
+/// Maximum time that a client waits for one operation.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Duration of the measurement of the disk alone.
+const DISK_PROBE_DURATION: Duration = Duration::from_secs(2);
+/// Configuration that enables partitioning.
+pub(super) const PARTITIONING: &str = "  partitioning: {}\n";
+
+/// A cluster with its callers.
+pub(super) struct Bench<'a> {
+    cluster: &'a Cluster,
+    pub(super) operator: Client,
+    load: Load,
+}
+
+impl<'a> Bench<'a> {
+    pub(super) async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
+        let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
+        let load = connect(cluster, options.connections, KEYS).await?;
+        Ok(Bench { cluster, operator, load })
+    }
+
+    pub(super) async fn row(
+        &mut self,
+        workload: Workload,
+        clients: u64,
+        timing: Timing,
+    ) -> Result<Row, Failure> {
+        measure_row(self.cluster, &self.operator, &mut self.load, workload, clients, timing).await
+    }
+}
+
+/// Opens the connections of the callers, and writes their keys.
+pub(super) async fn connect(cluster: &Cluster, connections: usize, keys: u64) -> Result<Load, Failure> {
+    let connections = (0..connections).map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT));
+    let load = Load::new(connections.collect::<Result<_, _>>()?, keys)?;
+    load.fill().await?;
+    Ok(load)
+}
+
+/// Measures the disk that has the data of the nodes.
+pub(super) async fn measure_disk(cluster: &Cluster) -> Result<Disk, Failure> {
+    let directory = cluster.directory().to_owned();
+    tokio::task::spawn_blocking(move || machine::measure_disk(&directory, DISK_PROBE_DURATION)).await?
+}
+
+async fn measure_row(
+    cluster: &Cluster,
+    operator: &Client,
+    load: &mut Load,
+    workload: Workload,
+    clients: u64,
+    timing: Timing,
+) -> Result<Row, Failure> {
+    load.run(workload, clients, timing.warm_up).await?;
+    let before = Usage::measure(cluster, operator).await?;
+    let Measured { completed, elapsed } = load.run(workload, clients, timing.measured).await?;
+    let after = Usage::measure(cluster, operator).await?;
+    if completed.operations == 0 {
+        return Err(Failure(format!("{workload}: no operation was completed within {elapsed:.0?}")));
+    }
+    let count = report::to_float(completed.operations);
+    Ok(Row {
+        system: "rivven-cluster",
+        op: workload.to_string(),
+        clients,
+        ops_s: count / elapsed.as_secs_f64(),
+        p50_us: completed.latencies.value_at_quantile(0.5),
+        p99_us: completed.latencies.value_at_quantile(0.99),
+        p999_us: completed.latencies.value_at_quantile(0.999),
+        cpu_s_per_op: (after.node_cpu_seconds - before.node_cpu_seconds) / count,
+        client_cpu_s_per_op: (after.client_cpu_seconds - before.client_cpu_seconds) / count,
+        fdatasync_per_op: report::to_float(after.syncs - before.syncs) / count,
+        snapshots: after.snapshots - before.snapshots,
+        pause_ms: if let Plan::Paused { pause, .. } = timing.measured {
+            Some(pause.as_millis())
+        } else {
+            None
+        },
+        offered_ops_s: if let Plan::Rate { per_second, .. } = timing.measured {
+            Some(per_second)
+        } else {
+            None
+        },
+        against: None,
+    })
+}
+
+/// The resources that the client and all nodes have used so far.
+struct Usage {
+    node_cpu_seconds: f64,
+    client_cpu_seconds: f64,
+    /// One for each batch.
+    syncs: u64,
+    snapshots: u64,
+}
+
+impl Usage {
+    async fn measure(cluster: &Cluster, operator: &Client) -> Result<Usage, Failure> {
+        let mut usage = Usage {
+            node_cpu_seconds: machine::cpu_of(&cluster.processes())?,
+            client_cpu_seconds: machine::own_cpu()?,
+            syncs: 0,
+            snapshots: 0,
+        };
+        for name in cluster.peer_names().values() {
+            let stats = operator.status(name).await?.stats;
+            usage.syncs += stats.writes;
+            usage.snapshots += stats.snapshots_built;
+        }
+        Ok(usage)
+    }
+}

@@ -1,0 +1,160 @@
+//! The command line of `bench`, and the rows that it selects.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::attack::Attack;
+use super::load::Workload;
+use super::pace::Plan;
+
+/// Default number of connections to the cluster.
+const CONNECTIONS: usize = 16;
+/// Numbers of partitions of the topics.
+const PARTITIONS: [u32; 3] = [1, 6, 100];
+/// Numbers of concurrent callers.
+pub(super) const CALLERS: [u64; 5] = [1, 16, 64, 256, 1000];
+/// Numbers of concurrent consumers. A node has memory for about 120 of their answers at a time, so more consumers would
+/// mostly wait.
+pub(super) const CONSUMERS: [u64; 3] = [1, 16, 64];
+
+/// Operation to measure.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub enum Operation {
+    /// Write a key.
+    Write,
+    /// Read a key with a linearizable read.
+    Read,
+    /// Produce a record, and wait for all replicas.
+    Produce,
+    /// Consume a topic from the start. Throughput counts records; latency is per poll of up to 1 MiB.
+    Consume,
+}
+
+/// Measure the throughput and latency of three nodes on this host, with 1 GiB of memory each.
+///
+/// Prints one row for each operation and number of clients; --op, --clients and --partitions select rows. The nodes'
+/// files are deleted afterwards.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Measure only this operation.
+    #[arg(long)]
+    pub(super) op: Option<Operation>,
+    /// Measure `produce` and `consume` only with this number of partitions.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) partitions: Option<u32>,
+    /// Measure only with this number of concurrent clients.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub(super) clients: Option<u64>,
+    /// Number of connections that the clients share. Each has one producer.
+    #[arg(long, default_value_t = CONNECTIONS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=256))]
+    pub(super) connections: usize,
+    /// Measurement time for each row, in seconds.
+    #[arg(long, default_value_t = 8, value_parser = crate::values::seconds::<u64, 1, 3600>)]
+    pub(super) seconds: u64,
+    /// Warm-up time before each measurement, in seconds.
+    ///
+    /// New nodes write faster after about ten seconds, once they have allocated their files.
+    #[arg(long, default_value_t = 1, value_parser = crate::values::seconds::<u64, 0, 3600>)]
+    pub(super) warm_up: u64,
+    /// Directory for the nodes' data, which selects the disk [default: the temporary directory].
+    #[arg(long)]
+    pub(super) dir: Option<PathBuf>,
+    /// Repeat each row while the benchmark's nodes are under this attack, and show the remaining throughput.
+    #[arg(long, value_name = "KIND")]
+    pub(super) under_attack: Option<Attack>,
+    /// Compare each row with a cluster that has no flight recorder.
+    #[arg(long, conflicts_with = "under_attack")]
+    pub(super) recorder_cost: bool,
+    /// Repeat each row with clients that are restricted to their keys and topics, and show the remaining throughput.
+    #[arg(long, conflicts_with_all = ["under_attack", "recorder_cost", "against"])]
+    pub(super) restriction_cost: bool,
+    /// Compare each row with another `rivven-cluster` binary.
+    ///
+    /// Shows the ratio of this build's throughput to the other's, and the same ratio for the nodes' CPU time per
+    /// operation.
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["under_attack", "recorder_cost"])]
+    pub(super) against: Option<PathBuf>,
+    /// With --against: number of times that each row is measured on both clusters.
+    ///
+    /// If the lowest ratio is below 1 and the highest is above 1, measure more turns.
+    #[arg(long, default_value_t = 5, requires = "against", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) turns: u32,
+    /// Offer this many operations per second, and measure each latency from the intended time of sending.
+    ///
+    /// --clients limits the operations in flight [default: 1000].
+    #[arg(long, value_name = "OPS", conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "against"], value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    rate: Option<u32>,
+    /// Let each client pause before each operation, outside of the measured latency.
+    #[arg(long, value_name = "MILLISECONDS", conflicts_with_all = ["rate", "counts"], value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    pub(super) pause_ms: Option<u64>,
+    /// Count the nodes' instructions, allocations, system calls, context switches, datagrams and page faults per operation.
+    ///
+    /// The first two need Valgrind. The others need perf, and the permission to use tracepoints. With --against, both builds
+    /// are counted.
+    #[arg(long, conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "rate", "turns", "seconds", "warm_up"])]
+    pub(super) counts: bool,
+    /// Print JSON instead of a table.
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+/// How long a row is loaded before it is measured, and how long it is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    pub(super) warm_up: Plan,
+    pub(super) measured: Plan,
+}
+
+impl Options {
+    pub(super) fn timing(&self) -> Timing {
+        Timing { warm_up: self.plan(self.warm_up), measured: self.plan(self.seconds) }
+    }
+
+    fn plan(&self, seconds: u64) -> Plan {
+        let duration = Duration::from_secs(seconds);
+        match (self.rate, self.pause_ms.map(Duration::from_millis)) {
+            (Some(per_second), _) => Plan::Rate { per_second, seconds },
+            (None, Some(pause)) => Plan::Paused { duration, pause },
+            (None, None) => Plan::For(duration),
+        }
+    }
+
+    /// Returns whether consumers can be measured. One of their requests is no fixed number of operations.
+    pub(super) fn allows_consumers(&self) -> bool {
+        !self.counts && self.rate.is_none() && self.pause_ms.is_none()
+    }
+
+    /// Returns the work and the number of callers of each row.
+    pub(super) fn rows(&self) -> Vec<(Workload, u64)> {
+        let operations = match self.op {
+            Some(operation) => vec![operation],
+            None if self.allows_consumers() => {
+                vec![Operation::Write, Operation::Read, Operation::Produce, Operation::Consume]
+            }
+            None => vec![Operation::Write, Operation::Read, Operation::Produce],
+        };
+        let topics = match self.partitions {
+            Some(partitions) => vec![partitions],
+            None if self.counts => vec![6],
+            None => PARTITIONS.to_vec(),
+        };
+        let of_topics =
+            |workload: fn(u32) -> Workload| topics.iter().copied().map(workload).collect::<Vec<Workload>>();
+        let works = operations.into_iter().flat_map(|operation| match operation {
+            Operation::Write => vec![Workload::Write],
+            Operation::Read => vec![Workload::Read],
+            Operation::Produce => of_topics(|partitions| Workload::Produce { partitions }),
+            Operation::Consume => of_topics(|partitions| Workload::Consume { partitions }),
+        });
+        let counts = |workload: Workload| match (self.clients, workload) {
+            (Some(clients), _) => vec![clients],
+            (None, _) if self.counts => vec![1, 256],
+            (None, _) if self.rate.is_some() => vec![1000],
+            (None, Workload::Consume { .. }) => CONSUMERS.to_vec(),
+            (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLERS.to_vec(),
+        };
+        works
+            .flat_map(|workload| counts(workload).into_iter().map(move |clients| (workload, clients)))
+            .collect()
+    }
+}
