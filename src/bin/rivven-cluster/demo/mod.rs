@@ -5,35 +5,35 @@
 //! then does the same for the records of a topic.
 
 mod audit;
+mod progress;
 mod records;
+mod timeouts;
 mod workload;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use rivven_cluster::id::{PeerName, Term};
 use rivven_cluster::kv;
 use rivven_cluster::node::{Caller, Reply, Request};
 use rivven_cluster::quic::{Client, system_entropy};
 use rivven_cluster::raft::Role;
 use rivven_cluster::session::Proposal;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
+use self::progress::{print_above, progress};
+use self::timeouts::{CLIENT_TIMEOUT, within};
 use self::workload::{Ledger, Workload};
 use crate::cluster::{Cluster, SoftStateChange};
 use crate::output::{DEBUG_BUILD, Failure};
 
-/// Maximum time for a single step. After that the demo fails.
-const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The audit reads the whole log, so nothing is compacted. Election timeouts keep their defaults, so that the failover time
 /// is the one that users get.
 const RAFT: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
 /// After two and a half seconds without a heartbeat, a node loses its partition leaderships.
 const PARTITIONING: &str =
     "  partitioning:\n    fence_delay_ms: 2000\n    silence_max_ms: 2500\n    unfence_hold_ms: 500\n";
-/// Maximum time that a client waits for one command.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Start three nodes, kill the leader, and verify that no write is lost.
 ///
@@ -218,34 +218,6 @@ async fn first_commit(client: Client, survivors: Vec<PeerName>, old: Term) -> In
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-}
-
-/// Prints a line, above the progress bar if it is visible.
-fn print_above(bar: &ProgressBar, line: &str) {
-    if bar.is_hidden() {
-        println!("{line}");
-    } else {
-        bar.println(line);
-    }
-}
-
-async fn within<T>(what: &str, work: impl Future<Output = T>) -> Result<T, Failure> {
-    within_time(STEP_TIMEOUT, what, work).await
-}
-
-async fn within_time<T>(time: Duration, what: &str, work: impl Future<Output = T>) -> Result<T, Failure> {
-    timeout(time, work)
-        .await
-        .map_err(|_| Failure(format!("timed out after {time:?} while waiting for {what}")))
-}
-
-fn progress(commands: u64) -> ProgressBar {
-    let template =
-        if cfg!(debug_assertions) { "{bar:40} {pos}/{len}" } else { "{bar:40} {pos}/{len}, {per_sec}" };
-    let style = ProgressStyle::with_template(template);
-    let bar = ProgressBar::new(commands);
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar
 }
 
 fn millis(duration: Duration) -> String {

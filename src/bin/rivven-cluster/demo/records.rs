@@ -20,7 +20,8 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::task::JoinSet;
 
 use super::audit::lost;
-use super::{CLIENT_TIMEOUT, print_above, within, within_time};
+use super::progress::print_above;
+use super::timeouts::{CLIENT_TIMEOUT, within, within_time};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
