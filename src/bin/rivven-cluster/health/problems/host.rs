@@ -6,7 +6,8 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Vitals;
 use rivven_cluster::quic::ClusterHealth;
 
-use super::{Finding, Severity, nodes, renewal};
+use super::finding::{Finding, Severity};
+use super::phrases::{nodes, renewal};
 use crate::clock::rounded_duration;
 use crate::health::survey::disk_percent;
 

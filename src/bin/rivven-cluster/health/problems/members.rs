@@ -6,7 +6,8 @@ use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{Health, LinkState, NotReady, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
-use super::{Finding, nodes, renewal, stuck_replacement};
+use super::finding::Finding;
+use super::phrases::{nodes, renewal, stuck_replacement};
 use crate::health::survey::Survey;
 use crate::plural::counted;
 

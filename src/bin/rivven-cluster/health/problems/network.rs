@@ -7,7 +7,8 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Problem;
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
-use super::{Finding, nodes};
+use super::finding::Finding;
+use super::phrases::nodes;
 
 /// Time after the start of a node in which its peers dial it again, and withdraw their reports.
 const RECONNECT_TIME: Duration = Duration::from_secs(10);

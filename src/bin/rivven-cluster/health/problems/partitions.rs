@@ -6,7 +6,8 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::partition::metadata::{Metadata, Partition, TopicSpec};
 use rivven_cluster::quic::{ClusterHealth, CrowdedPartition};
 
-use super::{Finding, Severity, nodes};
+use super::finding::{Finding, Severity};
+use super::phrases::nodes;
 use crate::plural::{counted, counted_are};
 
 /// Maximum number of partitions that a problem names.

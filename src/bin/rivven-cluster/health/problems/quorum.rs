@@ -7,7 +7,8 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{JoinStage, LinkState, Part, PendingJoin, RaftStatus, Status};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
-use super::{Finding, nodes, stuck_replacement};
+use super::finding::Finding;
+use super::phrases::{nodes, stuck_replacement};
 use crate::health::survey::Outage;
 use crate::plural::counted;
 
