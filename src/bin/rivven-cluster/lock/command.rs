@@ -30,6 +30,17 @@ pub const KILL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time after which processes that do not end are reported. The system cannot end one that waits for a broken disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Signals that are passed on to the command: all that would end this process otherwise, except SIGKILL.
+pub const FORWARDED_SIGNALS: [SignalKind; 7] = [
+    SignalKind::hangup(),
+    SignalKind::interrupt(),
+    SignalKind::quit(),
+    SignalKind::user_defined1(),
+    SignalKind::user_defined2(),
+    SignalKind::alarm(),
+    SignalKind::terminate(),
+];
+
 /// A command that is running below its [guard](super::guard). If this process ends, the guard kills it.
 pub struct Running {
     guard: Child,

@@ -31,8 +31,7 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, wai
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
-use super::FORWARDED_SIGNALS;
-use super::command::{KILL_INTERVAL, exit_code_of_failure, exit_code_of_signal};
+use super::command::{FORWARDED_SIGNALS, KILL_INTERVAL, exit_code_of_failure, exit_code_of_signal};
 use super::processes::{adopt_orphans, descendants, signal_descendants};
 use crate::output::Failure;
 use crate::signals::Signals;

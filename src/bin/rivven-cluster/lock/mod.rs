@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::command::{Running, exit_code_of_signal};
+use self::command::{FORWARDED_SIGNALS, Running, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
 use self::holders::describe;
 use crate::access::Access;
@@ -49,17 +49,6 @@ const NOT_HELD: u8 = 125;
 const GRACE_MAX: Duration = Duration::from_secs(10);
 /// Maximum time that this process spends on the release at its end. After that, the lock ends with its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Signals that are passed on to the command: all that would end this process otherwise, except SIGKILL.
-const FORWARDED_SIGNALS: [SignalKind; 7] = [
-    SignalKind::hangup(),
-    SignalKind::interrupt(),
-    SignalKind::quit(),
-    SignalKind::user_defined1(),
-    SignalKind::user_defined2(),
-    SignalKind::alarm(),
-    SignalKind::terminate(),
-];
 
 /// Part of the help that `lock` and `elect` have in common.
 const HELP: &str = "\
