@@ -4,135 +4,14 @@
 //! value in Base64, preserves all keys and values that contain newlines.
 
 mod consume;
+mod format;
 mod group;
 mod produce;
 mod salvage;
 pub mod stall;
 mod start;
 
-use std::io::{self, Write as _};
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use rivven_cluster::id::Offset;
-use rivven_cluster::partition::records::{OpaqueBatch, Record};
-use rivven_cluster::partition::replica::io::Batch;
-use rivven_cluster::quic::Consumed;
-use rivven_cluster::time::WallSeconds;
-use serde::{Deserialize, Serialize};
-
-use crate::output;
-use crate::output::Failure;
-
 pub use self::consume::{ConsumeOptions, consume};
 pub use self::group::{GroupOptions, group};
 pub use self::produce::{ProduceOptions, produce};
 pub use self::salvage::{SalvageOptions, salvage};
-
-/// A record in the lossless format, which is one line.
-#[derive(Deserialize, Serialize)]
-struct LosslessRecord {
-    partition: Option<u32>,
-    #[serde(default)]
-    offset: u64,
-    /// Time of the record, in seconds since 1970.
-    #[serde(default)]
-    time: u64,
-    key: Option<String>,
-    value: String,
-    /// The format and the number of records, if the value is an opaque batch.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    opaque: Option<Opaque>,
-}
-
-#[derive(Clone, Copy, Deserialize, Serialize)]
-struct Opaque {
-    format: u8,
-    count: u32,
-}
-
-impl LosslessRecord {
-    fn of(partition: u32, offset: u64, time: u64, record: &Record) -> LosslessRecord {
-        let key = record.key.as_ref().map(|key| STANDARD.encode(key));
-        let value = STANDARD.encode(&record.value);
-        LosslessRecord { partition: Some(partition), offset, time, key, value, opaque: None }
-    }
-
-    fn record(&self) -> Result<Record, String> {
-        let bytes = |name: &str, text: &str| {
-            let decoded = STANDARD.decode(text).map(Bytes::from);
-            decoded.map_err(|error| format!("its {name} is not Base64: {error}"))
-        };
-        let key = self.key.as_deref().map(|key| bytes("key", key)).transpose()?;
-        Ok(Record { key, value: bytes("value", &self.value)? })
-    }
-}
-
-/// How records are printed.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum OutputFormat {
-    Value,
-    Json,
-    Lossless,
-}
-
-/// A record in the output of `consume --json`.
-#[derive(Serialize)]
-struct Line {
-    partition: u32,
-    offset: u64,
-    time: u64,
-    key: Option<String>,
-    value: String,
-}
-
-/// Prints the batches of a log from an offset on, in the lossless format. Returns false once the reader has closed the pipe.
-fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) -> Result<bool, Failure> {
-    let mut printed = Vec::new();
-    for batch in batches {
-        if let Some(OpaqueBatch { format, count, bytes, .. }) = OpaqueBatch::decode(&batch.records)? {
-            let time = if batch.time == WallSeconds::UNKNOWN { 0 } else { batch.time.unix() };
-            let line =
-                LosslessRecord::of(partition, batch.first.value(), time, &Record { key: None, value: bytes });
-            serde_json::to_writer(
-                &mut printed,
-                &LosslessRecord { opaque: Some(Opaque { format, count }), ..line },
-            )?;
-            printed.push(b'\n');
-        } else {
-            let all = Consumed::decode(core::slice::from_ref(batch), from)?;
-            all.iter().try_for_each(|consumed| {
-                add_line(&mut printed, partition, consumed, OutputFormat::Lossless)
-            })?;
-        }
-    }
-    let mut out = io::stdout().lock();
-    Ok(output::check_write(out.write_all(&printed).and_then(|()| out.flush())))
-}
-
-/// Appends the line of a record.
-fn add_line(
-    lines: &mut Vec<u8>,
-    partition: u32,
-    consumed: &Consumed,
-    format: OutputFormat,
-) -> Result<(), Failure> {
-    let Consumed { offset, record, time } = consumed;
-    let offset = offset.value();
-    let time = if time.0 == 0 { 0 } else { time.unix() };
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match format {
-        OutputFormat::Value => lines.extend_from_slice(&record.value),
-        OutputFormat::Json => {
-            let key = record.key.as_deref().map(text);
-            let value = text(&record.value);
-            serde_json::to_writer(&mut *lines, &Line { partition, offset, time, key, value })?;
-        }
-        OutputFormat::Lossless => {
-            serde_json::to_writer(&mut *lines, &LosslessRecord::of(partition, offset, time, record))?
-        }
-    }
-    lines.push(b'\n');
-    Ok(())
-}

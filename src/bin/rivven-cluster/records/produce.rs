@@ -13,8 +13,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::format::{LosslessRecord, Opaque};
 use super::stall::{NOTICE_AFTER, NeededPartitions};
-use super::{LosslessRecord, Opaque};
 use crate::access::Access;
 use crate::output::Failure;
 use crate::plural::{counted, counted_are};

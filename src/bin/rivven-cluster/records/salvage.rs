@@ -8,7 +8,7 @@ use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::log::{Log, Read};
 use rivven_cluster::partition::metadata::Metadata;
 
-use super::print_losslessly;
+use super::format::print_losslessly;
 use crate::offline::DataDirOptions;
 use crate::output::Failure;
 use crate::plural::counted_are;

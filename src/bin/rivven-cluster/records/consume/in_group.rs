@@ -11,9 +11,9 @@ use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::options::{ConsumeOptions, OnDeletion, OnDivergence};
 use super::printing::Printer;
 use super::retries::Retries;
-use super::{ConsumeOptions, OnDeletion, OnDivergence};
 use crate::output::Failure;
 use crate::plural::counted_are;
 use crate::records::group::rows;

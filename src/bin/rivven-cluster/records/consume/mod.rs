@@ -1,11 +1,11 @@
 //! `consume`: prints the records of a topic as lines, and can store the position for the next run.
 
 mod in_group;
+mod options;
 mod position_file;
 mod printing;
 mod retries;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+pub use self::options::ConsumeOptions;
+use self::options::{OnDeletion, OnDivergence};
 use self::position_file::PositionFile;
 use self::printing::Printer;
 use self::retries::Retries;
-use super::OutputFormat;
 use super::stall::NeededPartitions;
 use super::start::Start;
-use crate::access::Access;
 use crate::output::Failure;
 
 /// Number of empty answers before the end after which a run without `--follow` fails.
@@ -38,90 +38,6 @@ const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// How often a position is stored.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Print the committed records of a topic, one per line.
-#[derive(clap::Args)]
-pub struct ConsumeOptions {
-    #[command(flatten)]
-    access: Access,
-    /// Name of the topic.
-    topic: String,
-    /// Read only this partition [default: all].
-    #[arg(long)]
-    partition: Option<u32>,
-    /// Where to start: `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`.
-    ///
-    /// A stored position takes precedence. A time can include records from up to two seconds before it.
-    #[arg(long, value_name = "POSITION", default_value = "earliest", value_parser = Start::parse)]
-    from: Start,
-    /// Start with the last N records of each partition.
-    #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
-    last: Option<u64>,
-    /// Wait for new records until interrupted, and retry while the cluster is unavailable or access is withdrawn.
-    ///
-    /// Once the command has started, --timeout limits only each attempt.
-    #[arg(long)]
-    follow: bool,
-    /// Stop after this many records. The stored position is then the one after the last of them.
-    ///
-    /// A pipe into `head` would also skip the records in its buffer.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    count: Option<u64>,
-    /// Resume from the position in this file, and update it.
-    ///
-    /// Delivery is at least once: after a crash, some records may be printed again, but none is skipped.
-    #[arg(long, value_name = "FILE", value_parser = crate::values::new_path())]
-    position: Option<PathBuf>,
-    /// Join this consumer group, which stores its positions in the cluster.
-    ///
-    /// The members of a group share the partitions, and take over from a member that fails. Without --follow, the
-    /// command waits up to 12 s for partitions whose owner may have crashed.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["position", "partition"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    group: Option<String>,
-    /// What to do if the log has diverged from the records already printed.
-    ///
-    /// A log can diverge after a restore or an unclean election, when the topic is recreated, or when the position
-    /// belongs to another cluster.
-    #[arg(long, value_name = "ACTION", default_value = "continue")]
-    on_difference: OnDivergence,
-    /// What to do if records were deleted before they were read, by retention or by a client.
-    ///
-    /// Unread records begin at --from. With `stop`, a new group needs `group reset` if its log does not start at 0.
-    #[arg(long, value_name = "ACTION", default_value = "continue")]
-    on_deletion: OnDeletion,
-    /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
-    #[arg(long)]
-    json: bool,
-    /// Print lossless JSON with the key and value in Base64, for `produce --base64`.
-    #[arg(long, conflicts_with = "json")]
-    base64: bool,
-}
-
-#[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
-enum OnDivergence {
-    /// Report the divergence, and continue at the first record that differs.
-    Continue,
-    /// Fail, and keep the stored position.
-    Stop,
-}
-
-#[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
-enum OnDeletion {
-    /// Report the gap, and continue at the start of the log.
-    Continue,
-    /// Fail, and keep the stored position.
-    Stop,
-}
-
-impl OnDeletion {
-    /// Returns where to start in a partition of which no record was read.
-    fn start_of_unread(self) -> StartAt {
-        match self {
-            OnDeletion::Continue => StartAt::Earliest,
-            OnDeletion::Stop => StartAt::Offset(Offset::default()),
-        }
-    }
-}
-
 /// Records that were read from one partition.
 struct Read {
     /// The position after the records.
@@ -129,25 +45,6 @@ struct Read {
     records: Vec<Consumed>,
     /// Counts the records against the client's memory budget until they are printed.
     _memory: Reservation,
-}
-
-impl ConsumeOptions {
-    /// Returns whether the command commits before it ends by a signal.
-    pub fn handles_signals(&self) -> bool {
-        self.group.is_some()
-    }
-
-    fn start(&self) -> Start {
-        self.last.map_or(self.from, Start::Last)
-    }
-
-    fn format(&self) -> OutputFormat {
-        match (self.json, self.base64) {
-            (true, _) => OutputFormat::Json,
-            (false, true) => OutputFormat::Lossless,
-            (false, false) => OutputFormat::Value,
-        }
-    }
 }
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {

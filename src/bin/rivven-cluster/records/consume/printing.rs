@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::output;
 use crate::output::Failure;
-use crate::records::{OutputFormat, add_line};
+use crate::records::format::{OutputFormat, add_line};
 
 /// Bytes that a pipe with room takes without blocking (`PIPE_BUF` on Linux).
 const CHUNK_BYTES: usize = 4096;
