@@ -1,6 +1,7 @@
 //! The durable state from which a node starts.
 
-use super::{marks, replay};
+use super::marks;
+use super::replay::replay;
 #[cfg(feature = "storage")]
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{BootId, LogIndex, NodeId, PeerName, WriteId};

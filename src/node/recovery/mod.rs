@@ -33,10 +33,12 @@ mod durable;
 #[cfg(feature = "storage")]
 mod load;
 pub(super) mod marks;
+mod replay;
 
 use bytes::Bytes;
 
 pub use self::durable::Durable;
+use self::replay::{adopt_copies, commands, replay};
 use super::context::Context;
 use super::executor::calls::{self, RestoreFailure};
 use super::snapshots::read_back::verified_snapshot;
@@ -377,28 +379,6 @@ fn apply_all(
 
 fn failure(index: LogIndex, version: u16, is_restoring: bool, error: CallError) -> StateMachineFailure {
     StateMachineFailure { index, version, is_restoring, message: error.message }
-}
-
-/// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.
-fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, RestoreError> {
-    let (mut cluster_state, _) = ClusterState::restore(&snapshot.state)?;
-    for (at, command) in commands(entries) {
-        cluster_state.apply(at, command, |_| Bytes::new());
-    }
-    adopt_copies(&mut cluster_state, entries);
-    Ok(cluster_state)
-}
-
-/// Applies the entry of [`ForcedRecovery::with_copies`], if there is one. Only marks can follow it.
-fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
-    if let Some(copies) = marks::decode_all(entries, marks::COPIES).next() {
-        cluster_state.adopt(&copies);
-    }
-}
-
-/// Returns the entries that hold a command. A new leader appends an empty one (Raft §8).
-fn commands(entries: &[Entry]) -> impl Iterator<Item = (Position, &Bytes)> {
-    entries.iter().filter_map(|entry| Some((entry.at, entry.command()?)))
 }
 
 /// Returns a number that the cluster has not assigned before: see the [module](self).

@@ -1,0 +1,30 @@
+//! Replays a log into the cluster state, without the state machine.
+
+use bytes::Bytes;
+
+use super::marks;
+use crate::application::state_machine::RestoreError;
+use crate::cluster_state::ledger::ClusterState;
+use crate::raft::{Entry, Position, Snapshot};
+
+/// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.
+pub(super) fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, RestoreError> {
+    let (mut cluster_state, _) = ClusterState::restore(&snapshot.state)?;
+    for (at, command) in commands(entries) {
+        cluster_state.apply(at, command, |_| Bytes::new());
+    }
+    adopt_copies(&mut cluster_state, entries);
+    Ok(cluster_state)
+}
+
+/// Applies the entry of [`ForcedRecovery::with_copies`](super::ForcedRecovery::with_copies), if there is one. Only marks can follow it.
+pub(super) fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
+    if let Some(copies) = marks::decode_all(entries, marks::COPIES).next() {
+        cluster_state.adopt(&copies);
+    }
+}
+
+/// Returns the entries that hold a command. A new leader appends an empty one (Raft §8).
+pub(super) fn commands(entries: &[Entry]) -> impl Iterator<Item = (Position, &Bytes)> {
+    entries.iter().filter_map(|entry| Some((entry.at, entry.command()?)))
+}
