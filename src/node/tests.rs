@@ -8,8 +8,12 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine;
 use crate::base::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
+use crate::base::machine::Machine;
 use crate::base::primitives::to_u64;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session;
 use crate::cluster_state::session::{ClusterTime, Proposal};

@@ -4,10 +4,11 @@ use crate::application::state_machine::StateGap;
 use crate::base::id::LogIndex;
 use crate::node::membership::changes::enrolling::pending_joins;
 use crate::node::membership::gossip::{gossip_status, has_left_gossip};
+use crate::node::node_core::Core;
 use crate::node::partitions::heartbeat::has_left_partitions;
 use crate::node::parts::state::State;
 use crate::node::requests::full_disk;
-use crate::node::{Core, Halt, Health, MachineStatus, NotReady, RaftStatus, Stats, Status};
+use crate::node::{Halt, Health, MachineStatus, NotReady, RaftStatus, Stats, Status};
 use crate::raft::{self, Raft};
 
 impl Core<'_> {

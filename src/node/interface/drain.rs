@@ -24,8 +24,9 @@ use crate::base::id::PeerName;
 use crate::base::time::Instant;
 use crate::node::compat::lineage::MessageWithLineage;
 use crate::node::context::work::Work;
+use crate::node::node_core::Core;
 use crate::node::protocol::{Incoming, LocalInput, Requester};
-use crate::node::{BackgroundJob, Core, Output, compat};
+use crate::node::{BackgroundJob, Output, compat};
 
 /// Interval at which the node asks for the wall-clock time.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);

@@ -14,7 +14,8 @@ use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::node::{Config, Durable, Node, Output, StartError, StartOptions};
+use crate::node::instance::Node;
+use crate::node::{Config, Durable, Output, StartError, StartOptions};
 
 /// A cluster node that replicates the state machine `S`, without performing any IO.
 ///

@@ -1,8 +1,8 @@
 //! Moves the calls of the state machine out of the steps of a node.
 
 use crate::application::state_machine::StateMachine;
-use crate::node::Node;
 use crate::node::executor::TaskKind;
+use crate::node::instance::Node;
 
 impl<S: StateMachine> Node<S> {
     /// Makes the node run its state machine in [jobs](Node::poll_job), so that slow code delays no heartbeat and no vote.

@@ -3,7 +3,8 @@
 use crate::application::state_machine::{Frozen, StateMachine};
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
-use crate::node::{BackgroundJob, Input, Job, Node, Output, compat};
+use crate::node::instance::Node;
+use crate::node::{BackgroundJob, Input, Job, Output, compat};
 use crate::partition::upkeep::Upkeep;
 
 impl<S: StateMachine> Machine for Node<S> {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::state::State;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
-use crate::node::Node;
 use crate::node::context::Context;
+use crate::node::instance::Node;
 use crate::raft;
 
 /// A checkpoint of a [`Node`]'s in-memory state, excluding its state machine.

@@ -6,12 +6,13 @@ use crate::application::access::{Change, PolicyError, Revocation, Sender};
 use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL};
 use crate::base::id::{RequestId, TopicId};
 use crate::cluster_state::session::{ControlEntry, SESSIONS_PER_PAGE, Termination};
+use crate::node::node_core::Core;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::permissions::grants_of;
 use crate::node::requests::replies::ReadRequest;
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Core, Rejection, Reply};
+use crate::node::{Rejection, Reply};
 use crate::raft::{self, Persist};
 
 /// Maximum number of changes and ends of sessions that are appended and not applied. They do not count as proposals, so

@@ -12,10 +12,11 @@ use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Or
 use crate::node::divergence::audits::Claim;
 use crate::node::divergence::comparison::publish;
 use crate::node::executor::{TaskKind, calls};
+use crate::node::node_core::Core;
 use crate::node::protocol::job::StateDigest;
 use crate::node::protocol::message::HashPoll;
 use crate::node::upgrades::features::outdated;
-use crate::node::{Core, Event, Halt, StateMachineFailure};
+use crate::node::{Event, Halt, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
 
 /// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.

@@ -11,9 +11,10 @@ use crate::cluster_state::session::{Applied, is_timer};
 use crate::node::context::work::Work;
 use crate::node::executor::task::ExecutorTask;
 use crate::node::executor::{QueuedCall, ReadOnlyCall, TaskKind};
+use crate::node::node_core::Core;
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::{Core, Input, Rejection, compat};
+use crate::node::{Input, Rejection, compat};
 use crate::raft::{self, Entry};
 
 /// Maximum number of entries in one task.

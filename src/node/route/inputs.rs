@@ -1,10 +1,11 @@
 //! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
 
 use crate::application::state_machine::DatabaseReader;
+use crate::node::Halt;
 use crate::node::backup::data::ExportResult;
+use crate::node::node_core::Core;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
-use crate::node::{Core, Halt};
 use crate::partition::upkeep::UpkeepResult;
 
 impl Core<'_> {

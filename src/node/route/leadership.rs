@@ -3,9 +3,10 @@
 use core::time::Duration;
 
 use crate::base::primitives::saturating_u32;
+use crate::node::Unfitness;
+use crate::node::node_core::Core;
 use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::{Core, Unfitness};
 
 impl Core<'_> {
     /// Executor, disk, throttle and readiness -> leadership: reviews the leadership, if that is due.

@@ -3,10 +3,11 @@
 use crate::base::id::NodeId;
 use crate::node::membership::lineage::GreetingOutcome;
 use crate::node::membership::sightings::announce_superseded;
+use crate::node::node_core::Core;
 use crate::node::protocol::StoreResult;
 use crate::node::protocol::message::Greeting;
 use crate::node::recovery::marks;
-use crate::node::{Core, Halt, Rejection, Superseded};
+use crate::node::{Halt, Rejection, Superseded};
 
 impl Core<'_> {
     /// Greeting -> lineages -> sightings or other clusters.

@@ -3,10 +3,11 @@
 use crate::application::access::Sender;
 use crate::base::id::{NodeId, PartitionId, RequestId};
 use crate::cluster_state::session::ControlEntry;
+use crate::node::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::permissions::{TopicAccess, check_records};
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Core, Event, Rejection};
+use crate::node::{Event, Rejection};
 use crate::partition::controller::DiskQuery;
 use crate::partition::metadata::{Delta, FactorChange};
 use crate::partition::replicas::io::PartitionRequestError;

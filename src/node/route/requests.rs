@@ -13,6 +13,7 @@ use crate::node::backup::data::ExportRequest;
 use crate::node::compat;
 use crate::node::executor::ReadOnlyCall;
 use crate::node::membership::changes::enrolling::answer_enrollment;
+use crate::node::node_core::Core;
 use crate::node::protocol::Requester;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
@@ -23,7 +24,7 @@ use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::upgrades::features::awaits_ring_size;
 use crate::node::upgrades::features::check_level_raise;
-use crate::node::{CallId, Caller, Core, Event, Rejection, Reply};
+use crate::node::{CallId, Caller, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
 
 impl Core<'_> {

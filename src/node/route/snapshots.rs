@@ -10,10 +10,11 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
 use crate::node::executor::TaskKind;
 use crate::node::executor::calls::RestoreFailure;
+use crate::node::node_core::Core;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
 use crate::node::snapshots::transfer::{oversized_snapshot, send_transfer_done};
-use crate::node::{Core, Event, Halt, NotReady, SnapshotMessage, StartError, StateMachineFailure};
+use crate::node::{Event, Halt, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 
 impl Core<'_> {

@@ -6,8 +6,9 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::formation::{self, Formation, Founding};
 use crate::node::context::Context;
+use crate::node::node_core::Core;
 use crate::node::parts::state::State;
-use crate::node::{Config, Core, Durable, StartError, recovery, upgrades};
+use crate::node::{Config, Durable, StartError, recovery, upgrades};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
 /// Checks the configuration and the durable state, and builds the parts. [`Core::recover`] follows.

@@ -6,8 +6,9 @@ use crate::application::state_machine::DatabaseError;
 use crate::application::state_machine::stored::{DatabaseReader, Round};
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::ClusterTime;
+use crate::node::node_core::Core;
 use crate::node::protocol::message::StateMessage;
-use crate::node::{Config, Core, Durable, Event, StartError};
+use crate::node::{Config, Durable, Event, StartError};
 use crate::raft::Content;
 
 impl Core<'_> {

@@ -10,12 +10,13 @@ use crate::node::context::work::Work;
 use crate::node::executor::calls::{QueryOutcome, QueryServices};
 use crate::node::executor::host::ClientPayload;
 use crate::node::executor::{FrozenQuery, ReadOnlyCall};
+use crate::node::node_core::Core;
 use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::check_query;
 use crate::node::requests::replies::{Backlog, Query, ReadRequest};
-use crate::node::{Core, Event, Rejection, Reply};
+use crate::node::{Event, Rejection, Reply};
 
 /// Maximum number of answers that are made at a time.
 const ANSWER_BATCH_MAX: usize = 64;

@@ -1,0 +1,213 @@
+//! The state of a node without the type of its state machine, and the steps that advance it.
+
+use core::time::Duration;
+
+use super::api::start_options::StartOptions;
+use super::api::{Event, Halt, Output, Rejection};
+use super::context::Context;
+use super::context::work::Work;
+use super::executor::host::Host;
+use super::executor::slot::Slot;
+use super::parts::state::State;
+use super::protocol::{Incoming, LocalInput};
+use crate::base::machine::Machine;
+use crate::base::time::Instant;
+use crate::raft::Raft;
+
+/// A node without the type of its state machine. It has all the logic, which is therefore compiled only once.
+pub(super) type Core<'a> = CoreWith<dyn Slot + 'a>;
+
+pub(super) struct CoreWith<T: ?Sized> {
+    pub(super) cx: Context,
+    pub(super) state: State,
+    pub(super) halted: Option<Halt>,
+    /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
+    pub(super) first_election: Option<Duration>,
+    /// As the last field, it lets a reference coerce to a [`Core`]. A box would need `S: 'static`, and lose `Send`.
+    pub(super) host: Host<T>,
+}
+
+impl Core<'_> {
+    pub(super) fn apply_options(&mut self, options: &StartOptions) {
+        if self.cx.raft.is_none() {
+            self.cx.expected_lineage = options.lineage;
+        }
+        if let Some(rate) = options.scrub_rate {
+            self.state.repair.set_scrub_rate(self.cx.now, rate);
+        }
+        self.state.leadership.priority = options.priority;
+        self.cx.virtual_nodes =
+            options.virtual_nodes.filter(|count| *count != crate::partition::ring::VIRTUAL_NODES);
+        self.first_election = options.first_election;
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        self.cx.formation.assert_invariants();
+        if let Some(raft) = &self.cx.raft {
+            raft.assert_invariants();
+        }
+        if let Some(swim) = self.cx.swim.as_deref() {
+            swim.assert_invariants();
+        }
+        if let Some(replicas) = &self.state.replica_host.replicas {
+            replicas.assert_invariants();
+        }
+        let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
+        // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
+        assert!(
+            in_flight.saturating_sub(1) <= self.cx.config.limits.proposals_max,
+            "{in_flight} proposals are under way"
+        );
+    }
+
+    /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
+    pub(super) fn halt(&mut self, reason: Halt) {
+        self.state.each(|part| part.handle_not_leading(&mut self.cx));
+        self.state.each(|part| part.handle_leader_lost(&mut self.cx));
+        self.state.each(|part| part.handle_halt(&mut self.cx));
+        self.abandon_read_only_calls(true);
+        self.abandon_answers();
+        self.halted = Some(reason);
+        self.report_halt();
+    }
+
+    /// Reports the halt, unless its reason has yet to become durable.
+    pub(super) fn report_halt(&mut self) {
+        if let Some(reason) = self.halted().cloned() {
+            self.cx.event(Event::Halted { reason });
+        }
+    }
+
+    pub(super) fn advance_clock(&mut self, now: Instant) {
+        assert!(
+            now >= self.cx.now,
+            "time went back from {} to {now}, against duty 1 of docs/develop/custom-driver.md",
+            self.cx.now
+        );
+        if self.cx.formation.watches_for_pauses()
+            && let Some(due) = self.next_deadline()
+        {
+            // The delay up to the last call has been counted already.
+            self.cx.formation.on_timer_lateness(now, now.saturating_since(due.max(self.cx.now)));
+        }
+        self.cx.now = now;
+    }
+
+    /// Starts a new step: the budgets of work per step are full again.
+    fn begin_turn(&mut self) {
+        self.cx.replies.begin_turn();
+        self.state.each(|part| part.begin_turn(&mut self.cx));
+        if let Some(raft) = &mut self.cx.raft {
+            raft.begin_turn();
+        }
+    }
+
+    /// Handles one input.
+    pub(super) fn step(&mut self, now: Instant, incoming: Incoming) {
+        self.advance_clock(now);
+        if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) = incoming {
+            return self.handle_local(input);
+        }
+        if self.halted.is_some() {
+            if let Incoming::Request { id, .. } = incoming {
+                self.cx.reject_request(id, Rejection::Halted);
+            } else if let Incoming::Local(LocalInput::Store(result)) = incoming {
+                self.continue_final_write(&result);
+            }
+            return;
+        }
+        // The driver reports an unreachable node while it carries out the outputs of a step. With new budgets for each
+        // report, the step would go on until nothing is left to send.
+        if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
+            self.begin_turn();
+        }
+        let soft_state = self.cx.soft_state();
+        match incoming {
+            Incoming::Message { from, lineage, message } => self.handle_message(from, lineage, message),
+            Incoming::Request { id, from, request } => self.handle_request(id, from, request),
+            Incoming::Local(input) => self.handle_local(input),
+            Incoming::JobDone(result) => self.handle_job_result(result),
+        }
+        self.route_soft_state(soft_state);
+        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
+    }
+
+    pub(super) fn fire_timers(&mut self, now: Instant) {
+        self.advance_clock(now);
+        if self.halted.is_some() {
+            return;
+        }
+        self.begin_turn();
+        self.cx.formation.handle_timeout(now);
+        let soft_state = self.cx.soft_state();
+        let may_lead = !self.cx.lacks_state && !self.state.leadership.defers_campaign(&self.cx);
+        if let Some(raft) = &mut self.cx.raft {
+            raft.advance_clock(now, may_lead);
+        }
+        self.route_soft_state(soft_state);
+        self.state.each(|part| part.handle_timeout(&mut self.cx));
+        self.abandon_read_only_calls(false);
+        self.send_disk_queries();
+        self.review_leadership();
+        self.review_sightings();
+        if self.halted.is_some() {
+            return;
+        }
+        if let Some(replicas) = &self.state.replica_host.replicas {
+            self.state.readiness.watch_copies(&self.cx, replicas.copied_total());
+        }
+        if self.state.diagnosis.is_due(&self.cx) {
+            let ready = self.readiness();
+            let others = [self.state.lineages.problem(&self.cx), self.state.tracker.problem(&self.cx)];
+            self.state.diagnosis.review(&mut self.cx, ready, others.into_iter().flatten());
+        }
+        self.consider_snapshot();
+        self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_deref());
+        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
+    }
+
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        if self.cx.is_on_disk && !self.cx.driver.runs_executor && self.halted.is_none() {
+            let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
+            self.halt(Halt::DatabaseFailed { reason });
+        }
+        if self.may_produce_more() {
+            self.route();
+        }
+        if self.may_produce_more() {
+            self.repeat_released_queries();
+            self.answer_queued_reads();
+        }
+        if self.may_produce_more() && self.cx.driver.runs_executor {
+            self.schedule_task();
+        }
+        self.cx.outputs.pop_front()
+    }
+
+    /// Returns whether the driver has taken all outputs, and the node has not halted.
+    fn may_produce_more(&self) -> bool {
+        self.cx.outputs.is_empty() && self.halted.is_none()
+    }
+
+    /// Takes the next background job that does not need the state machine.
+    pub(super) fn take_work(&mut self) -> Option<Work> {
+        self.cx.driver.runs_jobs = true;
+        self.cx
+            .jobs
+            .background
+            .pop_front()
+            .or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers))
+            .or_else(|| self.state.controller_host.take_search(&self.cx))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        if self.halted.is_some() {
+            return None;
+        }
+        if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more() || self.may_repeat_query() {
+            return Some(self.cx.now);
+        }
+        let raft = self.cx.raft.as_ref().and_then(Raft::deadline);
+        [self.cx.formation.deadline(), raft, self.state.deadline(&self.cx)].into_iter().flatten().min()
+    }
+}
