@@ -58,7 +58,7 @@
 //! |---|---|
 //! | `heartbeat` | heartbeats, reports of fitness, and the hints from gossip |
 //! | `watch` | per-node state: the last heartbeat, and how often the node has flapped |
-//! | `verdict` | the decision about each node, and its reason |
+//! | `decision`, `verdict` | the decision about each node, and its reason |
 //! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
 //! | `goal` | how a partition differs from what its topic asks for |
 //! | `reconcile` | noticing such differences, and deciding when to search |
@@ -68,7 +68,7 @@
 //! | `disks` | the room of the nodes, the sizes of partitions, and the progress of copies |
 //! | `progress` | what the controller remembers of its repairs and the plan |
 //! | `moves` | the moves and their reasons, for operators |
-//! | `explain` | the state of a node and the reasons for it, for operators |
+//! | `explanation` | the state of a node and the reasons for it, for operators |
 //!
 //! # Scope
 //!
@@ -76,8 +76,9 @@
 //! the fencing command. The controller only moves leaderships between replicas that are in sync. It does not
 //! decide which replicas are in sync either, which is the job of the partition leaders.
 
+mod decision;
 mod disks;
-mod explain;
+mod explanation;
 mod goal;
 mod heartbeat;
 mod leaders;
@@ -97,12 +98,12 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::disks::{DiskQuery, DiskReport, LogReport, QUERIED_MAX};
-pub use self::explain::Explanation;
+pub use self::explanation::Explanation;
 pub(crate) use self::heartbeat::Speed;
 pub use self::heartbeat::{Heartbeat, Hint, Life, NodeObservation};
-pub use self::mover::schedule;
 pub use self::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
 pub(crate) use self::search::{Repairs, Search};
+pub use self::status::schedule;
 pub use self::verdict::Verdict;
 
 /// Renamed to [`Heartbeat`].
@@ -115,8 +116,9 @@ pub type Sight = NodeObservation;
 
 use self::disks::Disks;
 use self::progress::Moves;
+use self::verdict::seems_failed;
 use self::watch::Watch;
-use super::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome, Refusal};
+use super::metadata::{Command, Delta, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;
 use crate::base::id::{LogIndex, NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
@@ -518,11 +520,6 @@ impl Controller {
         self.in_progress.insert(subject, PendingCommand { retry_at, last_index: NOT_APPENDED });
         true
     }
-}
-
-/// Returns whether a node is fenced because it seems gone, not because the node or an operator requested it.
-fn seems_failed(reason: FenceReason) -> bool {
-    matches!(reason, FenceReason::Dead | FenceReason::Silent)
 }
 
 fn subject(command: &Command) -> Option<Subject> {

@@ -284,19 +284,3 @@ fn exclude_command(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Opti
     let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };
     metadata.judge(&start).is_ok().then_some(start)
 }
-
-/// Returns the progress of a plan and the reassignments that may start.
-///
-/// Partitions for which `is_refused` returns `true` are skipped, and reported as stale.
-#[must_use]
-pub fn schedule(
-    plan: &ActivePlan,
-    metadata: &Metadata,
-    limits: steps::Limits,
-    is_refused: impl Fn(PartitionId) -> bool,
-) -> steps::Schedule {
-    let wanted = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
-    let states: SortedMap<_, _> =
-        wanted.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
-    steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::now), limits)
-}

@@ -3,7 +3,8 @@
 use super::disks::Disks;
 use super::moves::MoveObstacle;
 use crate::base::id::{NodeId, PartitionId};
-use crate::partition::metadata::{Command, Metadata, Partition};
+use crate::base::sorted_map::SortedMap;
+use crate::partition::metadata::{ActivePlan, Command, Metadata, Partition};
 use crate::partition::planner::Change;
 use crate::partition::planner::steps::{self, ChangeProgress};
 
@@ -142,4 +143,20 @@ fn redirected_target(
         target: target.clone(),
     };
     metadata.judge(&start).is_ok().then_some(target)
+}
+
+/// Returns the progress of a plan and the reassignments that may start.
+///
+/// Partitions for which `is_refused` returns `true` are skipped, and reported as stale.
+#[must_use]
+pub fn schedule(
+    plan: &ActivePlan,
+    metadata: &Metadata,
+    limits: steps::Limits,
+    is_refused: impl Fn(PartitionId) -> bool,
+) -> steps::Schedule {
+    let wanted = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
+    let states: SortedMap<_, _> =
+        wanted.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
+    steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::now), limits)
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::base::id::{BootId, LogIndex, Token};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::metadata::command::{Alteration, Registration};
-use crate::partition::metadata::{FEATURE_LEVEL, Partition, Recovery, TopicSpec};
+use crate::partition::metadata::{FEATURE_LEVEL, FenceReason, Partition, Recovery, TopicSpec};
 use crate::partition::planning;
 use crate::partition::retention::Retention;
 use crate::partition::upkeep::Capacity;

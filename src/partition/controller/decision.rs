@@ -1,0 +1,236 @@
+//! Decides what to do about a node, and explains the decision.
+//!
+//! One function computes the decision and its reason, so the action and its explanation cannot differ.
+
+use core::time::Duration;
+
+use super::Controller;
+use super::explanation::Explanation;
+use super::heartbeat::{Life, NodeObservation};
+use super::verdict::Verdict;
+use super::watch::{HeartbeatSender, Watch};
+use crate::base::backoff::Backoff;
+use crate::base::id::{NodeId, TopicId};
+use crate::base::time::Instant;
+use crate::partition::metadata::{Command, FenceReason, Metadata, NodeRecord, NodeState};
+
+/// Maximum number of topics in an explanation.
+const TOPICS_MAX: usize = 20;
+
+impl Controller {
+    /// Decides what to do about a node.
+    pub(super) fn verdict(
+        &self,
+        now: Instant,
+        node: NodeId,
+        metadata: &Metadata,
+        observation: NodeObservation,
+    ) -> Verdict {
+        let unwatched = Watch::default();
+        let watch = self.watches.get(&node).unwrap_or(&unwatched);
+        let is_fresh =
+            |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
+        // The directory of the cluster contains the token of the node's disk. A late heartbeat from another disk is
+        // ignored.
+        let is_its_disk = |claimant: &&HeartbeatSender| {
+            observation.token.is_none_or(|token| token == claimant.process().token)
+        };
+        let claimant = watch.claimant.as_ref().filter(is_fresh).filter(is_its_disk);
+        let claimant = claimant.filter(|claimant| !claimant.heartbeat.is_leaving);
+        let Some(record) = metadata.node(node) else {
+            // A node that was removed from the Raft group may not have noticed it yet. It is not registered again.
+            return match claimant {
+                Some(claimant) if observation.is_member => register(claimant, metadata),
+                Some(_) | None => Verdict::Unknown,
+            };
+        };
+        if let Some(claimant) = claimant {
+            // Only one process at a time can lock the disk, so the previous process is gone.
+            let is_successor = claimant.process().token == record.token;
+            let is_duplicate = !is_successor && watch.sender.as_ref().is_some_and(|sender| is_fresh(&sender));
+            match record.state {
+                NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
+                NodeState::Fenced if observation.is_member => return register(claimant, metadata),
+                NodeState::Active | NodeState::ShuttingDown if is_successor => {
+                    return Verdict::Fence(FenceReason::Restarted);
+                }
+                NodeState::Fenced | NodeState::Active | NodeState::ShuttingDown => {}
+            }
+        }
+        let life = observation
+            .hint
+            .filter(|hint| u64::from(hint.boot) == boot_low_bits(record))
+            .map(|hint| hint.life);
+        match record.state {
+            NodeState::Fenced if !observation.is_member => {
+                let is_empty = metadata.partitions_of(node).next().is_none();
+                if is_empty { Verdict::Forget } else { Verdict::Away }
+            }
+            NodeState::Fenced => self.verdict_on_fenced(now, record, watch, life),
+            NodeState::Active | NodeState::ShuttingDown => {
+                self.verdict_on_unfenced(now, record, watch, observation.is_member, life)
+            }
+        }
+    }
+
+    fn verdict_on_fenced(
+        &self,
+        now: Instant,
+        record: &NodeRecord,
+        watch: &Watch,
+        life: Option<Life>,
+    ) -> Verdict {
+        let is_fresh =
+            |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
+        let Some(sender) = watch.sender.as_ref().filter(is_fresh) else { return Verdict::Away };
+        if matches!(record.reason, FenceReason::Operator | FenceReason::Disk) {
+            return Verdict::Barred;
+        }
+        if sender.heartbeat.is_leaving || matches!(life, Some(Life::Dead | Life::Left)) {
+            return Verdict::Away;
+        }
+        if sender.heartbeat.applied.value() < record.epoch.value() || watch.speed.lacks_state {
+            return Verdict::Behind;
+        }
+        // The time since the last heartbeat does not count.
+        let steady = sender.received_at.saturating_since(sender.steady_since);
+        let remaining = self.hold(now, record, watch).saturating_sub(steady);
+        if remaining.is_zero() { Verdict::Unfence } else { Verdict::Held(remaining) }
+    }
+
+    fn verdict_on_unfenced(
+        &self,
+        now: Instant,
+        record: &NodeRecord,
+        watch: &Watch,
+        is_member: bool,
+        life: Option<Life>,
+    ) -> Verdict {
+        let delay = self.settings.fence_delay;
+        let silence_max = self.settings.silence_max;
+        let silence = self.silence(now, watch);
+        let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
+        let is_stopping = record.state == NodeState::ShuttingDown;
+        if is_leaving || life == Some(Life::Left) || is_stopping {
+            let is_gone = life == Some(Life::Left) || silence >= delay;
+            return match (is_stopping, is_gone) {
+                (false, _) => Verdict::Relieve,
+                (true, true) => Verdict::Fence(FenceReason::Left),
+                (true, false) => Verdict::Stopping,
+            };
+        }
+        let is_dead = life == Some(Life::Dead);
+        // Gossip has no news of a removed member.
+        let timeout = if is_dead || !is_member { delay } else { silence_max };
+        if silence >= timeout {
+            return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
+        }
+        if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + silence_max <= now) {
+            // Released clients decode the metadata, and would fail on a reason of its own.
+            return Verdict::Fence(FenceReason::New);
+        }
+        if silence < self.settings.beat_interval.saturating_mul(2) {
+            Verdict::Well
+        } else {
+            Verdict::Silent(timeout - silence)
+        }
+    }
+
+    /// Returns the time since the last heartbeat, or since this controller started if that is later.
+    pub(super) fn silence(&self, now: Instant, watch: &Watch) -> Duration {
+        now.saturating_since(
+            watch.last_heartbeat().map_or(self.since, |received_at| received_at.max(self.since)),
+        )
+    }
+
+    /// Returns how long a fenced node must send heartbeats before it is unfenced.
+    pub(super) fn hold(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
+        let settings = &self.settings;
+        let flaps = watch.flaps_now(now, settings.calm);
+        if flaps == 0 && record.reason == FenceReason::New {
+            return Duration::ZERO;
+        }
+        Backoff::new(settings.unfence_hold, settings.unfence_hold_max).after_retries(flaps.saturating_sub(1))
+    }
+
+    /// Explains the decision about a node.
+    #[must_use]
+    pub fn explain(
+        &self,
+        now: Instant,
+        node: NodeId,
+        metadata: &Metadata,
+        observation: &dyn Fn(NodeId) -> NodeObservation,
+    ) -> Explanation {
+        let unwatched = Watch::default();
+        let watch = self.watches.get(&node).unwrap_or(&unwatched);
+        let record = metadata.node(node);
+        let observed = observation(node);
+        let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
+        let mut topics: Vec<TopicId> = metadata.partitions_of(node).map(|id| id.topic).collect();
+        topics.dedup();
+        topics.truncate(TOPICS_MAX);
+        Explanation {
+            node,
+            record: record.cloned(),
+            verdict: self.verdict(now, node, metadata, observed),
+            is_member: observed.is_member,
+            heard: watch.last_heartbeat().map(|received_at| now.saturating_since(received_at)),
+            hint: observed.hint,
+            fenced_for: watch.fenced_for(now),
+            flaps: watch.flaps_now(now, self.settings.calm),
+            hold: record.map_or(Duration::ZERO, |record| self.hold(now, record, watch)),
+            replace_after: self.settings.replace_after,
+            is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observation),
+            is_braking: self.is_braking,
+            replicas: partitions().count(),
+            in_sync: partitions().filter(|partition| partition.in_sync.contains(&node)).count(),
+            leads: partitions().filter(|partition| partition.leader == Some(node)).count(),
+            topics,
+        }
+    }
+
+    /// Returns the command that carries out a verdict, if it needs one.
+    pub(super) fn command_for(&self, id: NodeId, verdict: &Verdict, metadata: &Metadata) -> Option<Command> {
+        let watch = self.watches.get(&id)?;
+        if *verdict == Verdict::Register {
+            let mut registration = watch.claimant.as_ref()?.heartbeat.registration.clone();
+            registration.known = metadata.node(id).map(|record| record.epoch);
+            return Some(Command::RegisterNode(registration));
+        }
+        let record = metadata.node(id)?;
+        let node = id;
+        let epoch = record.epoch;
+        let seen = record.changed;
+        match verdict {
+            Verdict::Fence(reason) => Some(Command::FenceNode { node, epoch, seen, reason: *reason }),
+            Verdict::Unfence => {
+                let applied = watch.sender.as_ref()?.heartbeat.applied;
+                Some(Command::UnfenceNode { node, epoch, seen, applied })
+            }
+            Verdict::Relieve => Some(Command::BeginShutdown { node, epoch, seen }),
+            Verdict::Forget => Some(Command::DeregisterNode { node, epoch }),
+            Verdict::Well
+            | Verdict::Unknown
+            | Verdict::Silent(_)
+            | Verdict::Away
+            | Verdict::Barred
+            | Verdict::Behind
+            | Verdict::Held(_)
+            | Verdict::Stopping
+            | Verdict::Doubled
+            | Verdict::Outdated
+            | Verdict::Register => None,
+        }
+    }
+}
+
+/// Returns the verdict for an unregistered process. A registration that the metadata would reject is not proposed.
+fn register(claimant: &HeartbeatSender, metadata: &Metadata) -> Verdict {
+    let supports_level = claimant.heartbeat.registration.features >= metadata.feature_level();
+    if supports_level { Verdict::Register } else { Verdict::Outdated }
+}
+
+fn boot_low_bits(record: &NodeRecord) -> u64 {
+    record.boot.value() & u64::from(u32::MAX)
+}
