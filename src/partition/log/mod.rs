@@ -19,110 +19,29 @@
 //! the highest bit set. A store treats it like any other log, but should accept its small batches even if the disk is full, because
 //! they come with a deletion.
 
+mod change;
+mod entry;
+mod stored;
 mod summaries;
 
+#[cfg(feature = "storage")]
 use core::ops::Range;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::change::{Change, What};
+pub use self::entry::Entry;
+pub use self::stored::Stored;
 pub(crate) use self::summaries::Summaries;
-use super::replica::Extent;
-use super::replica::epochs::Epochs;
-use super::replica::io::{Batch, Stamp};
-use super::replica::producers::Producers;
-use super::retention::Chunks;
-use crate::base::id::{LeaderEpoch, Offset, PartitionId};
-use crate::base::primitives::{saturating_u32, to_usize};
+use super::replica::io::Batch;
+use crate::base::id::{Offset, PartitionId};
+use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
-use crate::base::time::WallSeconds;
 
 /// Maximum number of batches in the answer to one read. Small batches cost time by their number, not by their bytes.
 pub(crate) const BATCHES_PER_READ: usize = 2048;
-
-/// A change to the log of one partition.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Change {
-    /// ID of the partition.
-    pub partition: PartitionId,
-    /// The change to make.
-    pub what: What,
-}
-
-impl Change {
-    /// Returns whether it adds records, for which a full disk has no room.
-    #[must_use]
-    #[cfg(feature = "storage")]
-    pub(crate) fn adds_records(&self) -> bool {
-        matches!(self.what, What::Append(_)) && self.partition.tombstones_of().is_none()
-    }
-}
-
-/// The operation of a [`Change`]. Changes to one log are applied in order.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum What {
-    /// Appends these records. If there is no log yet, creates one that begins at offset 0.
-    Append(Batch),
-    /// Removes the records from this offset on.
-    Truncate(Offset),
-    /// Removes the records before this offset.
-    Trim(Offset),
-    /// Removes all records, and restarts the log at this offset.
-    Restart(Offset),
-    /// Marks the records before this offset as committed.
-    Committed(Offset),
-    /// Deletes the log.
-    Remove,
-}
-
-/// Summary of a stored log, from which its replica is recovered at startup.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Stored {
-    /// ID of the partition.
-    pub partition: PartitionId,
-    /// Offset of the first record.
-    pub start: Offset,
-    /// Offset after the last record.
-    pub end: Offset,
-    /// Leader epochs of its records.
-    pub epochs: Epochs,
-    /// Producer state, for deduplicating retried batches.
-    pub producers: Producers,
-    /// Sizes and ages of the parts of the log, for [retention](super::retention).
-    pub chunks: Chunks,
-    /// Offset before which all records are committed. The real high watermark may be higher.
-    pub high_watermark: Offset,
-}
-
-impl Stored {
-    /// Creates an empty log that begins at `start`.
-    #[must_use]
-    pub fn new(partition: PartitionId, start: Offset, high_watermark: Offset) -> Stored {
-        let epochs = Epochs::default();
-        let producers = Producers::default();
-        let chunks = Chunks::default();
-        Stored { partition, start, end: start, epochs, producers, chunks, high_watermark }
-    }
-
-    /// Adds a batch to the summary. The first batch may begin before the start of the log.
-    pub fn push<T>(&mut self, entry: &Entry<T>) {
-        let first = entry.first;
-        self.epochs.begin(entry.epoch, first.max(self.start));
-        self.end = entry.end();
-        self.chunks.push(first, self.end, entry.length, entry.time);
-        if let Some(stamp) = entry.stamp {
-            self.producers.add(stamp, first, entry.count, self.high_watermark);
-        }
-    }
-
-    /// Returns the state with which a replica starts.
-    #[must_use]
-    pub fn replica(&self) -> super::replica::Stored {
-        let log = Extent::stored(self.start, self.end);
-        super::replica::Stored { log, epochs: self.epochs.clone(), high_watermark: self.high_watermark }
-    }
-}
 
 /// A request to read batches from a log.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -175,49 +94,6 @@ pub struct Log<T> {
     end: Offset,
     high_watermark: Offset,
     batches: VecDeque<Entry<T>>,
-}
-
-/// The header of a stored batch, together with its records or their location.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Entry<T> {
-    /// Offset of its first record.
-    pub first: Offset,
-    /// Epoch of the leader that wrote it.
-    pub epoch: LeaderEpoch,
-    /// Number of records, at least 1.
-    pub count: u32,
-    /// Producer ID and sequence number, for deduplicating retries.
-    pub stamp: Option<Stamp>,
-    /// Time at which the leader wrote it.
-    pub time: WallSeconds,
-    /// Size of its records in bytes, including those that were truncated.
-    pub length: u32,
-    /// The records, or their location.
-    pub records: T,
-}
-
-impl<T> Entry<T> {
-    /// Creates an entry with the header of `batch` and the given records or location.
-    #[must_use]
-    pub fn of(batch: &Batch, records: T) -> Entry<T> {
-        let Batch { first, epoch, count, stamp, time, .. } = *batch;
-        // A batch of more than 4 GiB could not be sent.
-        let length = saturating_u32(batch.records.len());
-        Entry { first, epoch, count, stamp, time, length, records }
-    }
-
-    /// Returns an entry with the same header and different `records`.
-    #[must_use]
-    pub fn with<U>(&self, records: U) -> Entry<U> {
-        let Entry { first, epoch, count, stamp, time, length, .. } = *self;
-        Entry { first, epoch, count, stamp, time, length, records }
-    }
-
-    /// Returns the offset after its last record.
-    #[must_use]
-    pub fn end(&self) -> Offset {
-        self.first.plus(self.count.into())
-    }
 }
 
 impl<T> Default for Logs<T> {
@@ -553,17 +429,6 @@ impl Log<()> {
     }
 }
 
-impl Entry<()> {
-    /// Returns the parts of this placeholder before and after `other`.
-    fn around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
-        let part = |Range { start, end }: Range<Offset>| {
-            let count = u32::try_from(end.value().checked_sub(start.value())?).ok()?;
-            (count > 0).then(|| Entry { first: start, count, ..self.clone() })
-        };
-        [self.first..other.first, other.end()..self.end()].into_iter().filter_map(part)
-    }
-}
-
 impl Logs<()> {
     /// Applies a change without storing the records.
     pub fn note(&mut self, change: &Change) {
@@ -585,18 +450,11 @@ impl Logs<Bytes> {
     }
 }
 
-impl<T> Entry<T> {
-    /// Builds a batch from this header and `records`.
-    #[must_use]
-    pub fn batch(&self, records: Bytes) -> Batch {
-        let Entry { first, epoch, count, stamp, time, .. } = *self;
-        Batch { first, epoch, count, stamp, time, records }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::id::LeaderEpoch;
+    use crate::base::time::WallSeconds;
 
     #[test]
     fn log_with_a_batch_entirely_before_its_start_is_not_whole() {

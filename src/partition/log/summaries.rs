@@ -7,7 +7,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Stored, What};
+use super::change::What;
+use super::entry::Entry;
+use super::stored::Stored;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
