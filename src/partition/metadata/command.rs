@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::limits::{PARTITIONS_ACCEPTED, PARTITIONS_MAX};
 use super::{Recovery, TopicSpec};
 use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
@@ -411,7 +412,7 @@ pub enum Refusal {
         current: u32,
     },
     /// The cluster would have too many partitions. Create fewer.
-    #[error("the cluster would have {0} partitions; the maximum is {max}", max = super::PARTITIONS_ACCEPTED)]
+    #[error("the cluster would have {0} partitions; the maximum is {max}", max = PARTITIONS_ACCEPTED)]
     TooManyPartitions(u64),
     /// The command creates no partitions. Create at least one.
     #[error("a topic needs at least one partition")]
@@ -497,7 +498,7 @@ pub enum Refusal {
     #[error("plan {0} is not in progress; it may have ended")]
     PlanUnknown(PlanId),
     /// The plan has too many changes. Submit a smaller one.
-    #[error("the plan would have more than {max} changes; submit a smaller one", max = super::PARTITIONS_MAX)]
+    #[error("the plan would have more than {max} changes; submit a smaller one", max = PARTITIONS_MAX)]
     PlanTooLarge,
     /// The change needs a higher feature level. Upgrade all nodes, and raise the level.
     #[error(

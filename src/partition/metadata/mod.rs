@@ -37,13 +37,15 @@
 //! | File | Contents |
 //! |---|---|
 //! | [`command`] | commands, their outcomes, and the reasons for rejecting them |
+//! | `node`, `topic`, `plan` | the records of a node, a topic and the plan in progress |
 //! | `nodes` | node sessions: registration, fencing, unfencing, shutdown |
 //! | `topics` | creating, deleting, extending and configuring topics |
 //! | `partition` | the state of a partition, and the rules for eligibility, elections and epochs |
 //! | `partitions` | commands for ISR changes, elections and reassignments |
-//! | `plans` | the plan in progress |
+//! | `plans` | submitting, canceling and finishing a plan |
 //! | `spec` | topic configuration |
-//! | `survivor` | the metadata after a forced recovery from one node |
+//! | `limits` | limits on the number of partitions |
+//! | `survivor`, `holding` | the metadata after a forced recovery from one node |
 //!
 //! # Scope
 //!
@@ -51,12 +53,17 @@
 //! data, and relies on the partition leader to report which replicas are in sync.
 
 pub mod command;
+mod holding;
+mod limits;
+mod node;
 mod nodes;
 mod partition;
 mod partitions;
+mod plan;
 mod plans;
 mod spec;
 mod survivor;
+mod topic;
 mod topics;
 
 use core::ops::Bound;
@@ -66,26 +73,20 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::command::{Alteration, Command, Election, FenceReason, Outcome, PlanId, PlanPart, Refusal};
-pub use self::nodes::{NodeRecord, NodeState};
+pub(crate) use self::holding::Copies;
+pub use self::holding::Holding;
+pub use self::limits::{PARTITIONS_ACCEPTED, PARTITIONS_MAX};
+pub use self::node::{NodeRecord, NodeState};
 pub use self::partition::{Partition, Reassignment, Why};
-pub use self::plans::{ActivePlan, PLAN_PART};
+pub use self::plan::{ActivePlan, PLAN_PART};
 pub use self::spec::{Recovery, TopicSpec};
-pub(crate) use self::survivor::Copies;
-pub use self::survivor::Holding;
-pub(crate) use self::topics::FactorChange;
-pub use self::topics::Topic;
+pub(crate) use self::topic::FactorChange;
+pub use self::topic::Topic;
 use crate::base::effort;
 pub use crate::base::features::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
-
-/// Maximum number of partitions that the metadata can hold. Leaders enforce the lower [`PARTITIONS_ACCEPTED`].
-pub const PARTITIONS_MAX: usize = 1_000_000;
-/// Maximum number of partitions that the Raft leader allows a cluster to have.
-///
-/// The limit ensures that the encoded metadata fits into one frame, so that clients can fetch it.
-pub const PARTITIONS_ACCEPTED: usize = 300_000;
 
 /// A change made by a command, for components that watch the metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

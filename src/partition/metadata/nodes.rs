@@ -12,61 +12,11 @@
 //! The id of a session is the log index of the registration. So no two sessions have the same id, not even after the
 //! node was removed.
 
-use serde::{Deserialize, Serialize};
-
 use super::command::Registration;
+use super::node::{NodeRecord, NodeState};
 use super::{Delta, FenceReason, Metadata, Outcome, Refusal, Why};
-use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, PeerName, Token};
+use crate::base::id::{LogIndex, NodeEpoch, NodeId, PartitionId};
 use crate::base::primitives::to_u64;
-
-/// The record of a node in the metadata.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct NodeRecord {
-    /// Identity of the node's disk.
-    pub token: Token,
-    /// Identity of the process that uses the disk.
-    pub boot: BootId,
-    /// Address at which nodes and clients reach the node.
-    pub address: PeerName,
-    /// Current session of the node: the log index of its registration.
-    pub epoch: NodeEpoch,
-    /// Version of this record: the log index of its last change. Commands carry it, so that a delayed copy of a command
-    /// has no effect.
-    pub changed: LogIndex,
-    /// Whether the node syncs records to disk before it reports them in this session.
-    pub is_durable: bool,
-    /// Whether the node is active, fenced or shutting down.
-    pub state: NodeState,
-    /// Reason for the current or most recent fencing.
-    pub reason: FenceReason,
-    /// Whether the node is being drained of all its replicas.
-    pub is_draining: bool,
-    /// Relative weight, at least 1. The node's share of the replicas is proportional to it.
-    pub weight: u32,
-    /// Failure domain of the node.
-    pub rack: Option<String>,
-    /// Highest feature level that the node supports.
-    pub features: u16,
-}
-
-impl NodeRecord {
-    /// Checks that the record is the version that the sender of a command saw.
-    fn check_version(&self, node: NodeId, seen: LogIndex) -> Result<(), Refusal> {
-        let current = self.changed;
-        if current == seen { Ok(()) } else { Err(Refusal::NodeRecordStale { node, current }) }
-    }
-}
-
-/// State of a node in its session.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
-pub enum NodeState {
-    /// The node is not in any ISR, and leads no partition.
-    Fenced,
-    /// The node can join ISRs and lead partitions.
-    Active,
-    /// The node is shutting down gracefully. It is treated as fenced, but still sends heartbeats.
-    ShuttingDown,
-}
 
 impl Metadata {
     pub(super) fn register(&mut self, index: LogIndex, new: &Registration) -> Result<Outcome, Refusal> {

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::limits::PARTITIONS_ACCEPTED;
 use super::partition::TopicRules;
-use super::{
-    Alteration, Command, Delta, Election, Metadata, Outcome, PARTITIONS_ACCEPTED, Partition, Reassignment,
-    Refusal, Why,
-};
+use super::{Alteration, Command, Delta, Election, Metadata, Outcome, Partition, Reassignment, Refusal, Why};
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::base::primitives::{to_u64, to_usize};

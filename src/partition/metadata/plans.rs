@@ -7,27 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::{Delta, Metadata, Outcome, PARTITIONS_MAX, PlanId, PlanPart, Refusal};
+use super::limits::PARTITIONS_MAX;
+use super::plan::ActivePlan;
+use super::{Delta, Metadata, Outcome, PlanId, PlanPart, Refusal};
 use crate::base::id::{LogIndex, NodeId};
 use crate::partition::planner::Change;
-
-/// Maximum number of changes in one part of a plan. A part must fit into a log entry.
-pub const PLAN_PART: usize = 4096;
-
-/// The reassignment plan that is in progress.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct ActivePlan {
-    /// ID of the plan.
-    pub id: PlanId,
-    /// Changes in ascending order of partition.
-    pub changes: Vec<Change>,
-    /// Whether all parts were submitted.
-    pub is_complete: bool,
-    /// Whether the plan was canceled. The controller then reverts its reassignments where that is safe.
-    pub is_cancelled: bool,
-}
 
 impl Metadata {
     pub(super) fn submit_plan(

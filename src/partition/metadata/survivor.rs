@@ -9,44 +9,15 @@
 //! A topic keeps its replication factor, so the controller copies its partitions to new nodes. Until then a partition
 //! may have fewer replicas than `min_in_sync`, and commits records with the replicas that it has.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::{FenceReason, Metadata, NodeRecord, NodeState, Partition, Why};
+use super::holding::{Copies, Holding};
+use super::node::{NodeRecord, NodeState};
+use super::{FenceReason, Metadata, Partition, Why};
 use crate::base::id::{
-    BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
+    BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token,
 };
 use crate::base::sorted_map::SortedMap;
-
-/// How complete a node's copy of a partition is.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Holding {
-    /// The node has every committed record.
-    Complete,
-    /// The node has a replica that may lack committed records.
-    Partial,
-    /// The node has no replica.
-    Nothing,
-}
-
-/// The partitions of a node that was restored from the backup of a whole cluster. All that are not listed are complete.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Copies {
-    pub(crate) node: NodeId,
-    /// Topics that were deleted before their records were copied.
-    pub(crate) deleted: BTreeSet<TopicId>,
-    pub(crate) partial: BTreeSet<PartitionId>,
-    pub(crate) missing: BTreeSet<PartitionId>,
-}
-
-impl Copies {
-    #[cfg(feature = "storage")]
-    pub(crate) fn complete(node: NodeId) -> Copies {
-        Copies { node, deleted: BTreeSet::new(), partial: BTreeSet::new(), missing: BTreeSet::new() }
-    }
-}
 
 impl Partition {
     /// Returns how complete the copy on `node` is, according to the metadata.

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::{
-    Command, Delta, Metadata, Outcome, PARTITIONS_MAX, Partition, Recovery, Refusal, TopicSpec, Why,
-};
+use super::limits::PARTITIONS_MAX;
+use super::topic::{FactorChange, Topic};
+use super::{Command, Delta, Metadata, Outcome, Partition, Recovery, Refusal, TopicSpec, Why};
 use crate::base::effort;
 use crate::base::features::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES, INACTIVE_REPLICAS};
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
@@ -16,26 +14,6 @@ use crate::partition::retention::Retention;
 
 /// Maximum length of a topic's name in bytes.
 const NAME_BYTES_MAX: usize = 249;
-
-/// Sets the replication factor of a topic. The released [`Command`] cannot have a variant for it.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct FactorChange {
-    pub(crate) topic: TopicId,
-    /// Expected version of the configuration.
-    pub(crate) version: u32,
-    pub(crate) replicas: u16,
-}
-
-/// A topic and its partitions.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Topic {
-    /// Configuration of the topic.
-    pub spec: TopicSpec,
-    /// Version of the configuration. It starts at 1, and is incremented by each change.
-    pub version: u32,
-    /// State of each partition, indexed by partition number.
-    pub partitions: Vec<Partition>,
-}
 
 impl TopicSpec {
     pub(super) fn check(&self) -> Result<(), Refusal> {
