@@ -8,7 +8,9 @@ use core::cmp::Ordering;
 use core::ops::Range;
 
 use super::super::hash;
-use super::{Change, Placement, PlanError, PlanNode, PlanNodeState};
+use super::change::Change;
+use super::error::PlanError;
+use super::input::{Placement, PlanNode, PlanNodeState};
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::{to_u64, to_usize};

@@ -9,6 +9,7 @@
 //! suits plans with a few thousand arcs. For larger plans, the certificate shows how far they are from the lower bound.
 
 use super::board::{Board, NO_NODE, Rack};
+use super::input::PlanNodeState;
 use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
@@ -84,7 +85,7 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
     let missing = 16 * broken;
     let mut arcs = Vec::new();
     for (node, node_entry) in board.node_entries.iter().enumerate() {
-        if node_entry.state != super::PlanNodeState::Takes {
+        if node_entry.state != PlanNodeState::Takes {
             continue;
         }
         let cost = |amount: u64| {

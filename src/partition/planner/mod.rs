@@ -50,8 +50,11 @@
 mod board;
 mod certificate;
 mod chain;
+mod change;
+mod error;
 mod exact;
 mod fill;
+mod input;
 mod leaders;
 mod quota;
 mod repair;
@@ -59,67 +62,16 @@ pub mod steps;
 
 use core::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
-
 pub use self::certificate::{Certificate, Proof, Unsatisfied};
-use crate::base::id::{NodeId, PartitionId};
+pub use self::change::Change;
+pub use self::error::PlanError;
+pub use self::input::{Placement, PlanNode, PlanNodeState};
+use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
-
-/// A node that a plan may use.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct PlanNode {
-    /// ID of the node.
-    pub id: NodeId,
-    /// Weight, at least 1. The node's share is relative to the weights of the others.
-    pub weight: u32,
-    /// Rack or other failure domain. A node without one counts as a rack of its own.
-    pub rack: Option<String>,
-    /// How the plan may use the node.
-    pub standing: PlanNodeState,
-    /// Maximum number of replicas on the node. Replicas above it are moved to other nodes.
-    pub capacity: Option<u32>,
-    /// Number of replicas on the node that are not part of this plan.
-    ///
-    /// It determines whose share is rounded up. A topic that is planned on its own is thus spread over all nodes, and
-    /// the remainder goes to the least loaded ones.
-    pub burden: u64,
-}
-
-impl PlanNode {
-    /// Creates a node of weight 1 that accepts replicas, and has no rack and no capacity limit.
-    #[must_use]
-    pub fn new(id: NodeId) -> PlanNode {
-        PlanNode { id, weight: 1, rack: None, standing: PlanNodeState::Takes, capacity: None, burden: 0 }
-    }
-}
 
 /// Renamed to [`PlanNodeState`].
 #[deprecated(note = "renamed to `PlanNodeState`")]
 pub type Standing = PlanNodeState;
-
-/// How a plan may use a node.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum PlanNodeState {
-    /// The node gets its share of the replicas.
-    Takes,
-    /// The node keeps its replicas but gets no new ones, because it is temporarily unavailable.
-    Keeps,
-    /// All replicas move off the node, because it is being drained or is permanently lost.
-    Leaves,
-}
-
-/// A partition and its current replicas.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Placement {
-    /// ID of the partition.
-    pub partition: PartitionId,
-    /// [Hash](super::hash::key) of the partition, which breaks ties.
-    pub key: u64,
-    /// Replication factor: the number of replicas that it should have.
-    pub factor: u16,
-    /// Current replicas, the preferred leader first. The list is empty for a new partition.
-    pub replicas: Vec<NodeId>,
-}
 
 /// The result of planning: the changes, and a certificate of their quality.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -128,38 +80,6 @@ pub struct Plan {
     pub changes: Vec<Change>,
     /// Quality of the plan.
     pub certificate: Certificate,
-}
-
-/// The planned change for one partition.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Change {
-    /// ID of the partition.
-    pub partition: PartitionId,
-    /// Current replicas.
-    pub from: Vec<NodeId>,
-    /// Target replicas, the preferred leader first.
-    pub to: Vec<NodeId>,
-}
-
-/// Error for invalid input to the planner.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum PlanError {
-    /// A node is listed twice. List it once.
-    #[error("node {0} is listed twice")]
-    NodeTwice(NodeId),
-    /// A partition is listed twice. List it once.
-    #[error("partition {0} is listed twice")]
-    PartitionTwice(PartitionId),
-    /// The weight of a node is 0. To move all replicas off a node, use [`PlanNodeState::Leaves`].
-    #[error("node {0} has weight 0: use 1 or more, or plan the node as leaving")]
-    Weightless(NodeId),
-    /// The replication factor of a partition is 0. Use at least 1.
-    #[error("partition {0} has a replication factor of 0: use 1 or more")]
-    Factorless(PartitionId),
-    /// There are too many replicas. Plan fewer partitions at a time.
-    #[error("there are more than {} replicas: plan fewer partitions at a time", u32::MAX)]
-    TooMany,
 }
 
 /// Computes a balanced placement of the replicas, and returns the changes that lead to it.

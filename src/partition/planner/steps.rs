@@ -25,7 +25,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Change;
+use super::change::Change;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
 

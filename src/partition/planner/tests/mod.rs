@@ -1,7 +1,7 @@
 //! What users expect of a plan. `sim/tests/long/planner.rs` compares the planner with a reference that tries all plans.
 
 use super::*;
-use crate::base::id::TopicId;
+use crate::base::id::{PartitionId, TopicId};
 use crate::base::primitives::to_usize;
 use crate::partition::hash;
 
