@@ -6,37 +6,14 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
-use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError, Stamp};
+use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError};
 use super::leadership::{Joiner, Leader, PendingProposal, PendingWrite, Progress, Reported};
+use super::produce::Produce;
 use super::producers::Written;
 use super::{Replica, Role};
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
-use crate::base::payload;
-use crate::base::time::{Instant, WallSeconds};
+use crate::base::time::Instant;
 use crate::partition::metadata::{Alteration, Refusal};
-
-/// A batch of records to append.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct Produce {
-    /// ID of the producer's request.
-    pub request: RequestId,
-    /// When to acknowledge the records.
-    pub acks: Acks,
-    /// Deadline after which the request fails with [`ProduceError::TimedOut`].
-    pub until: Instant,
-    /// Number of records, at least 1.
-    pub count: u32,
-    /// Producer ID and sequence number, if the producer is idempotent.
-    pub stamp: Option<Stamp>,
-    /// Timestamp of the batch, from the leader's clock.
-    pub time: WallSeconds,
-    /// The encoded records.
-    #[serde(serialize_with = "payload::records")]
-    pub records: Bytes,
-}
 
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {

@@ -52,6 +52,7 @@
 //! | [`epochs`] | the start offset of each leader epoch in a log |
 //! | [`producers`] | producer state for idempotent writes |
 //! | `leader` | the leader: appending, serving fetches, committing, proposing ISR changes |
+//! | `produce` | the request to append a batch |
 //! | `leadership` | the leader's state for its followers and pending writes |
 //! | `follower` | the follower: fetching, truncating, appending |
 //!
@@ -65,6 +66,7 @@ mod follower;
 pub mod io;
 mod leader;
 mod leadership;
+mod produce;
 pub mod producers;
 
 use core::hash::{Hash, Hasher};
@@ -76,8 +78,8 @@ use serde::{Deserialize, Serialize};
 
 use self::epochs::Epochs;
 use self::io::{Effect, OffsetError, ProduceError};
-pub use self::leader::Produce;
 use self::leadership::Leader;
+pub use self::produce::Produce;
 use super::metadata::{Metadata, NodeState, Partition};
 use super::retention::Retention;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
