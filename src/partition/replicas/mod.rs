@@ -59,7 +59,7 @@
 //! | `tombstones` | deduplication of batches that were deleted |
 //! | `window` | flow control for each follower, and probes for lost records |
 //! | `tail` | the in-memory cache of recent records |
-//! | `writing` | the life cycle of write batches |
+//! | `writing`, `marks` | the life cycle of write batches |
 //! | `due` | sets of timers |
 //! | `wall_clock` | a wall clock that ignores brief jumps |
 
@@ -73,6 +73,7 @@ mod following;
 mod hosted;
 pub mod io;
 mod mailboxes;
+mod marks;
 mod producing;
 mod reading;
 mod serving;
@@ -98,7 +99,7 @@ use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::{Mailboxes, Tagged};
 use self::tail::Tails;
 use self::tombstones::Tombstones;
-use self::traffic::{Action, Traffic};
+use self::traffic::{Action, Deliveries, Traffic};
 use self::upstreams::Upstreams;
 use self::usage::Usage;
 use self::wall_clock::WallClock;
@@ -114,9 +115,8 @@ use crate::base::primitives::{saturating_u32, to_u64};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
 
+pub use self::marks::Marks;
 pub use self::settings::Settings;
-
-pub use self::writing::Marks;
 
 /// Number of bytes of records that take about as long to send as one replica takes to process.
 const BYTES_PER_WORK_UNIT: usize = 4096;
@@ -493,7 +493,7 @@ impl Replicas {
         &mut self,
         now: Instant,
         id: PartitionId,
-        deliveries: &mut serving::Deliveries,
+        deliveries: &mut Deliveries,
         fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) -> usize {
         self.apply_retention(now, id);

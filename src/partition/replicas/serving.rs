@@ -10,20 +10,16 @@ use super::hosted::{Hosted, Parked, Reader};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
 use super::tail::length;
-use super::traffic::{Restart, Traffic, WindowProbe};
+use super::traffic::{Deliveries, Restart, Traffic, WindowProbe};
 use super::window::WindowProgress;
 use crate::base::effort;
 use crate::base::features::{PIPELINED_FETCHES, TOMBSTONES};
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
-use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
-
-/// Responses that are sent together, by follower.
-pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;
 
 /// Returns whether the process that has sent a fetch accepts several responses to it. `level` is that of the cluster.
 fn accepts_pipelining(level: u16, replica: &Replica, node: NodeId, fetch: &Fetch) -> bool {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::io::{Delivery, Message, Output};
 use super::tombstones::Deleted;
 use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::partition::replica::io::{Answer, Fetch, Fetched};
 
 /// A message between the replicas of two nodes.
@@ -52,3 +53,6 @@ pub(crate) enum Action {
     /// Any action but a message.
     Other(Output),
 }
+
+/// Responses that are sent together, by follower.
+pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;

@@ -1,32 +1,12 @@
 //! Write batches: one at a time, for all replicas of the node, and within the space of its disk.
 
-use serde::{Deserialize, Serialize};
-
 use super::Replicas;
 use super::hosted::Hosted;
+use super::marks::Marks;
 use super::usage::BATCH_OVERHEAD;
 use crate::base::effort;
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Change, What};
-use crate::partition::replica::Mark;
-
-/// The end offsets of the logs in a write batch that was submitted to the disk.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-pub struct Marks {
-    /// Each partition, with the incarnation and the mark of its replica.
-    marks: Vec<(PartitionId, u64, Mark)>,
-    bytes: usize,
-    /// The bytes that the process had accepted when the batch was closed.
-    accepted: u64,
-}
-
-impl Marks {
-    /// Returns the number of bytes of records in the batch.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-}
 
 impl Replicas {
     /// Sets whether the disk is full. A full disk takes no records.
