@@ -3,8 +3,9 @@
 use core::time::Duration;
 use std::sync::Arc;
 
+use super::offsets::Offsets;
 use super::{ConsumeFailure, Consumer, fetcher, whole_batch};
-use crate::base::id::{LeaderEpoch, NodeId, Offset};
+use crate::base::id::{LeaderEpoch, Offset};
 use crate::base::time::WallSeconds;
 use crate::client::ClientError;
 use crate::client::{Discontinuity, PartitionError, Reader, RecordPosition, StartAt, Unanswered};
@@ -16,19 +17,6 @@ use crate::quic::client::leader_request::{Expected, RequestOutcome};
 
 /// Time for which a search waits until a new leader knows that a record is committed.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);
-
-/// The offsets of a partition's log and its replicas, returned by [`Consumer::offsets`].
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Offsets {
-    /// Offset of the first record.
-    pub start: Offset,
-    /// Offset after the last committed record.
-    pub high_watermark: Offset,
-    /// Offset after the last record in the leader's log.
-    pub end: Offset,
-    /// End of each follower's log, as last reported to the leader.
-    pub followers: Vec<(NodeId, Offset)>,
-}
 
 impl PartitionManager {
     /// Deletes the records before a position for all consumers, and returns the new start of the log.

@@ -3,6 +3,7 @@
 mod budgeted;
 mod fetcher;
 mod lookup;
+mod offsets;
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use self::fetcher::Fetcher;
+pub use self::offsets::Offsets;
 use super::budget::{MemoryShare, READ_BYTES_MAX};
 use super::leader_request::{RequestOutcome, Target};
 use super::lifecycle::Stage;
@@ -25,8 +27,6 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::{PartitionError, PartitionManager, Route};
-
-pub use self::lookup::Offsets;
 
 /// Time that a node waits for new records before it returns an empty answer.
 const WAIT: Duration = Duration::from_millis(500);
