@@ -7,8 +7,10 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, sleep_until};
 
+use super::event::GroupEvent;
+use super::failure::GroupFailure;
 use super::reader::PartitionReader;
-use super::{GroupEvent, GroupFailure, Member, Shared, State};
+use super::shared::{Member, Shared, State};
 use crate::base::machine::Machine as _;
 use crate::base::sorted_map::SortedMap;
 use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};

@@ -1,128 +1,35 @@
-//! [`GroupConsumer`]: a member of a consumer group. [`Group`] makes the decisions, and a [task](member) drives it.
+//! [`GroupConsumer`]: a member of a consumer group. [`Group`](crate::client::Group) makes the decisions, and a [task](member) drives it.
 
+mod event;
+mod failure;
 mod lag;
 mod member;
 mod options;
 mod reader;
+mod shared;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, broadcast};
 use tokio::task::AbortHandle;
 
 use self::lag::Lags;
-use super::consumer::ConsumeFailure;
+use self::shared::{Member, Shared, State};
 use super::events::Events;
 use super::group_positions::GroupPositions;
-use super::lease::Lease;
 use super::lifecycle::Stage;
 use super::partition_manager::PartitionManager;
-use crate::application::access::DenialKind;
 use crate::application::kv::{OPERATIONS_MAX, Transacted, Transaction};
 use crate::base::id::Offset;
 use crate::base::machine::Machine as _;
-use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
-use crate::base::time::Instant;
-use crate::client::{
-    ClientError, Discontinuity, Group, GroupInput, GroupRecords, GroupSettings, PartitionError,
-    RecordPosition,
-};
+use crate::client::{ClientError, GroupInput, GroupRecords, GroupSettings};
 use crate::quic::task::spawn;
 
+pub use self::event::GroupEvent;
+pub use self::failure::GroupFailure;
 pub use self::options::GroupOptions;
-
-/// The reason why a call of a [`GroupConsumer`] failed.
-///
-/// The consumer remains usable, and rejoins its group by itself if necessary.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-#[doc(alias = "GroupError")]
-pub enum GroupFailure {
-    /// The member no longer owns the partition of these records. Nothing was committed.
-    #[error("this member has lost the partition, and its next owner gets these records; nothing was changed")]
-    Lost,
-    /// The transaction exceeds the limits of [`GroupConsumer::commit_with`]. Nothing was committed.
-    #[error(
-        "a commit takes at most 127 conditions and 127 operations, and no `otherwise`; nothing was changed"
-    )]
-    #[doc(alias = "InvalidTransaction")]
-    Unfit,
-    /// A request to the key-value store failed.
-    ///
-    /// After [`ClientError::Unknown`], the records are delivered again unless the commit was applied.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// The topic does not exist, or the end offsets of its partitions cannot be read.
-    #[error(transparent)]
-    Topic(#[from] ConsumeFailure),
-    /// One partition cannot be read. The member continues to read the others.
-    #[error("partition {number}: {failure}")]
-    Partition {
-        /// Number of the partition.
-        number: u32,
-        /// Reason why it cannot be read.
-        failure: ConsumeFailure,
-    },
-    /// The [application's lookup](GroupOptions::with_positions) has failed for one partition. The member calls it again.
-    #[error("partition {number}: cannot use the application's position: {reason}")]
-    Lookup {
-        /// Number of the partition.
-        number: u32,
-        /// The error of the lookup, or what is wrong with its position.
-        reason: String,
-    },
-}
-
-impl GroupFailure {
-    /// Returns why the client has no access, like [`ClientError::denial`]. The member resumes when its access returns.
-    #[must_use]
-    pub fn denial(&self) -> Option<DenialKind> {
-        match self {
-            GroupFailure::Client(error) => error.denial(),
-            GroupFailure::Topic(failure) | GroupFailure::Partition { failure, .. } => failure.denial(),
-            GroupFailure::Lost | GroupFailure::Unfit | GroupFailure::Lookup { .. } => None,
-        }
-    }
-
-    /// Returns whether the failure is transient, such as an outage or a rebalance, so that you can continue to read.
-    ///
-    /// That includes a certificate that awaits its renewal, but neither a revocation nor a missing grant.
-    #[must_use]
-    pub fn is_temporary(&self) -> bool {
-        use ClientError::{LeaseLost, SessionExpired, Unavailable, Unknown};
-        if matches!(self.denial(), Some(DenialKind::Expired | DenialKind::Untrusted)) {
-            return true;
-        }
-        match self {
-            GroupFailure::Lost | GroupFailure::Lookup { .. } => true,
-            GroupFailure::Unfit => false,
-            GroupFailure::Client(error) => {
-                matches!(error, LeaseLost | SessionExpired | Unavailable(_) | Unknown(_))
-            }
-            GroupFailure::Topic(failure) | GroupFailure::Partition { failure, .. } => {
-                matches!(failure, ConsumeFailure::TooLate(_))
-            }
-        }
-    }
-}
-
-/// An event of a group member, from [`GroupConsumer::subscribe`]. Each variant contains a partition number.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum GroupEvent {
-    /// The partition was assigned to this member.
-    #[doc(alias = "Assigned")]
-    Gained(u32),
-    /// The partition was revoked, or the member's session ended. The member has stopped reading it.
-    #[doc(alias = "Revoked")]
-    Lost(u32),
-    /// The log did not continue at the position, so the member
-    /// [skipped to a valid one](crate::Consumer::skip_to_valid).
-    #[doc(alias = "Skipped")]
-    WentOn(u32, Discontinuity),
-}
 
 /// A member of a consumer group, which shares the partitions of a topic with the other members.
 ///
@@ -176,41 +83,6 @@ pub struct GroupConsumer {
     unfinished: Option<Offset>,
 }
 
-/// State that the application and the task share.
-struct Shared {
-    positions: GroupPositions,
-    options: GroupOptions,
-    state: Mutex<State>,
-    wake_task: Notify,
-    wake_application: Notify,
-    events: Events<GroupEvent>,
-}
-
-struct State {
-    /// `None` between two sessions.
-    member: Option<Member>,
-    /// Last failure that the application has not seen.
-    failure: Option<GroupFailure>,
-    /// Result of the last commit, or the reason why the session ended before it.
-    committed: Option<Result<Transacted, GroupFailure>>,
-    is_closing: bool,
-    /// Result of leaving the group.
-    closed: Option<Result<(), GroupFailure>>,
-    /// Time at which the last call for records has ended; `None` during a call.
-    last_polled_at: Option<Instant>,
-    /// Whether processed records were lost with a session, and the application has not got any since.
-    has_uncommitted: bool,
-    /// Position after the last records that the application has got from each partition, in any session.
-    delivered: SortedMap<u32, RecordPosition>,
-    lags: Lags,
-}
-
-/// The membership in the group during one session.
-struct Member {
-    group: Group,
-    lease: Lease,
-}
-
 /// Marks a call for records as in progress until it is dropped.
 struct Polling<'a>(&'a Shared);
 
@@ -225,65 +97,6 @@ impl Drop for Polling<'_> {
     fn drop(&mut self) {
         self.0.state().last_polled_at = Some(self.0.now());
         self.0.wake_task.notify_one();
-    }
-}
-
-impl State {
-    fn has_work(&self) -> bool {
-        self.member.as_ref().is_some_and(|member| member.group.has_work())
-    }
-
-    /// Returns the member's protocol state, unless the lease may have expired.
-    fn group(&mut self) -> Option<&mut Group> {
-        let member = self.member.as_mut()?;
-        member.lease.remaining().is_some().then_some(&mut member.group)
-    }
-}
-
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
-    fn now(&self) -> Instant {
-        self.positions.partitions.client().now()
-    }
-
-    /// Fails once the client shuts down, which makes the member leave its group.
-    async fn check_open(&self) -> Result<(), GroupFailure> {
-        Ok(self.positions.partitions.client().fail_if_reached(Stage::Draining).await?)
-    }
-
-    /// Returns the time at which the member is evicted, unless the application calls for records.
-    fn eviction_deadline(&self, state: &State) -> Option<Instant> {
-        Some(state.last_polled_at? + self.options.poll_interval_max?)
-    }
-
-    fn handle_input(&self, state: &mut State, input: GroupInput) {
-        if let Some(Member { group, .. }) = &mut state.member {
-            group.handle(self.now(), input);
-        }
-        self.wake_task.notify_one();
-    }
-
-    fn report(&self, failure: GroupFailure) {
-        // A temporary failure must not hide one that the application has to act on.
-        let mut state = self.state();
-        let has_permanent = state.failure.as_ref().is_some_and(|unseen| !unseen.is_temporary());
-        if !has_permanent || !failure.is_temporary() {
-            state.failure = Some(failure);
-        }
-        self.wake_application.notify_one();
-    }
-
-    async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
-        loop {
-            let found = find(&mut self.state());
-            match found {
-                Some(found) => return found,
-                None => self.wake_application.notified().await,
-            }
-        }
     }
 }
 
@@ -566,12 +379,6 @@ impl GroupConsumer {
 impl Drop for GroupConsumer {
     fn drop(&mut self) {
         self.task.abort();
-    }
-}
-
-impl From<PartitionError> for GroupFailure {
-    fn from(error: PartitionError) -> GroupFailure {
-        GroupFailure::Topic(error.into())
     }
 }
 

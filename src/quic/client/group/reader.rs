@@ -7,7 +7,9 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::{GroupEvent, GroupFailure, Shared};
+use super::event::GroupEvent;
+use super::failure::GroupFailure;
+use super::shared::Shared;
 use crate::base::id::{LogIndex, Offset};
 use crate::client::{Discontinuity, GroupInput, GroupRecords, PartitionError, RecordPosition, StartAt};
 use crate::partition::replicas::io::PartitionRequestError;

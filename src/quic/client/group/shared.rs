@@ -1,0 +1,114 @@
+//! The state of a group member that the application and its tasks share.
+
+use std::sync::{Mutex, MutexGuard};
+
+use tokio::sync::Notify;
+
+use super::event::GroupEvent;
+use super::failure::GroupFailure;
+use super::lag::Lags;
+use super::options::GroupOptions;
+use crate::application::kv::Transacted;
+use crate::base::machine::Machine as _;
+use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+use crate::client::{Group, GroupInput, RecordPosition};
+use crate::quic::client::events::Events;
+use crate::quic::client::group_positions::GroupPositions;
+use crate::quic::client::lease::Lease;
+use crate::quic::client::lifecycle::Stage;
+
+/// State that the application and the task share.
+pub(super) struct Shared {
+    pub(super) positions: GroupPositions,
+    pub(super) options: GroupOptions,
+    pub(super) state: Mutex<State>,
+    pub(super) wake_task: Notify,
+    pub(super) wake_application: Notify,
+    pub(super) events: Events<GroupEvent>,
+}
+
+pub(super) struct State {
+    /// `None` between two sessions.
+    pub(super) member: Option<Member>,
+    /// Last failure that the application has not seen.
+    pub(super) failure: Option<GroupFailure>,
+    /// Result of the last commit, or the reason why the session ended before it.
+    pub(super) committed: Option<Result<Transacted, GroupFailure>>,
+    pub(super) is_closing: bool,
+    /// Result of leaving the group.
+    pub(super) closed: Option<Result<(), GroupFailure>>,
+    /// Time at which the last call for records has ended; `None` during a call.
+    pub(super) last_polled_at: Option<Instant>,
+    /// Whether processed records were lost with a session, and the application has not got any since.
+    pub(super) has_uncommitted: bool,
+    /// Position after the last records that the application has got from each partition, in any session.
+    pub(super) delivered: SortedMap<u32, RecordPosition>,
+    pub(super) lags: Lags,
+}
+
+/// The membership in the group during one session.
+pub(super) struct Member {
+    pub(super) group: Group,
+    pub(super) lease: Lease,
+}
+
+impl State {
+    pub(super) fn has_work(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.group.has_work())
+    }
+
+    /// Returns the member's protocol state, unless the lease may have expired.
+    pub(super) fn group(&mut self) -> Option<&mut Group> {
+        let member = self.member.as_mut()?;
+        member.lease.remaining().is_some().then_some(&mut member.group)
+    }
+}
+
+impl Shared {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.positions.partitions.client().now()
+    }
+
+    /// Fails once the client shuts down, which makes the member leave its group.
+    pub(super) async fn check_open(&self) -> Result<(), GroupFailure> {
+        Ok(self.positions.partitions.client().fail_if_reached(Stage::Draining).await?)
+    }
+
+    /// Returns the time at which the member is evicted, unless the application calls for records.
+    pub(super) fn eviction_deadline(&self, state: &State) -> Option<Instant> {
+        Some(state.last_polled_at? + self.options.poll_interval_max?)
+    }
+
+    pub(super) fn handle_input(&self, state: &mut State, input: GroupInput) {
+        if let Some(Member { group, .. }) = &mut state.member {
+            group.handle(self.now(), input);
+        }
+        self.wake_task.notify_one();
+    }
+
+    pub(super) fn report(&self, failure: GroupFailure) {
+        // A temporary failure must not hide one that the application has to act on.
+        let mut state = self.state();
+        let has_permanent = state.failure.as_ref().is_some_and(|unseen| !unseen.is_temporary());
+        if !has_permanent || !failure.is_temporary() {
+            state.failure = Some(failure);
+        }
+        self.wake_application.notify_one();
+    }
+
+    pub(super) async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
+        loop {
+            let found = find(&mut self.state());
+            match found {
+                Some(found) => return found,
+                None => self.wake_application.notified().await,
+            }
+        }
+    }
+}
