@@ -3,6 +3,7 @@
 //! All connections use quinn. Driving `quinn-proto` from the node's task would save little of the time of a write,
 //! which does not justify a second implementation of dialing, admission and certificate renewal.
 
+mod close_reason;
 pub(super) mod closing;
 mod congestion;
 pub(super) mod dial;
@@ -26,117 +27,19 @@ use quinn::{Connection, ConnectionError, RecvStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub use self::close_reason::CloseReason;
 use self::quota::Reservation;
 use self::reason::Reason;
+use self::writer::CHUNK_BYTES;
 pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, WriterQueue};
 use super::{Identity, IdentityError};
 use crate::application::access::Denial;
 use crate::base::id::ClusterName;
 use crate::base::primitives::lock;
-use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
+use crate::wire::{self, Decoded, Frame, HEADER_BYTES};
 
-/// Maximum number of bytes that are read or written at once. A timeout applies to each such chunk of a frame.
-const CHUNK_BYTES: usize = 64 * 1024;
 /// Number of bytes per stream that may be in memory without being counted by the quota.
 const UNCOUNTED_BYTES: usize = 4 * 1024;
-
-/// The reason why an endpoint closes a connection. The peer receives it as an error code and a message.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum CloseReason {
-    /// The process is shutting down.
-    #[error("the node is shutting down")]
-    Shutdown,
-    /// The peer's certificate names no node, client or operator.
-    #[error(transparent)]
-    Nameless(#[from] IdentityError),
-    /// The peer's certificate is for another cluster.
-    #[error("this is cluster {ours:?}, but the certificate is for {theirs}")]
-    OtherCluster {
-        /// Name of this cluster.
-        ours: String,
-        /// Holder that the certificate names.
-        theirs: String,
-    },
-    /// The peer's certificate contains the ID of this node.
-    #[error("the peer's certificate identifies this node itself")]
-    OwnIdentity,
-    /// The dialled peer is not a node.
-    #[error("{0} is not a node")]
-    NotANode(String),
-    /// The peer's data cannot be decoded.
-    #[error("cannot decode the stream: {0}")]
-    Wire(#[from] WireError),
-    /// The node has reached its limit of client connections, in total or for this address. Connect to another node,
-    /// or close connections.
-    #[error(
-        "this node serves {0} clients at most, and the limit or this address's share of it is reached; connect to another node"
-    )]
-    TooManyClients(usize),
-    /// The kind of frame is not allowed in this stream, or on this connection.
-    #[error("a {0} is not allowed in this stream")]
-    Misplaced(&'static str),
-    /// The peer began a frame and did not finish it in time.
-    #[error("a frame was not completed within {0:?}")]
-    Stalled(Duration),
-    /// A frame exceeds the maximum size for this sender.
-    #[error("a frame has more than {0} bytes")]
-    TooLong(usize),
-    /// The memory quota had no room for the peer's request within this time.
-    #[error("no memory for the request became available within {0:?}")]
-    NoRoom(Duration),
-    /// The peer did not read a response within this time.
-    #[error("an answer was not read within {0:?}")]
-    Unread(Duration),
-    /// The peer's certificate is revoked, or its CA has expired. Contains the reason.
-    #[error("access denied: {0}")]
-    Untrusted(String),
-    /// While the connection was open, the peer's certificate has expired or was revoked, or its CA was removed.
-    #[error("access has ended: {0}")]
-    NoLongerTrusted(String),
-}
-
-impl CloseReason {
-    fn code(&self) -> u32 {
-        match self {
-            CloseReason::Shutdown => 0,
-            // Earlier releases know from this code that no request was read.
-            CloseReason::Nameless(_) | CloseReason::Untrusted(_) => 1,
-            CloseReason::OtherCluster { .. } => 2,
-            CloseReason::OwnIdentity => 3,
-            CloseReason::NotANode(_) => 4,
-            CloseReason::Wire(_) => 5,
-            CloseReason::Misplaced(_) => 6,
-            CloseReason::TooManyClients(_) => 7,
-            CloseReason::Stalled(_) => 8,
-            CloseReason::Unread(_) => 9,
-            CloseReason::TooLong(_) => 10,
-            CloseReason::NoRoom(_) => 11,
-            CloseReason::NoLongerTrusted(_) => 12,
-        }
-    }
-
-    /// Returns the reason under which the closed connection is counted; `None` if it is not counted as rejected.
-    pub(super) fn reason(&self) -> Option<Reason> {
-        Some(match self {
-            CloseReason::Shutdown => return None,
-            CloseReason::Nameless(_) | CloseReason::OtherCluster { .. } | CloseReason::NotANode(_) => {
-                Reason::OtherName
-            }
-            CloseReason::Untrusted(_) | CloseReason::NoLongerTrusted(_) => Reason::Untrusted,
-            CloseReason::OwnIdentity => Reason::OwnIdentity,
-            CloseReason::Wire(_) | CloseReason::Misplaced(_) | CloseReason::TooLong(_) => Reason::InvalidData,
-            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Reason::Full,
-            CloseReason::Stalled(_) => Reason::Stalled,
-            CloseReason::Unread(_) => Reason::Unread,
-        })
-    }
-
-    /// Closes the connection, and sends the reason to the peer.
-    pub(super) fn close(&self, connection: &Connection) {
-        connection.close(VarInt::from_u32(self.code()), self.to_string().as_bytes());
-    }
-}
 
 /// ID of the reply with which a node announces that it reads no further request of a stream. No request has it.
 pub(super) const GOODBYE_ID: u64 = 0;

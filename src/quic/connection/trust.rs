@@ -15,7 +15,8 @@ use rustls::time_provider::TimeProvider;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::{CloseReason, chain_of};
+use super::chain_of;
+use super::close_reason::CloseReason;
 use crate::application::access::{Denial, Policy, Sender};
 use crate::base::primitives::lock;
 use crate::node::Caller;

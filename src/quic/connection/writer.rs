@@ -12,7 +12,10 @@ use quinn::SendStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{CHUNK_BYTES, CloseReason};
+use super::close_reason::CloseReason;
+
+/// Maximum number of bytes that are read or written at once. A timeout applies to each such chunk of a frame.
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Priority of a client's streams of records. All other requests and replies overtake them.
 pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
