@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::member::admit;
-use super::{JoinError, JoinRequest, Outcome, SharedSettings, Welcome, challenge};
+use super::{JoinError, JoinRequest, Outcome, SharedSettings, Welcome, challenge, inspection};
 use crate::base::codec;
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode, PublicKey};
@@ -100,7 +100,7 @@ impl JoinConfig {
         environment: &Environment,
         key: &str,
         bind: std::net::SocketAddr,
-    ) -> Result<Option<super::inspection::Inspection>, JoinError> {
+    ) -> Result<Option<inspection::Inspection>, JoinError> {
         use super::inspection::{Inspection, InspectionRequest, Listener};
 
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
@@ -278,6 +278,18 @@ async fn exchange<T: DeserializeOwned>(
 /// Waits briefly, so that the member learns that the connection has ended, and why.
 async fn wait_for_close(endpoint: &JoinEndpoint) {
     let _ = timeout_at(Instant::now() + RETRY_DELAY, endpoint.quinn.wait_idle()).await;
+}
+
+impl Welcome {
+    /// Decodes bytes as each message of the exchange, for a fuzzer. Returns the request, encoded again, and the response.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {
+        let _ = codec::decode_borrowed::<inspection::InspectionRequest>(bytes);
+        let _ = codec::decode::<Result<inspection::Inspection, Outcome>>(bytes);
+        let request = codec::decode_borrowed::<JoinRequest>(bytes).ok();
+        (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
+    }
 }
 
 #[cfg(test)]

@@ -117,18 +117,6 @@ fn challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> 
     Some(bytes)
 }
 
-impl Welcome {
-    /// Decodes bytes as each message of the exchange, for a fuzzer. Returns the request, encoded again, and the response.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {
-        let _ = codec::decode_borrowed::<inspection::InspectionRequest>(bytes);
-        let _ = codec::decode::<Result<inspection::Inspection, Outcome>>(bytes);
-        let request = codec::decode_borrowed::<JoinRequest>(bytes).ok();
-        (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
-    }
-}
-
 /// The reason why a node failed to join.
 ///
 /// Retrying with the same private key does not consume another use of the token.
