@@ -13,8 +13,9 @@
 
 use raft::{ProgressState, StateRole};
 
+use super::machine::Raft;
 use super::membership::{Change, ChangeError, Membership};
-use super::{Content, Decline, Output, Position, Raft};
+use super::{Content, Decline, Output, Position};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 
 /// Replication progress of a member, as the leader knows it.

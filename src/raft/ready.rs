@@ -25,15 +25,14 @@
 //! checks the work after each entry, and [postpones](Raft::postpone) those that no longer fit into the step.
 
 use raft::eraftpb::{self, MessageType};
-use serde::{Deserialize, Serialize};
 
+use super::machine::Raft;
 use super::message::{Content, Entry, HardState, Message, Snapshot};
-use super::{Output, Persist, Raft, ReadyNumber};
+use super::pending::{PendingSnapshotRecord, TermAndVote};
+use super::{Output, Persist, ReadyNumber};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
 
-/// Maximum size of the committed entries that are taken from raft-rs at a time, in bytes. A single entry may be larger.
-pub(super) const COMMITTED_BYTES_AT_ONCE: u64 = 16 * 1024;
 /// Maximum work for committed entries in one step, unless the last one exceeds it. Each entry counts as 1, and its
 /// changes are [added](Raft::note_work).
 const WORK_PER_STEP: usize = 2048;
@@ -42,22 +41,6 @@ const ENTRIES_AT_ONCE: usize = 128;
 
 /// Backlog of committed entries above which a node does not campaign.
 const BACKLOG_MAX: usize = 4 * WORK_PER_STEP;
-
-/// The part of the hard state that must be durable before a message is sent.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct TermAndVote {
-    pub(super) term: Term,
-    pub(super) vote: Option<NodeId>,
-}
-
-/// The record of an installed snapshot, while it is not known to be durable.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct PendingSnapshotRecord {
-    /// `Ready` that writes the record.
-    pub(super) ready: ReadyNumber,
-    /// Persisted index to report until then.
-    pub(super) persisted_before: LogIndex,
-}
 
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.

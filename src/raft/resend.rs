@@ -29,7 +29,7 @@ use core::mem;
 use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, StateRole};
 
-use super::Raft;
+use super::machine::Raft;
 use super::message::{Body, Message};
 use crate::base::id::{LogIndex, NodeId};
 

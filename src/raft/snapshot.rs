@@ -22,9 +22,10 @@ use raft::{StateRole, Storage as _};
 
 use super::guard::Refusal;
 use super::log::INDEX_MAX;
+use super::machine::Raft;
 use super::membership::Membership;
 use super::message::{Position, Snapshot};
-use super::{BIRTH, Output, Raft};
+use super::{BIRTH, Output};
 use crate::base::id::{LogIndex, NodeId, Term};
 
 impl Raft {

@@ -1,8 +1,18 @@
 //! Rules of a single member in states that a running group rarely reaches.
 
 use core::assert_matches;
+use core::time::Duration;
+use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
+use super::machine::SUCCESSOR_BACKLOG_MAX;
 use super::*;
+use crate::base::id::{BootId, LogIndex, NodeId, Term};
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
 
 /// The term in which node 1 becomes the leader.
 const TERM: Term = Term::new(2);

@@ -1,0 +1,514 @@
+//! [`Raft`]: the state of one member, and the handling of its inputs and timeouts.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use raft::eraftpb::{self, MessageType};
+use raft::{RawNode, StateRole};
+
+use super::announce::Announcement;
+use super::committed::CommittedEntries;
+use super::config::configure;
+use super::election::ElectionClock;
+use super::flow::Flow;
+use super::guard::Refusal;
+use super::io::{Decline, Indexes, Input, Output, Proposal, ReadyNumber, Role, SoftState};
+use super::log::Log;
+use super::membership::Change;
+use super::message::{Body, Entry, Message, Position, Snapshot};
+use super::outstanding::Outstanding;
+use super::pending::{PendingSnapshotRecord, TermAndVote};
+use super::promise::Promise;
+use super::quiet::HeartbeatRound;
+use super::read::ReadRounds;
+use super::recovery::{Recovered, RecoveryError};
+use super::timing::Timing;
+use super::{election, guard, logger, payload};
+use crate::base::id::{BootId, LogIndex, NodeId, RequestId, Term};
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+
+/// Maximum number of committed entries that a node may have yet to apply when it takes over the leadership. raft-rs reads
+/// them all in one step before it campaigns, and the node could not serve before it has applied them.
+pub(super) const SUCCESSOR_BACKLOG_MAX: u64 = 100_000;
+
+/// One member of a Raft group, as a sans-IO [`Machine`].
+///
+/// The [module documentation](super) lists its invariants and the duties of its caller.
+///
+/// # Duties of a driver
+///
+/// `Raft` provides only elections and log replication. Prefer `NodeMachine`, because bootstrap, snapshot transfer,
+/// sessions and the durability gate are not part of `Raft`. If you drive it directly:
+///
+/// - Start every member of a new group from the same snapshot at index 1 and term 1, with a `HardState` whose term and
+///   commit index are 1. `HardState::default()` fails with `RecoveryError::TermBelowLog`.
+/// - Give each member of a group a different seed, and each start a different `BootId`.
+/// - Write each `Persist` in order, sync it, and then pass `Persisted` with its number.
+/// - **Hold each `Send` with `after: Some(n)` until the write `n` and all earlier writes are durable.** The gate is
+///   private to the node, so you must enforce this yourself. Otherwise a crash can lose committed entries or elect two
+///   leaders.
+/// - Apply the entries of each `Commit`, and then pass `Applied`.
+pub struct Raft {
+    pub(super) raw: RawNode<Log>,
+    pub(super) clock: ElectionClock,
+    pub(super) now: Instant,
+    pub(super) outputs: VecDeque<Output>,
+    pub(super) soft_state: SoftState,
+    /// Term and vote in the last `Ready`.
+    pub(super) term_and_vote: TermAndVote,
+    /// Last `Ready` that changed the term or the vote, until it is durable.
+    pub(super) pending_vote: Option<ReadyNumber>,
+    /// Last `Ready` that appended entries, until it is durable.
+    pub(super) pending_append: Option<ReadyNumber>,
+    pub(super) outstanding: Outstanding,
+    pub(super) reads: ReadRounds,
+    pub(super) promise: Promise,
+    /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
+    pub(super) installing: Option<Snapshot>,
+    pub(super) pending_snapshot_record: Option<PendingSnapshotRecord>,
+    /// Committed changes of the membership that the state machine has not reached yet.
+    pub(super) unapplied_changes: VecDeque<(Position, Change)>,
+    /// Whether committed entries are left after this step. The next step is then due at once.
+    pub(super) has_more_committed: bool,
+    /// Work that this step has done for committed entries.
+    pub(super) work: usize,
+    /// Committed entries that raft-rs has returned, and that are still to be output. They share their content with the
+    /// log.
+    pub(super) committed: VecDeque<Entry>,
+    /// Index of the last committed entry that raft-rs has returned.
+    pub(super) returned_commit: u64,
+    /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
+    pub(super) is_read_by_caller: bool,
+    pub(super) refusals: BTreeMap<Refusal, u64>,
+    /// Last periodic heartbeat after which each follower has responded to this leader.
+    pub(super) last_answered_heartbeat: SortedMap<NodeId, Instant>,
+    /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
+    pub(super) fences: SortedMap<NodeId, LogIndex>,
+    pub(super) announcement: Announcement,
+}
+
+impl Raft {
+    /// Starts a member from its durable state, at time `now`.
+    ///
+    /// `boot` must be unique among all starts of the node, so that a delayed response from an earlier start cannot
+    /// confirm a read. `seed` must differ between nodes and between starts, because it alone determines the random
+    /// election timeouts.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the durable state is inconsistent.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `timing` or `flow` is invalid: see [`Timing::validate`] and [`Flow::validate`].
+    pub fn start(
+        id: NodeId,
+        boot: BootId,
+        timing: &Timing,
+        flow: Flow,
+        seed: Seed,
+        recovered: Recovered,
+        now: Instant,
+    ) -> Result<Raft, RecoveryError> {
+        timing.validate().expect("the caller validates the timing");
+        flow.validate().expect("the caller validates the flow");
+        let hard_state = recovered.hard_state;
+        let log = recovered.into_log(id)?;
+        let config = configure(id, timing, flow, log.snapshot_at().index);
+        let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("a validated configuration");
+        let timeout_range = election::in_ticks(timing.election_timeout.start)
+            ..election::in_ticks(timing.election_timeout.end);
+        let clock = ElectionClock::start(seed, timeout_range, now, &mut raw);
+        let soft_state = SoftState { role: Role::Follower, term: hard_state.term, leader: None };
+        Ok(Raft {
+            raw,
+            clock,
+            now,
+            outputs: VecDeque::new(),
+            soft_state,
+            term_and_vote: TermAndVote { term: hard_state.term, vote: hard_state.vote },
+            pending_vote: None,
+            pending_append: None,
+            outstanding: Outstanding::default(),
+            reads: ReadRounds::start(id, boot),
+            promise: Promise::none(timing.election_timeout.start),
+            installing: None,
+            pending_snapshot_record: None,
+            unapplied_changes: VecDeque::new(),
+            has_more_committed: false,
+            work: 0,
+            committed: VecDeque::new(),
+            returned_commit: config.applied,
+            is_read_by_caller: false,
+            refusals: BTreeMap::new(),
+            last_answered_heartbeat: SortedMap::new(),
+            fences: SortedMap::new(),
+            announcement: Announcement::default(),
+        })
+    }
+
+    /// Returns the soft state: the role, the term and the leader.
+    #[must_use]
+    #[doc(alias("role", "leader", "soft_state"))]
+    pub fn standing(&self) -> SoftState {
+        self.soft_state
+    }
+
+    /// Returns whether this node is the leader and has committed an entry in its term.
+    #[must_use]
+    pub fn has_committed_in_its_term(&self) -> bool {
+        self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
+    }
+
+    /// Returns the last, persisted, commit and applied indexes.
+    #[must_use]
+    pub fn indexes(&self) -> Indexes {
+        let log = &self.raw.raft.raft_log;
+        Indexes {
+            last: LogIndex::new(log.last_index()),
+            persisted: self
+                .pending_snapshot_record
+                .map_or(LogIndex::new(log.persisted), |pending| pending.persisted_before),
+            commit: LogIndex::new(log.committed),
+            applied: LogIndex::new(log.applied),
+        }
+    }
+
+    /// Returns the first index of the in-memory log, even if the log is empty.
+    #[must_use]
+    pub fn first_entry(&self) -> LogIndex {
+        self.raw.store().start().index.next()
+    }
+
+    /// Returns up to `limit` committed entries from the in-memory log, starting at index `from`.
+    #[must_use]
+    pub fn committed_entries(&self, from: LogIndex, limit: usize) -> Vec<Entry> {
+        self.committed_entries_within(from, limit, usize::MAX)
+    }
+
+    /// Like [`Raft::committed_entries`], but returns at most `bytes` bytes, unless the first entry alone is larger.
+    #[must_use]
+    pub fn committed_entries_within(&self, from: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
+        self.raw.store().read(from, self.indexes().commit, limit, bytes)
+    }
+
+    /// Returns a cheap copy of the committed entries after `index`, unless the log lacks some of them.
+    pub(crate) fn committed_after(&self, index: LogIndex) -> Option<CommittedEntries> {
+        CommittedEntries::after(self.raw.store(), index, self.indexes().commit)
+    }
+
+    /// Returns the last command in the log, committed or not. `None` if only other entries were appended for a while.
+    pub(crate) fn last_command(&self) -> Option<Bytes> {
+        self.raw.store().last_command()
+    }
+
+    /// Returns the memory used by log entries, in bytes.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.raw.store().bytes()
+    }
+
+    /// Returns how many of the last `count` entries up to `end` fit into `bytes` of memory.
+    #[must_use]
+    pub fn entries_fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
+        self.raw.store().count_fitting(end, count, bytes)
+    }
+
+    /// Returns the number of rejected messages, by reason.
+    #[must_use]
+    pub fn refusals(&self) -> &BTreeMap<Refusal, u64> {
+        &self.refusals
+    }
+
+    /// Asserts the invariants that hold after every step (Raft Fig. 3, and the index bounds of raft-rs).
+    ///
+    /// # Panics
+    ///
+    /// Panics if an invariant is violated, which is a bug in this crate.
+    pub fn assert_invariants(&self) {
+        let Indexes { last, commit, applied, .. } = self.indexes();
+        let log = &self.raw.raft.raft_log;
+        let persisted = LogIndex::new(log.persisted);
+        assert!(self.raw.store().snapshot_at().index <= commit, "a snapshot holds what is committed");
+        assert!(applied <= commit, "applied {applied} is past the commit index {commit}");
+        assert!(applied <= persisted, "applied {applied} is past what is durable, {persisted}");
+        assert!(persisted <= last, "persisted {persisted} is past the end of the log {last}");
+        assert!(commit <= last, "commit {commit} is past the end of the log {last}");
+        assert!(log.last_term() <= self.raw.raft.term, "the log is ahead of the term");
+        let is_leader = self.soft_state.role == Role::Leader;
+        let names_itself = self.soft_state.leader.map(NodeId::value) == Some(self.raw.raft.id);
+        assert_eq!(is_leader, names_itself, "a node leads exactly when it names itself as the leader");
+    }
+
+    fn handle_message(&mut self, from: NodeId, message: Message) {
+        let receiver = guard::View {
+            raw: &self.raw,
+            is_log_durable: self.is_log_durable(),
+            has_promised: self.promise.holds(self.now),
+        };
+        if let Err(refusal) = guard::admit(&receiver, from, &message) {
+            self.count_refusal(from, refusal);
+            let is_new_leader = matches!(message.body, Body::Heartbeat { .. })
+                && !self.membership().removed().contains(&from);
+            if refusal == Refusal::TermTooFarAhead && (self.membership().contains(from) || is_new_leader) {
+                // Each such message from a member raises the term of this node. So a member that is far ahead
+                // is not cut off for ever, even if it is a leader whose admission this node has missed.
+                let raised_term = self.raw.raft.term.saturating_add(guard::TERM_LEAP_MAX);
+                self.raw.raft.become_follower(raised_term, raft::INVALID_ID);
+            }
+            return;
+        }
+        let Indexes { commit, applied, .. } = self.indexes();
+        let backlog = commit.value().saturating_sub(applied.value());
+        if message.body == Body::TimeoutNow && backlog > SUCCESSOR_BACKLOG_MAX {
+            return;
+        }
+        self.promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
+        self.learn_commit(&message);
+        self.step(from, message);
+    }
+
+    /// Adopts the commit index of a follower that knows more than this new leader, which has every committed entry (Raft §5.4).
+    ///
+    /// Differs from Raft, whose leader learns that index only by committing an entry of its own. A follower that first needs
+    /// the leader's state at that index could never acknowledge that entry.
+    fn learn_commit(&mut self, message: &Message) {
+        let raft = &mut self.raw.raft;
+        let is_own_follower = raft.state == StateRole::Leader && message.term.value() == raft.term;
+        if is_own_follower && let Body::HeartbeatResponse { commit, .. } = &message.body {
+            raft.raft_log.commit_to(commit.value());
+        }
+    }
+
+    /// Returns whether every entry that was ever appended is durable, including those that were replaced since.
+    /// Entries that no `Ready` has returned yet are not durable.
+    fn is_log_durable(&self) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let is_collected = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
+        let is_written = self.pending_append.is_none() && self.pending_snapshot_record.is_none();
+        is_written && is_collected && log.persisted == log.last_index()
+    }
+
+    /// Counts a message that the caller has rejected, and reports it as [`Output::Refused`].
+    pub fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
+        *self.refusals.entry(refusal).or_default() += 1;
+        self.outputs.push_back(Output::Refused { from, refusal });
+    }
+
+    fn handle_proposals(&mut self, proposals: Vec<Proposal>) {
+        let ids: Vec<RequestId> = proposals.iter().map(|proposal| proposal.id).collect();
+        if self.raw.raft.state != StateRole::Leader {
+            // Do not pass them to raft-rs: it would forward them to the leader.
+            self.outputs.push_back(Output::Declined { ids, reason: Decline::NotLeader });
+            return;
+        }
+        if ids.is_empty() {
+            return;
+        }
+        let index = LogIndex::new(self.raw.raft.raft_log.last_index()).next();
+        let first = Position { index, term: Term::new(self.raw.raft.term) };
+        let output = match self.propose(proposals.into_iter().map(|proposal| proposal.command)) {
+            Ok(()) => Output::Appended { first, ids },
+            Err(_) => Output::Declined { ids, reason: Decline::Busy },
+        };
+        self.outputs.push_back(output);
+    }
+
+    /// Appends commands in one step, because each step sends an append to every follower.
+    fn propose(&mut self, commands: impl Iterator<Item = Bytes>) -> raft::Result<()> {
+        let mut message = eraftpb::Message::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.from = self.raw.raft.id;
+        message.set_entries(commands.map(into_entry).collect());
+        self.raw.step(message)
+    }
+
+    fn handle_notes(&mut self, command: Bytes, count: usize) {
+        if self.raw.raft.state == StateRole::Leader {
+            // raft-rs drops them while too much is uncommitted. The caller then repeats them.
+            let _ = self.propose(core::iter::repeat_n(command, count));
+        }
+    }
+
+    /// Works like [`Input::Note`] for one or more equal entries.
+    pub(crate) fn append_notes(&mut self, now: Instant, command: Bytes, count: usize) {
+        self.begin_input(now);
+        self.handle_notes(command, count);
+        self.end_input();
+    }
+
+    fn begin_input(&mut self, now: Instant) {
+        self.set_time(now);
+        self.raw.mut_store().begin_step();
+        self.clock.deliver_quiet_ticks(now, &mut self.raw);
+    }
+
+    fn end_input(&mut self) {
+        self.clock.override_timeout(&mut self.raw);
+        self.update_soft_state();
+        self.announcement.update(self.now, &self.raw.raft);
+    }
+
+    fn handle_persisted(&mut self, number: ReadyNumber) {
+        let raft_number = self.outstanding.mark_durable(number);
+        self.raw.on_persist_ready(raft_number);
+        self.pending_vote = self.pending_vote.filter(|ready| *ready > number);
+        if self.pending_vote.is_none() {
+            self.clock.on_vote_durable(self.now);
+        }
+        self.pending_append = self.pending_append.filter(|ready| *ready > number);
+        self.pending_snapshot_record = self.pending_snapshot_record.filter(|pending| pending.ready > number);
+    }
+
+    fn set_time(&mut self, now: Instant) {
+        assert!(now >= self.now, "time went back from {} to {now}", self.now);
+        self.now = now;
+    }
+
+    fn update_soft_state(&mut self) {
+        let soft_state = SoftState::of(&self.raw.raft);
+        if soft_state != self.soft_state {
+            let stays_leader = soft_state.role == Role::Leader && soft_state.term == self.soft_state.term;
+            self.soft_state = soft_state;
+            if !stays_leader {
+                self.last_answered_heartbeat.clear();
+                self.fences.clear();
+                self.outputs.extend(self.reads.abort());
+            }
+            self.outputs.push_back(Output::Standing(soft_state));
+        }
+    }
+
+    /// Takes the next output that exists already. Unlike `poll`, it does not end the batch of raft-rs.
+    pub(crate) fn poll_queued(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
+    pub(crate) fn announce_commit_now(&mut self) {
+        if let Announcement::Committed { informed, .. } = &mut self.announcement {
+            informed.get_or_insert_default();
+            self.announce();
+        }
+    }
+
+    /// Handles a timeout. A learner, or a voter that may not lead, forgets a silent leader instead of campaigning.
+    pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
+        self.set_time(now);
+        self.raw.mut_store().begin_step();
+        let has_more_committed = core::mem::take(&mut self.has_more_committed);
+        let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
+        let may_lead = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
+        let may_campaign = may_lead && !has_more_committed && !must_wait;
+        self.work = 0;
+        let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
+        if has_timed_out && !may_lead {
+            self.clock.abstain(&mut self.raw);
+        }
+        self.update_soft_state();
+        self.announcement.update(self.now, &self.raw.raft);
+    }
+
+    /// Sends the announcements that are due. Returns whether there were any.
+    fn announce(&mut self) -> bool {
+        let is_first = self.announcement.is_unannounced();
+        let has_sent = self.announcement.send(&mut self.raw.raft);
+        if has_sent && is_first {
+            self.clock.round = HeartbeatRound::default();
+        }
+        has_sent
+    }
+
+    /// Skips the first election timeout of a cluster's only initial voter, which has no leader or rival to wait for.
+    pub(crate) fn campaign_if_alone(&mut self) {
+        if self.raw.raft.prs().is_singleton() {
+            self.clock.expire(&mut self.raw);
+        }
+    }
+
+    /// Shortens the first election timeout of an initial voter.
+    pub(crate) fn campaign_after(&mut self, delay: Duration) {
+        self.clock.shorten(&mut self.raw, delay);
+    }
+
+    /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
+    pub(crate) fn keep_earlier_promises(&mut self) {
+        self.promise.renew(self.now);
+    }
+}
+
+impl Machine for Raft {
+    type Input = Input;
+    type Output = Output;
+
+    fn handle(&mut self, now: Instant, input: Input) {
+        self.begin_input(now);
+        match input {
+            Input::Message { from, message } => self.handle_message(from, message),
+            Input::Propose(proposals) => self.handle_proposals(proposals),
+            Input::Note(command) => self.handle_notes(command, 1),
+            Input::ReadIndex(round) => {
+                self.outputs.extend(self.reads.abort());
+                self.outputs.extend(self.reads.begin(round, &mut self.raw));
+            }
+            Input::Persisted(number) => self.handle_persisted(number),
+            Input::Change { id, change } => self.handle_change(id, &change),
+            Input::HandOver(to) => self.handle_hand_over(to),
+            Input::StepDown => self.handle_step_down(),
+            Input::Applied(index) => self.handle_applied(index),
+            Input::Install { from, term, snapshot } => self.handle_install(from, term, snapshot),
+            Input::SnapshotSent { to, arrived } => self.handle_snapshot_sent(to, arrived),
+            Input::Compact { at, membership, retained } => self.handle_compact(at, &membership, retained),
+            Input::Unreachable(node) => self.raw.report_unreachable(node.value()),
+        }
+        self.end_input();
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.advance_clock(now, true);
+    }
+
+    fn poll(&mut self) -> Option<Output> {
+        if self.outputs.is_empty() {
+            self.has_more_committed = self.has_more_committed || self.must_yield();
+            if !self.has_more_committed && !self.committed.is_empty() {
+                self.commit_next();
+            } else if !self.has_more_committed || self.has_urgent_output() {
+                self.collect_ready();
+                self.clock.override_timeout(&mut self.raw);
+            }
+        }
+        // Announcements come last, so that they do not delay the answers to the committed commands.
+        if self.outputs.is_empty() {
+            let has_announced = self.announce();
+            if has_announced {
+                return self.poll();
+            }
+        }
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        if self.has_more_committed {
+            return Some(self.now);
+        }
+        self.clock.deadline(&self.raw).into_iter().chain(self.announcement.deadline()).min()
+    }
+}
+
+impl fmt::Debug for Raft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut debug = f.debug_struct("Raft");
+        debug.field("standing", &self.soft_state).field("indexes", &self.indexes());
+        debug.finish_non_exhaustive()
+    }
+}
+
+fn into_entry(command: Bytes) -> eraftpb::Entry {
+    eraftpb::Entry { data: payload::to_field(command), ..eraftpb::Entry::default() }
+}
