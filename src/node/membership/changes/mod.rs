@@ -415,8 +415,7 @@ impl MemberTracker {
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {
             let stays_voter = raft.membership().voters().contains(node) && next.voters().contains(node);
-            let is_available = active.contains(node) && may_take_over(cx, *node);
-            *node != cx.config.id && stays_voter && is_available
+            *node != cx.config.id && stays_voter && active.contains(node) && may_take_over(cx, *node)
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
