@@ -47,7 +47,7 @@
 //! | | `observe`, `search` | coverage marks; `sweep` and `merge` |
 //! | | `releases`, `flight` | nodes of earlier releases; the replay of flight recordings |
 //! | `application` | | the scheduler and the API for services, with their sockets and files |
-//! | `components` | one for each command | the component worlds, each with a function `play` for one seed |
+//! | `components` | one for each command | the component worlds, each with a function `run_seed` for one seed |
 //! | `cli` | | the commands of the `rivven-sim` binary |
 #![warn(unused_qualifications)]
 // The documentation links to the items of all features.

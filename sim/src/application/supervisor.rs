@@ -99,7 +99,7 @@ impl Supervisor {
         if self.process_count > 1 {
             self.journal.update_tally(|tally| tally.restarts += 1);
         }
-        self.kernel.hardware.forget_faults();
+        self.kernel.hardware.forget_ended_faults();
         let host =
             Host::new(Arc::clone(&self.context), Arc::clone(&self.kernel), self.config.clone(), self.seed());
         let process = Process::start(self.lane(), &self.context, self.seed(), program(host.clone()));

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use rivven_cluster::primitives::lock;
-use rivven_sim::components::{Counts, Outcome};
+use rivven_sim::components::{MarkCounts, Outcome};
 use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
 
 use super::hunt::first_failure;
@@ -66,7 +66,7 @@ pub struct Seeds {
 /// The combined results of the seeds that have run.
 #[derive(Default)]
 struct Totals {
-    marks: Counts,
+    marks: MarkCounts,
     /// Each failing seed with its violation.
     violations: Vec<(u64, String)>,
 }
@@ -107,7 +107,7 @@ impl Seeds {
                 outcome.violation = Some("a second run of this seed differs".to_owned());
             }
             let mut totals = lock(&totals);
-            totals.marks.absorb(&outcome.marks);
+            totals.marks.merge(&outcome.marks);
             if let Some(violation) = outcome.violation {
                 totals.violations.push((seed, violation));
             }

@@ -1,6 +1,6 @@
 //! `replicas`: tests the replication of one partition under random faults.
 
-use rivven_sim::components::replicas::play;
+use rivven_sim::components::replicas::run_seed;
 use rivven_sim::components::replicas::scenarios::SCENARIOS;
 
 use super::component::{Component, Seeds};
@@ -24,7 +24,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         Some(name) => run_scenario(name, arguments.seeds.narrate),
         None => arguments.seeds.run(&Component {
             command: &format!("replicas --steps {}", arguments.steps),
-            run_seed: &|seed, verbose| play(seed, arguments.steps, verbose),
+            run_seed: &|seed, verbose| run_seed(seed, arguments.steps, verbose),
             default_seed_count: 10_000,
             covering_seeds: 1_000_000_u64.div_ceil(arguments.steps),
         }),
@@ -42,7 +42,7 @@ fn run_scenario(name: &str, verbose: bool) -> Result<bool, String> {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
     let scenario =
         scenario.ok_or_else(|| format!("unknown scenario {name:?}; `--scenario list` prints all names"))?;
-    scenario.play(verbose);
+    scenario.run(verbose);
     println!("{name}: passed");
     Ok(true)
 }

@@ -193,7 +193,7 @@ pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, w
     let mark_count = Mark::ALL.iter().filter(|mark| mark.is_of(parameters.world)).count();
     println!(
         "coverage: {} of {mark_count} marks, {} of {} invariants; {} exemptions applied (see --tables)",
-        mark_count - summary.idle_marks(parameters.world).len(),
+        mark_count - summary.unreached_marks(parameters.world).len(),
         Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count(),
         Rule::ALL.len(),
         Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count()
@@ -247,17 +247,17 @@ fn to_f64(count: u64) -> f64 {
 }
 
 fn print_gaps(summary: &Summary, world: WorldKind) {
-    for kind in summary.idle_faults() {
+    for kind in summary.ineffective_faults() {
         println!("NOT COVERED: {kind} had no effect in this sweep");
     }
-    for mark in summary.idle_marks(world) {
+    for mark in summary.unreached_marks(world) {
         println!("NOT COVERED: {mark}");
     }
     for (rule, needed_runs) in summary.idle_rules(world) {
         let judged_runs = summary.tally.judged(rule).runs;
         println!("NOT COVERED: the rule {rule} has judged in {judged_runs} runs, and needs {needed_runs}");
     }
-    for (first, second) in summary.idle_feature_pairs(world) {
+    for (first, second) in summary.missing_feature_pairs(world) {
         println!("NOT COVERED: the features {first:?} and {second:?} never met");
     }
 }

@@ -62,7 +62,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let seed = arguments.seeds.seed;
     // With seeds, the command tests SWIM under random faults instead of measuring it.
     if arguments.seeds.are_requested() {
-        return arguments.seeds.run(&Component::new("swim", &chaos::play));
+        return arguments.seeds.run(&Component::new("swim", &chaos::run_seed));
     }
     if member_count < 4 {
         return Err(format!("--members must be at least 4, but is {member_count}"));

@@ -56,33 +56,32 @@ pub enum World {
 pub fn run(world: World) -> Result<bool, String> {
     match world {
         World::Replicas(arguments) => super::replicas::run(&arguments),
-        World::Stores(seeds) => seeds.run(&Component::new("stores", &stores::play)),
-        World::Load(seeds) => seeds.run(&Component::new("load", &load::play)),
-        World::Links(seeds) => seeds.run(&Component::new("links", &links::play)),
-        World::Groups(seeds) => seeds.run(&Component::new("groups", &groups::play)),
-        World::Calls(seeds) => seeds.run(&Component::new("calls", &calls::play)),
+        World::Stores(seeds) => seeds.run(&Component::new("stores", &stores::run_seed)),
+        World::Load(seeds) => seeds.run(&Component::new("load", &load::run_seed)),
+        World::Links(seeds) => seeds.run(&Component::new("links", &links::run_seed)),
+        World::Groups(seeds) => seeds.run(&Component::new("groups", &groups::run_seed)),
+        World::Calls(seeds) => seeds.run(&Component::new("calls", &calls::run_seed)),
         World::Clusters(seeds) => {
-            seeds.run(&Component { covering_seeds: 100, ..Component::new("clusters", &clusters::play) })
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("clusters", &clusters::run_seed) })
         }
-        World::Drills(seeds) => {
-            seeds.run(&Component { covering_seeds: 100, ..Component::new("drills", &clusters::drills::play) })
-        }
+        World::Drills(seeds) => seeds
+            .run(&Component { covering_seeds: 100, ..Component::new("drills", &clusters::drills::run_seed) }),
         World::Disks(seeds) => {
-            seeds.run(&Component { covering_seeds: 100, ..Component::new("disks", &disks::play) })
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("disks", &disks::run_seed) })
         }
-        World::Damage(seeds) => seeds.run(&Component::new("damage", &damage::play)),
+        World::Damage(seeds) => seeds.run(&Component::new("damage", &damage::run_seed)),
         World::Databases(seeds) => {
-            seeds.run(&Component { covering_seeds: 200, ..Component::new("databases", &databases::play) })
+            seeds.run(&Component { covering_seeds: 200, ..Component::new("databases", &databases::run_seed) })
         }
-        World::Inputs(seeds) => seeds.run(&Component::new("inputs", &inputs::play)),
-        World::Machines(seeds) => seeds.run(&Component::new("machines", &machines::play)),
-        World::Metadata(seeds) => seeds.run(&Component::new("metadata", &metadata::play)),
+        World::Inputs(seeds) => seeds.run(&Component::new("inputs", &inputs::run_seed)),
+        World::Machines(seeds) => seeds.run(&Component::new("machines", &machines::run_seed)),
+        World::Metadata(seeds) => seeds.run(&Component::new("metadata", &metadata::run_seed)),
         World::Nodes(seeds) => {
-            seeds.run(&Component { covering_seeds: 100, ..Component::new("nodes", &nodes::play) })
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("nodes", &nodes::run_seed) })
         }
-        World::Placement(seeds) => seeds.run(&Component::new("placement", &placement::play)),
-        World::Raft(seeds) => seeds.run(&Component::new("raft", &raft::play)),
-        World::Records(seeds) => seeds.run(&Component::new("records", &records::play)),
+        World::Placement(seeds) => seeds.run(&Component::new("placement", &placement::run_seed)),
+        World::Raft(seeds) => seeds.run(&Component::new("raft", &raft::run_seed)),
+        World::Records(seeds) => seeds.run(&Component::new("records", &records::run_seed)),
         World::Explore(arguments) => super::explore::run(&arguments),
         World::Swim(arguments) => super::swim::run(&arguments),
     }

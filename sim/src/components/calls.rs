@@ -22,7 +22,7 @@ use rivven_cluster::session::{LIFETIMES, Proposal, Ticket};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::{Counts, Outcome};
+use super::{MarkCounts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
@@ -48,13 +48,13 @@ marks! {
     Ignored "a late or duplicated outcome was ignored",
 }
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World {
         rng: Seed::new(seed).stream("calls", 0),
-        narrates,
-        marks: Counts::default(),
+        verbose,
+        marks: MarkCounts::default(),
         now: Instant::ORIGIN,
         client: ClientMachine::new(Nodes::new((0..KNOWN_NODES).map(address).collect()), Seed::new(seed)),
         session: LogIndex::new(1),
@@ -69,8 +69,8 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 
 struct World {
     rng: Stream,
-    narrates: bool,
-    marks: Counts,
+    verbose: bool,
+    marks: MarkCounts,
     now: Instant,
     client: ClientMachine,
     /// The session that was opened last.
@@ -203,7 +203,7 @@ impl World {
         let Attempt { id, attempt, kind } =
             if is_duplicated { self.in_flight[position] } else { self.in_flight.swap_remove(position) };
         let outcome = self.random_outcome(kind);
-        if self.narrates {
+        if self.verbose {
             println!("{:?} attempt {attempt} of request {id}: {outcome:?}", self.now);
         }
         let is_final = !matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown));
@@ -316,7 +316,7 @@ impl World {
 
     fn drain(&mut self) {
         while let Some(output) = self.client.poll() {
-            if self.narrates {
+            if self.verbose {
                 println!("{:?} {output:?}", self.now);
             }
             match output {

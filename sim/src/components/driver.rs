@@ -52,7 +52,7 @@ pub(super) struct Process<M> {
 pub(super) struct Processes<H, M> {
     pub(super) now: Instant,
     pub(super) running: SortedMap<H, Process<M>>,
-    pub(super) last_request: RequestId,
+    pub(super) last_request_id: RequestId,
     start_count: u64,
 }
 
@@ -161,7 +161,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         Processes {
             now: Instant::ORIGIN,
             running: SortedMap::new(),
-            last_request: RequestId::default(),
+            last_request_id: RequestId::default(),
             start_count: 0,
         }
     }
@@ -203,11 +203,11 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
 
     /// Registers a new request, and returns its input. Its ID is left in `last_request_id`.
     pub(super) fn request(&mut self, host: H, from: impl Into<Sender>, request: Request) -> NodeInput {
-        self.last_request = self.last_request.next();
+        self.last_request_id = self.last_request_id.next();
         if let Some(process) = self.running.get_mut(&host) {
-            process.pending.insert(self.last_request);
+            process.pending.insert(self.last_request_id);
         }
-        NodeInput::request(self.last_request, from, request.into())
+        NodeInput::request(self.last_request_id, from, request.into())
     }
 
     /// Passes an input to a node, if it runs, without draining it.
@@ -240,14 +240,14 @@ impl<M: StateMachine> Processes<NodeId, M> {
     /// Connects the new process of one of the three nodes. Its peers learn that the previous process is gone.
     pub(super) fn connect(&mut self, node: NodeId) {
         for peer in peers(node) {
-            self.schedule(node, Duration::ZERO, Work::Input(link_to(peer)));
+            self.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
         }
     }
 }
 
 /// Returns the IDs of a cluster of three.
-pub(super) fn three_nodes() -> [NodeId; 3] {
+pub(super) fn three_node_ids() -> [NodeId; 3] {
     [1, 2, 3].map(node_id)
 }
 
@@ -257,7 +257,7 @@ pub(super) fn config(node: NodeId, limits: Limits) -> Config {
 }
 
 fn peers(node: NodeId) -> impl Iterator<Item = NodeId> {
-    three_nodes().into_iter().filter(move |peer| *peer != node)
+    three_node_ids().into_iter().filter(move |peer| *peer != node)
 }
 
 pub(super) fn address(node: NodeId) -> PeerName {
@@ -266,13 +266,13 @@ pub(super) fn address(node: NodeId) -> PeerName {
 
 /// Returns which of the three nodes a peer is.
 pub(super) fn recipient(peer: &Peer) -> Option<NodeId> {
-    three_nodes().into_iter().find(|node| match peer {
+    three_node_ids().into_iter().find(|node| match peer {
         Peer::Node(id) => id == node,
         Peer::Address(name) => *name == address(*node),
     })
 }
 
 /// Returns the input that reports a connection to a node.
-pub(super) fn link_to(node: NodeId) -> NodeInput {
+pub(super) fn link_up_input(node: NodeId) -> NodeInput {
     NodeInput::link(address(node), LinkState::Up { node })
 }

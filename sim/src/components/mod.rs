@@ -62,22 +62,22 @@ pub struct Outcome {
     /// Hash of all events, or 0 if the run has no trace.
     pub trace: u64,
     /// The coverage marks.
-    pub marks: Counts,
+    pub marks: MarkCounts,
     /// The invariant that was violated, if any.
     pub violation: Option<String>,
 }
 
 /// How often each coverage mark was reached.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Counts(SortedMap<&'static str, u64>);
+pub struct MarkCounts(SortedMap<&'static str, u64>);
 
-impl Counts {
+impl MarkCounts {
     fn add(&mut self, mark: impl Into<&'static str>, count: u64) {
         *self.0.entry(mark.into()).or_default() += count;
     }
 
     /// Lists these marks even if they were not reached.
-    fn including(mut self, marks: &[impl Copy + Into<&'static str>]) -> Counts {
+    fn including(mut self, marks: &[impl Copy + Into<&'static str>]) -> MarkCounts {
         for mark in marks.iter() {
             self.add(*mark, 0);
         }
@@ -85,7 +85,7 @@ impl Counts {
     }
 
     /// Adds the counts of another run.
-    pub fn absorb(&mut self, other: &Counts) {
+    pub fn merge(&mut self, other: &MarkCounts) {
         for (mark, count) in other.iter() {
             self.add(mark, count);
         }

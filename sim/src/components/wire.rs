@@ -59,7 +59,7 @@ struct State {
     /// Bytes that were sent to the link, including dropped ones.
     sent_bytes: SortedMap<Flow, u64>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
-    datagrams: u64,
+    datagram_count: u64,
 }
 
 /// The traffic of one host of the near network in one direction of the link.
@@ -116,7 +116,7 @@ impl Wire {
             busy_until,
             sent_bytes: SortedMap::new(),
             mailboxes: SortedMap::new(),
-            datagrams: 0,
+            datagram_count: 0,
         })))
     }
 
@@ -136,8 +136,8 @@ impl Wire {
         }
     }
 
-    pub(super) fn datagrams(&self) -> u64 {
-        lock(&self.0).datagrams
+    pub(super) fn datagram_count(&self) -> u64 {
+        lock(&self.0).datagram_count
     }
 
     /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
@@ -219,13 +219,13 @@ impl AsyncUdpSocket for Socket {
         if let Some(arrives_at) = arrives_at
             && let Some(mailbox) = state.mailboxes.get_mut(&to)
         {
-            state.datagrams += 1;
+            state.datagram_count += 1;
             let is_first = mailbox
                 .arriving
                 .first_key_value()
                 .is_none_or(|((first_arrival, _), _)| arrives_at < *first_arrival);
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
-            mailbox.arriving.insert((arrives_at, state.datagrams), datagram);
+            mailbox.arriving.insert((arrives_at, state.datagram_count), datagram);
             if is_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }

@@ -4,8 +4,8 @@ use core::time::Duration;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Event, Input, State, Swim};
 use rivven_sim::swim::gates::{
-    Gate, detection, dissemination, false_deaths, false_suspicions, is_dead_to_all, is_whole, join,
-    mass_failure, merge, pause, quiet_load,
+    Gate, agrees_on_membership, detection, dissemination, false_deaths, false_suspicions, is_dead_to_all,
+    join, mass_failure, merge, pause, quiet_load,
 };
 use rivven_sim::swim::world::{Setting, World, address_of, id_of};
 
@@ -32,7 +32,7 @@ fn hold(gates: impl IntoIterator<Item = Gate>) {
 fn members_discover_each_other_from_three_seed_nodes() {
     for members in [2, 3, 10, 60] {
         let mut world = checked(Setting { is_warm: false, ..Setting::new(members, 1) });
-        let took = world.run_until_done(STEP, seconds(10), is_whole);
+        let took = world.run_until_done(STEP, seconds(10), agrees_on_membership);
         assert!(took.is_some(), "{members} members do not find each other");
     }
 }
@@ -93,7 +93,7 @@ fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
     world.run_for(seconds(20));
     assert!(world.running().all(|(_, swim)| swim.size() == 70));
     world.reunite();
-    assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
+    assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn groups_merge_through_an_address_that_has_a_new_owner() {
     world.run_for(seconds(10));
     assert!(world.running().all(|(_, swim)| swim.size() == 3));
     world.swap(0, 3);
-    assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some());
+    assert!(world.run_until_done(STEP, seconds(60), agrees_on_membership).is_some());
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn members_that_swap_addresses_keep_their_identities() {
                     .is_some_and(|seen| (seen.state, seen.record.address) == (State::Alive, address))
             })
         };
-        let is_done = |world: &World| is_whole(world) && is_known(world, 4) && is_known(world, 7);
+        let is_done = |world: &World| agrees_on_membership(world) && is_known(world, 4) && is_known(world, 7);
         assert!(world.run_until_done(STEP, seconds(20), is_done).is_some(), "seed {seed}");
         assert_eq!(world.deaths(..).count(), 0, "seed {seed}");
     }
@@ -215,7 +215,7 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
         assert!(told(&world));
         world.reunite();
         world.reported_events.clear();
-        assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
+        assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
         assert_eq!(world.deaths(..).count(), 0, "cut off for {cut} s, seed {seed}");
     }
 }
@@ -223,7 +223,7 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
 #[test]
 fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
     let mut world = checked(Setting { is_warm: false, ..Setting::new(40, 8) });
-    assert!(world.run_until_done(STEP, seconds(20), is_whole).is_some());
+    assert!(world.run_until_done(STEP, seconds(20), agrees_on_membership).is_some());
     world.reported_events.clear();
     for member in 0..40 {
         world.crash(member);
@@ -231,7 +231,7 @@ fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
         world.restart(member);
         world.run_for(Duration::from_millis(1500));
     }
-    assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
+    assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
     assert_eq!(world.deaths(..).count(), 0, "each was back before its time was up");
 }
 
@@ -243,7 +243,7 @@ fn restarted_member_supersedes_its_dead_record_despite_a_clock_reset() {
         world.crash(5);
         world.run_for(seconds(40));
         world.restart(5);
-        assert!(world.run_until_done(STEP, seconds(10), is_whole).is_some());
+        assert!(world.run_until_done(STEP, seconds(10), agrees_on_membership).is_some());
     }
 }
 
@@ -259,16 +259,22 @@ fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
     }
     let others = world.deaths(..).filter(|told| told.event != Event::Dead(id_of(7))).count();
     assert_eq!(others, 0, "it accuses others, and they object");
-    assert!(world.run_until_done(STEP, seconds(10), is_whole).is_some());
+    assert!(world.run_until_done(STEP, seconds(10), agrees_on_membership).is_some());
 }
 
 #[test]
 fn loss_of_large_datagrams_neither_blocks_joins_nor_causes_false_deaths() {
     let mut world = checked(Setting { datagram_bytes_max: 600, is_warm: false, ..Setting::new(60, 11) });
-    assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some(), "tables are compared on streams");
+    assert!(
+        world.run_until_done(STEP, seconds(60), agrees_on_membership).is_some(),
+        "tables are compared on streams"
+    );
     world.reported_events.clear();
     world.run_for(seconds(120));
     assert_eq!(world.deaths(..).count(), 0);
     let size = world.join();
-    assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some(), "member {size} is let in");
+    assert!(
+        world.run_until_done(STEP, seconds(60), agrees_on_membership).is_some(),
+        "member {size} is let in"
+    );
 }

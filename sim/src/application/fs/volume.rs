@@ -175,7 +175,7 @@ impl Volume {
         match &result {
             Ok(()) => journal.record_detail(lane, description),
             Err(error) => {
-                lock(&context.site.node_faults).write_failed(kernel.id);
+                lock(&context.site.node_faults).record_write_failure(kernel.id);
                 journal.record_detail(lane, &format!("{description}: {error}"));
             }
         }

@@ -13,7 +13,7 @@ use super::ticket::Ticket;
 pub(crate) const KEY_PREFIX: &str = "app/";
 
 /// Longest lifetime of a session of these programs, in seconds.
-pub const LIFETIME_MAX: u64 = 3;
+pub const SESSION_LIFETIME_SECONDS_MAX: u64 = 3;
 
 /// First byte of a transaction in the log.
 const TRANSACTION_TAG: u8 = 0xc1;
@@ -25,7 +25,7 @@ pub(crate) const UNMODELLED_KEY: &str = "atomic key";
 pub(crate) const OPAQUE_FORMAT: u8 = 7;
 
 /// Name of the consumer group.
-pub(crate) const GROUP: &str = "workers";
+pub(crate) const GROUP_NAME: &str = "workers";
 
 /// Checks whether a command is a transaction of this workload that the model executes.
 pub fn is_transaction(command: &[u8]) -> bool {

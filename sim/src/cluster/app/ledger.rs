@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::alarms::Alarms;
 
 /// Message of the query that panics.
-pub const DEFECT: &str = "the ledger has a defect";
+pub const PANIC_MESSAGE: &str = "the ledger has a defect";
 /// Name of the ledger in the grants of a restricted client.
 pub const LEDGER: &str = "ledger";
 /// Number of accounts.
@@ -224,7 +224,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             Query::Deposited(_) => self.deposited,
             Query::NextAlarm(_) => saturating_u64(self.alarms.next().unwrap_or_default().as_millis()),
             // Unlike `panic!`, this prints nothing.
-            Query::Poison => std::panic::resume_unwind(Box::new(DEFECT)),
+            Query::Poison => std::panic::resume_unwind(Box::new(PANIC_MESSAGE)),
         }
     }
 

@@ -6,13 +6,13 @@ use rivven_cluster::kv::SYSTEM_PREFIX;
 use super::ledger::LEDGER;
 
 /// Client name of all programs except the tenants, in a run that restricts them to [`grants_of_programs`].
-pub(crate) const PROGRAMS: &str = "programs";
+pub(crate) const PROGRAMS_CLIENT_NAME: &str = "programs";
 
 /// A name that stands for every topic.
 pub(crate) const TOPIC: &str = "topic";
 
 /// The keys that tenants use.
-pub(crate) const KEYS: [TenantKey; 7] = [
+pub(crate) const TENANT_KEYS: [TenantKey; 7] = [
     TenantKey { key: "t/a/0", resource: Resource::Key, name: "t/a/0" },
     TenantKey { key: "t/a/1", resource: Resource::Key, name: "t/a/1" },
     TenantKey { key: "t/b/0", resource: Resource::Key, name: "t/b/0" },

@@ -20,7 +20,7 @@ use super::marks::ComparisonMarks;
 use super::ticket::Ticket;
 
 /// Message with which a state machine fails while a fault lasts.
-pub(crate) const INJECTED: &str = "an injected fault";
+pub(crate) const INJECTED_FAULT_MESSAGE: &str = "an injected fault";
 
 /// The faults of a state machine, and the thread that may call it.
 #[derive(Clone, Copy, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct Condition {
     /// Whether the node's task is running.
     pub(crate) is_on_task: bool,
     /// The first call that the node's task has made, although it must leave it to the executor.
-    blocked_in: Option<&'static Location<'static>>,
+    blocking_call_location: Option<&'static Location<'static>>,
     /// Whether it has restored a snapshot since the checkers last asked.
     has_restored: bool,
     /// The deadline that it has last told its node.
@@ -226,8 +226,8 @@ impl<M> Recorded<M> {
     }
 
     /// Returns the place of a call that the node's task has made, although it has an executor.
-    pub(crate) fn blocked_in(&self) -> Option<&'static Location<'static>> {
-        self.condition.get().blocked_in
+    pub(crate) fn blocking_call_location(&self) -> Option<&'static Location<'static>> {
+        self.condition.get().blocking_call_location
     }
 
     /// Records the place of the first call that the node's task makes although the state machine is offloaded.
@@ -236,7 +236,7 @@ impl<M> Recorded<M> {
         let location = Location::caller();
         self.update(|condition| {
             if condition.is_offloaded && condition.is_on_task {
-                condition.blocked_in.get_or_insert(location);
+                condition.blocking_call_location.get_or_insert(location);
             }
         });
     }
@@ -253,7 +253,7 @@ impl<M> Recorded<M> {
     }
 
     /// Returns the sessions that have ended since the last call.
-    pub fn take_ended(&self) -> Vec<SessionEnd> {
+    pub fn take_ended_sessions(&self) -> Vec<SessionEnd> {
         self.ended_sessions.take()
     }
 
@@ -354,10 +354,10 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         if self.condition.get().is_poisoned && command == poison() {
             // Half of the failures are errors, and half are panics.
             if context.index.value().is_multiple_of(2) {
-                return Err(ApplyError::new(INJECTED));
+                return Err(ApplyError::new(INJECTED_FAULT_MESSAGE));
             }
             // Unlike `panic!`, this prints nothing.
-            std::panic::resume_unwind(Box::new(INJECTED));
+            std::panic::resume_unwind(Box::new(INJECTED_FAULT_MESSAGE));
         }
         let _limits = self.enter_limits(context);
         let bare_command = self.strip_ticket(command);
@@ -485,7 +485,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.track_call();
         if self.condition.get().fails_to_restore {
-            return Err(RestoreError(INJECTED.to_owned()));
+            return Err(RestoreError(INJECTED_FAULT_MESSAGE.to_owned()));
         }
         self.machine.restore_as(version, snapshot)?;
         self.update(|condition| condition.has_restored = true);
@@ -526,7 +526,7 @@ mod tests {
         let watch = Query::Watch { range, after: context.index }.encode();
         assert_eq!(recorded.waits_for(&watch), Some(Bytes::from("k")));
         recorded.session_ended(&Context::new(LogIndex::new(4), TRANSACTIONS), session);
-        assert_eq!(recorded.take_ended(), [SessionEnd { session, index: LogIndex::new(4) }]);
+        assert_eq!(recorded.take_ended_sessions(), [SessionEnd { session, index: LogIndex::new(4) }]);
         assert_eq!(recorded.changed_keys(context.index), Some(vec![Bytes::from("k")]));
         let changes: Changes = decode_answer(&recorded.query_again(&watch, context.index)).unwrap().unwrap();
         assert_eq!(changes.changes.len(), 1, "its key was deleted");

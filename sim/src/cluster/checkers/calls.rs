@@ -25,7 +25,7 @@ impl Checkers {
         if !period.contains(&began) || !period.contains(&self.now) {
             return;
         }
-        let Some(failure) = report.failure else { return self.count(rule) };
+        let Some(failure) = report.failure else { return self.count_check(rule) };
         if report.may_follow_suspension && self.service.was_suspended(began) {
             return self.exempt(Exemption::AccessSuspended);
         }
@@ -37,7 +37,7 @@ impl Checkers {
         if has_lost_session && report.may_follow_suspension && report.needs == Needs::Quorum {
             return self.exempt(Exemption::OwnerlessLease);
         }
-        let removed_nodes: Vec<u64> = self.removed().collect();
+        let removed_nodes: Vec<u64> = self.removed_nodes().collect();
         if report.node.is_some_and(|node| removed_nodes.contains(&node)) {
             return self.exempt(Exemption::RemovedCaller);
         }
@@ -62,7 +62,7 @@ impl Checkers {
             let partitions: Vec<String> = topic.partitions.iter().map(describe).collect();
             description += &format!("; topic {id} has {}", partitions.join(", ").replace("NodeId", ""));
         }
-        self.broken(rule, description);
+        self.record_violation(rule, description);
     }
 
     /// Checks that the leadership of a healthy quorum does not flap.

@@ -15,7 +15,7 @@ use crate::cluster::scenario::shape::Shape;
 
 impl Checkers {
     /// Describes a record that the consumer group has yet to process. `running` are the nodes that are not lost.
-    pub fn backlog(&self, running: &BTreeSet<u64>) -> Option<String> {
+    pub fn group_backlog(&self, running: &BTreeSet<u64>) -> Option<String> {
         let is_checked = self.feature_level() >= TRANSACTIONS && !self.ignored_rules.contains(&Rule::Groups);
         if !is_checked {
             return None;
@@ -94,7 +94,7 @@ impl Checkers {
 
     /// Describes metadata, a placement or records that have not settled yet.
     fn unsettled_partitions(&mut self, shape: &Shape, running: &BTreeSet<u64>) -> Option<String> {
-        if let Some(problem) = self.metadata.unsettled(running, self.removed()) {
+        if let Some(problem) = self.metadata.unsettled(running, self.removed_nodes()) {
             return Some(problem);
         }
         let moves_replicas_by_itself = shape.relieve_after > 0;
@@ -119,7 +119,7 @@ impl Checkers {
 
     /// Returns the default timeout that a run may be waiting for: a plan's, or else a producer's.
     pub(crate) fn awaited_timeout(&self, may_produce: bool) -> Option<Duration> {
-        if self.metadata.awaits_plan(&self.removed().collect()) {
+        if self.metadata.awaits_plan(&self.removed_nodes().collect()) {
             // The controller waits before it cancels the plan, and as long again before it makes the next one.
             return Some(2 * controller::Settings::default().plan_patience);
         }
@@ -127,11 +127,11 @@ impl Checkers {
     }
 
     /// Describes a voter that should lead instead of the leader, in a run without faults.
-    pub fn preferred_voter(&mut self, shape: &Shape) -> Option<String> {
+    pub fn overlooked_preferred_voter(&mut self, shape: &Shape) -> Option<String> {
         if shape.trial != Some(Trial::Graceful) || !shape.has_priorities {
             return None;
         }
-        self.count(Rule::Leadership);
+        self.count_check(Rule::Leadership);
         let leader = self.latest_leader.node;
         let mut voters = self.committed.members().voters().iter();
         let voter = voters.find(|voter| shape.priority(voter.value()) > shape.priority(leader))?;
@@ -139,13 +139,13 @@ impl Checkers {
     }
 
     /// Describes a request that one of these nodes has not answered.
-    pub fn unanswered(&self, nodes: &BTreeSet<u64>) -> Option<String> {
+    pub fn unanswered_request(&self, nodes: &BTreeSet<u64>) -> Option<String> {
         self.conservation.unanswered(nodes, self.now)
     }
 
     /// Counts what a run that has converged with these nodes was excused from.
     pub fn on_converged(&mut self, shape: &Shape, running: &BTreeSet<u64>) {
-        self.count(Rule::Liveness);
+        self.count_check(Rule::Liveness);
         let absent_nodes: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !running.contains(node)).collect();
         let is_stranded_joiner = |node: &u64| {
             *node > shape.initial_members()
@@ -162,7 +162,7 @@ impl Checkers {
         for (node, (applied, state)) in states {
             let (first_node, first_state) = *first_by_index.entry(applied).or_insert((node, state));
             if state != first_state {
-                self.broken(
+                self.record_violation(
                     Rule::StateMachineSafety,
                     format!("nodes {first_node} and {node} executed the same commands and differ"),
                 );
@@ -172,7 +172,7 @@ impl Checkers {
 
     /// Adds the joining nodes that cannot reach the cluster: they are not members, or have lost their state, and all
     /// addresses that they know belong to lost nodes.
-    pub fn with_stranded(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
+    pub fn add_stranded_joiners(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();
         let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
         let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));

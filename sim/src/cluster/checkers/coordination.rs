@@ -27,7 +27,7 @@ use super::mutual_exclusion::{MutualExclusion, Tenure};
 use super::transactions::{Applied, Transactions};
 use super::watches::{Watched, Watches};
 use super::{Verdict, groups};
-use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
+use crate::cluster::app::formats::{SESSION_LIFETIME_SECONDS_MAX, is_transaction, transaction_in};
 use crate::cluster::app::{Executed, SessionEnd, Ticket};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Shape;
@@ -61,7 +61,7 @@ pub enum Observation {
         at: LogIndex,
     },
     /// A client may rely on its lease until some time.
-    Relies {
+    LeaseReliance {
         /// ID of the session.
         session: LogIndex,
         /// End of the time in which the client may rely on it.
@@ -120,7 +120,7 @@ impl Observation {
             Observation::Transacted(transacted) => transacted.at,
             Observation::Watched(watched) => watched.after,
             Observation::Compacted { after, .. } => *after,
-            Observation::Executed { session, .. } | Observation::Relies { session, .. } => *session,
+            Observation::Executed { session, .. } | Observation::LeaseReliance { session, .. } => *session,
             Observation::Held(tenure) => tenure.token,
         }
     }
@@ -251,7 +251,7 @@ impl Coordination {
         let rule = match observation {
             Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
             Observation::Held(_) => Rule::MutualExclusion,
-            Observation::Relies { .. } => Rule::Leases,
+            Observation::LeaseReliance { .. } => Rule::Leases,
             Observation::Transacted(_) | Observation::Executed { .. } => Rule::Transactions,
         };
         *self.observation_counts.entry(rule).or_default() += 1;
@@ -263,7 +263,7 @@ impl Coordination {
             Observation::Compacted { range, after, until } => {
                 self.watches.record_rejection(range, after, until)
             }
-            Observation::Relies { session, until } => self.leases.record_reliance(session, until),
+            Observation::LeaseReliance { session, until } => self.leases.record_reliance(session, until),
         }
     }
 
@@ -273,7 +273,7 @@ impl Coordination {
         if self.is_incomplete || self.level < LEASES {
             return None;
         }
-        self.leases.short_lived_session(Duration::from_secs(LIFETIME_MAX))
+        self.leases.short_lived_session(Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX))
     }
 
     /// Checks that no entry is missing.
@@ -324,7 +324,8 @@ impl Coordination {
         let changes = self.transactions.changes();
         let healed_at_ms = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
         let healthy_since_ns = (healed_at_ms + shape.service_bound()) * MILLISECOND;
-        let lifetime_max = Duration::from_secs(LIFETIME_MAX).max(Duration::from_millis(shape.timeout()));
+        let lifetime_max =
+            Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX).max(Duration::from_millis(shape.timeout()));
         let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
         // Otherwise the store cannot tell which keys the compacted changes had.
         let knows_compacted_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
@@ -419,7 +420,7 @@ mod tests {
             checker.check(&shape, &mut |_, _| false).iter().any(Result::is_err),
             "no state machine has learned of the end of the session"
         );
-        let ended = machine.take_ended();
+        let ended = machine.take_ended_sessions();
         assert_eq!(ended, [SessionEnd { session: LogIndex::new(4), index: LogIndex::new(8) }]);
         for end in ended {
             checker.on_session_end(end);

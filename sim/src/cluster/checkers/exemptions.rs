@@ -15,7 +15,7 @@ use crate::kit::faults::FaultKind;
 /// Why the simulator may make an exemption.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub enum Ground {
+pub enum Justification {
     /// The promise ends there.
     Manual {
         /// The page in `docs`: that of the guarantees, the limits or compatibility.
@@ -27,29 +27,32 @@ pub enum Ground {
     Open(&'static str),
 }
 
-impl fmt::Display for Ground {
+impl fmt::Display for Justification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ground::Manual { page, .. } => write!(f, "see docs/{page}.md"),
-            Ground::Open(issue) => write!(f, "open: {issue}"),
+            Justification::Manual { page, .. } => write!(f, "see docs/{page}.md"),
+            Justification::Open(issue) => write!(f, "open: {issue}"),
         }
     }
 }
 
-const OPERATIONS: Ground = Ground::Open("Most cluster operations are not simulated amid other faults");
-const WIDER_RULES: Ground = Ground::Open("Some invariants are suspended where the promise still holds");
-const SECOND_BOOTSTRAP: Ground = Ground::Open("Without `init`, only timing prevents a second bootstrap");
+const OPERATIONS: Justification =
+    Justification::Open("Most cluster operations are not simulated amid other faults");
+const WIDER_RULES: Justification =
+    Justification::Open("Some invariants are suspended where the promise still holds");
+const SECOND_BOOTSTRAP: Justification =
+    Justification::Open("Without `init`, only timing prevents a second bootstrap");
 
-const fn guarantee(sentence: &'static str) -> Ground {
-    Ground::Manual { page: "guarantees", sentence }
+const fn guarantee(sentence: &'static str) -> Justification {
+    Justification::Manual { page: "guarantees", sentence }
 }
 
-const fn limit(sentence: &'static str) -> Ground {
-    Ground::Manual { page: "limits", sentence }
+const fn limit(sentence: &'static str) -> Justification {
+    Justification::Manual { page: "limits", sentence }
 }
 
-const fn compatibility(sentence: &'static str) -> Ground {
-    Ground::Manual { page: "reference/compatibility", sentence }
+const fn compatibility(sentence: &'static str) -> Justification {
+    Justification::Manual { page: "reference/compatibility", sentence }
 }
 
 macro_rules! exemptions {
@@ -64,7 +67,7 @@ macro_rules! exemptions {
             pub const ALL: &[Exemption] = &[$(Exemption::$name,)*];
 
             /// Returns why the simulator may make it.
-            pub fn ground(self) -> Ground {
+            pub fn ground(self) -> Justification {
                 match self { $(Exemption::$name => $ground,)* }
             }
         }
@@ -100,7 +103,7 @@ exemptions! {
     TooFewReplicas "a call fails whose topic lacks healthy replicas" WIDER_RULES,
     LateHalt "a faulty leader halts late, and the others get time to recover" WIDER_RULES,
     LostBeforeDiscovery "a client's only node fails before it has named the members"
-        Ground::Open("A client is stranded if its only address fails before it has learned the members"),
+        Justification::Open("A client is stranded if its only address fails before it has learned the members"),
     NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"
         guarantee("a leader change can lose a record or leave its outcome unknown"),
     SerialBatches "below level 5, a record times out behind others that wait for a slow follower"
@@ -126,20 +129,20 @@ exemptions! {
         guarantee("A node whose damaged disk may have lost Raft state stays out of the cluster"),
     PreparedOperation "an operation gets all nodes, or a period without faults" OPERATIONS,
     WrongProgramSnapshot "a wrong program waits until the log names the right one, or its snapshot ends most rules"
-        Ground::Open("A wrong binary can save a snapshot in the directory of a new node"),
+        Justification::Open("A wrong binary can save a snapshot in the directory of a new node"),
     SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
     BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
     SurvivorLacksState "a node without its state is not backed up, and as a survivor it ends the run"
-        Ground::Open("A node that is short of space deletes its on-disk state before it has the new copy"),
+        Justification::Open("A node that is short of space deletes its on-disk state before it has the new copy"),
     SpaceAdded "an operator adds space for a state that the quorum awaits, if its estimate does not fit"
-        Ground::Open("A node can refuse an on-disk state that would fit"),
+        Justification::Open("A node can refuse an on-disk state that would fit"),
     QuorumFetches "calls fail while a large state that the quorum awaits crosses a slow link"
         guarantee("Commands and queries need a quorum of voters that run, reach each other and have their state."),
     UnboundedStorage "memory has no bound" WIDER_RULES,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
         guarantee("Such a client can lose its leases, and a write in flight can end with an unknown outcome."),
     OutdatedPolicy "a node with a slow disk denies records after the access has returned"
-        Ground::Open("A node with a slow disk applies a policy change late"),
+        Justification::Open("A node with a slow disk applies a policy change late"),
     ForgeryDropped "a node that has halted, lags or lacks its state drops a forged message without counting it" WIDER_RULES,
     CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
     UnevenClocks "a lease or a promise ends early during which a clock has jumped or drifted" WIDER_RULES,
@@ -153,7 +156,7 @@ exemptions! {
     PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" WIDER_RULES,
     LightLoad "the load is light where the limits of Raft are tiny" WIDER_RULES,
     ClockAtFirstRecord "a node without records starts with a correct wall clock"
-        Ground::Open("A wall clock that is behind at a node's first record can make retention delete it early"),
+        Justification::Open("A wall clock that is behind at a node's first record can make retention delete it early"),
     LostNodesUnreachable "clients do not reach a lost node that has returned"
         guarantee("accept writes before they meet the new cluster"),
     SparedDisk "scrubs, repairs, tidying and databases meet only some of the disk faults" OPERATIONS,
@@ -226,12 +229,12 @@ mod tests {
     fn each_exemption_quotes_a_guarantee_a_limit_compatibility_or_a_known_issue() {
         for exemption in Exemption::ALL {
             let (page, quotation) = match exemption.ground() {
-                Ground::Manual {
+                Justification::Manual {
                     page: page @ ("guarantees" | "limits" | "reference/compatibility"),
                     sentence,
                 } => (page, sentence.to_owned()),
-                Ground::Manual { page, .. } => panic!("{exemption:?}: {page}.md cannot excuse a seed"),
-                Ground::Open(title) => ("known-issues", format!("| **{title}")),
+                Justification::Manual { page, .. } => panic!("{exemption:?}: {page}.md cannot excuse a seed"),
+                Justification::Open(title) => ("known-issues", format!("| **{title}")),
             };
             assert!(read(page).contains(&quotation), "{exemption:?}: {page}.md does not say: {quotation}");
         }

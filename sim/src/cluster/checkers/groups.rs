@@ -16,7 +16,7 @@ use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Records, Rule, Verdict, broken};
-use crate::cluster::app::formats::GROUP;
+use crate::cluster::app::formats::GROUP_NAME;
 use crate::cluster::app::names::FIRST_TOPIC;
 
 /// Something that a member of the group reports.
@@ -57,7 +57,7 @@ pub enum Processed {
     /// Their position is committed, so they must not come again.
     Once,
     /// The outcome of their commit is unknown.
-    Perhaps,
+    CommitUnknown,
 }
 
 /// Remembers the records that the group has processed.
@@ -125,7 +125,7 @@ impl Groups {
 
     /// Checks that a member commits what it has finished in a partition before that partition is revoked.
     pub fn check_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
-        let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+        let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
         let member_keys = keys.members();
         let position_keys = keys.positions();
         let mut committed_positions = SortedMap::new();
@@ -224,7 +224,7 @@ impl Groups {
 
 /// Checks that no partition is in the keys of two members, after any change of the log.
 pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
-    let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+    let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
     let member_keys = keys.members();
     let mut partitions_by_member = SortedMap::<&Bytes, BTreeSet<u32>>::new();
     for Change { at, key, after, .. } in changes.iter().filter(|change| member_keys.contains(&change.key)) {
@@ -244,7 +244,7 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
 
 /// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
 pub fn check_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
-    let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+    let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
     let member_keys = keys.members();
     let position_keys = keys.positions();
     let mut member_sessions = SortedMap::new();
@@ -277,7 +277,7 @@ mod tests {
             groups.on_delivery(Delivery::Processed { partition, offsets, how }, &Records::default()).is_ok()
         };
         assert!(
-            passes(0, 5, Processed::Perhaps)
+            passes(0, 5, Processed::CommitUnknown)
                 && passes(5, 8, Processed::Once)
                 && passes(0, 5, Processed::Once)
         );

@@ -49,7 +49,7 @@ impl Checkers {
                 .metadata()
                 .is_some_and(|metadata| metadata.partitions_of(*removed).next().is_some())
         };
-        let removed_nodes = self.removed().filter_map(NodeId::new).filter(has_replicas);
+        let removed_nodes = self.removed_nodes().filter_map(NodeId::new).filter(has_replicas);
         let takeover_reasons = |removed| [NotReady::TakingOver(removed), NotReady::TakeoverStalled(removed)];
         let justified_reasons: Vec<String> =
             removed_nodes.flat_map(takeover_reasons).map(|reason| reason.to_string()).collect();

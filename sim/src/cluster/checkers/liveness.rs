@@ -33,7 +33,7 @@ impl Liveness {
 
     /// Returns the time since which every client has been served and no call has failed, if that is the case. It is not
     /// before `from_ms`. Both are in milliseconds.
-    pub(crate) fn serves_since(shape: &Shape, history: &History, from_ms: u64) -> Option<u64> {
+    pub(crate) fn serving_since_ms(shape: &Shape, history: &History, from_ms: u64) -> Option<u64> {
         let recent_calls = || {
             let oldest_ns = from_ms.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
             history.operations().iter().rev().take_while(move |operation| operation.called >= oldest_ns)

@@ -15,7 +15,7 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::recorded::{INJECTED, Recorded};
+use crate::cluster::app::recorded::{INJECTED_FAULT_MESSAGE, Recorded};
 
 /// Shortest time between two attempts to restore a snapshot.
 const RESTORE_BACKOFF: Duration = Duration::from_secs(2);
@@ -102,7 +102,7 @@ impl Machines {
                 process.record_written(entry);
             }
         } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
-            process.has_failed_to_restore |= reason.contains(INJECTED);
+            process.has_failed_to_restore |= reason.contains(INJECTED_FAULT_MESSAGE);
         }
     }
 

@@ -94,7 +94,7 @@ pub use self::complete_copies::CompleteCopies;
 pub use self::coordination::{Coordination, Observation};
 pub use self::durable_promise::DurablePromise;
 pub use self::election_safety::ElectionSafety;
-pub use self::exemptions::{Exemption, Ground};
+pub use self::exemptions::{Exemption, Justification};
 pub use self::features::{Features, level_of};
 pub use self::fencing_tokens::FencingTokens;
 pub use self::formation::Formation;
@@ -295,18 +295,18 @@ impl Checkers {
 
     /// Counts a case for the coverage of a rule, and records its verdict.
     pub fn record_check(&mut self, rule: Rule, verdict: Verdict) {
-        self.count(rule);
+        self.count_check(rule);
         self.record_verdict(verdict);
     }
 
     /// Counts a case for the coverage of a rule.
-    pub fn count(&mut self, rule: Rule) {
+    pub fn count_check(&mut self, rule: Rule) {
         self.count_all(rule, 1);
     }
 
     fn count_if(&mut self, rule: Rule, applies: bool) {
         if applies {
-            self.count(rule);
+            self.count_check(rule);
         }
     }
 
@@ -327,7 +327,7 @@ impl Checkers {
     }
 
     /// Records that a rule was broken.
-    pub fn broken(&mut self, rule: Rule, description: String) {
+    pub fn record_violation(&mut self, rule: Rule, description: String) {
         self.record_verdict(broken(rule, description));
     }
 
@@ -342,7 +342,7 @@ impl Checkers {
     }
 
     /// Excludes a node from most checks.
-    pub fn ignore(&mut self, node: u64) {
+    pub fn ignore_node(&mut self, node: u64) {
         self.damaged_nodes.insert(node);
         self.clusters.ignore(node);
     }

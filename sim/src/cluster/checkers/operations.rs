@@ -35,7 +35,7 @@ impl Checkers {
 
     /// Reports that a backup, a recovery or a restore has failed on a disk without a fault.
     pub(crate) fn on_operation_failure(&mut self, node: u64, error: &BackupError) {
-        self.broken(
+        self.record_violation(
             Rule::Invariant,
             format!("an operator can do nothing with the sound disk of node {node}: {error}"),
         );

@@ -40,7 +40,7 @@ pub(crate) struct LogUsage {
 
 impl LogUsage {
     /// What a batch takes in addition to its records.
-    pub(crate) const BATCH_BYTES: u64 = 64;
+    pub(crate) const BATCH_OVERHEAD_BYTES: u64 = 64;
 }
 
 /// Checks the number of outputs that `node` returned at once.

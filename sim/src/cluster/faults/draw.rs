@@ -6,7 +6,7 @@ use rivven_cluster::rng::Stream;
 
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::shape::{Shape, Store};
-use crate::kit::faults::bursts::{Plan, minority};
+use crate::kit::faults::bursts::{Plan, minority_size};
 use crate::kit::faults::{FaultKind, Window};
 
 /// Draws the faults of a run.
@@ -17,7 +17,7 @@ pub fn plan(
     excluded_kinds: &BTreeSet<FaultKind>,
 ) -> Vec<Window> {
     let plan = Plan::new(world, shape.nodes, shape.initial_members(), shape.faults_until);
-    let mut windows = plan.complete(rng, |kind| kind.fits(world, shape));
+    let mut windows = plan.fill_with_bursts(rng, |kind| kind.fits(world, shape));
     // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
     windows.retain(|window| !excluded_kinds.contains(&window.fault.kind()));
     windows
@@ -30,7 +30,7 @@ pub(crate) fn of_tape(mut rng: Stream, shape: &Shape) -> Vec<Window> {
     let mut now_ms = 200;
     while rng.tape_left() > 0 && now_ms < shape.faults_until {
         now_ms += rng.below(256);
-        plan.add_some(&mut rng, &kinds, now_ms, (now_ms + 600).min(shape.faults_until - 200));
+        plan.add_random_fault(&mut rng, &kinds, now_ms, (now_ms + 600).min(shape.faults_until - 200));
     }
     plan.windows
 }
@@ -39,7 +39,7 @@ pub(crate) fn of_tape(mut rng: Stream, shape: &Shape) -> Vec<Window> {
 ///
 /// Only the remaining initial members count, because the others may not have joined yet.
 pub fn budget(shape: &Shape, removed_count: usize) -> usize {
-    minority(shape.initial_members(), removed_count)
+    minority_size(shape.initial_members(), removed_count)
 }
 
 /// Returns the nodes that never come back under their IDs.

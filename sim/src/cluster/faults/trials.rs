@@ -10,7 +10,7 @@ use super::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Rest, Traffic, Trial};
 use crate::cluster::scenario::kind::Kind;
-use crate::cluster::scenario::shape::{SLOW_LOOKUP, Shape};
+use crate::cluster::scenario::shape::{SLOW_LOOKUP_MS, Shape};
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
 use crate::kit::runtime::choice::{below, pick};
 
@@ -97,7 +97,7 @@ fn add_graceful(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let kind = *pick(plan.rng, &[RollingRestart, RollingRestart, RollingUpgrade, ScaleUp, ScaleDown]);
     plan.enter_liveness_mode(Trial::Graceful);
     let shape = &mut *plan.shape;
-    let formed_at = FORMED_BY_MS + if shape.slow_names { 3 * SLOW_LOOKUP } else { 0 };
+    let formed_at = FORMED_BY_MS + if shape.slow_names { 3 * SLOW_LOOKUP_MS } else { 0 };
     shape.end_faults_at(formed_at);
     shape.rest = None;
     // The scenario itself upgrades a node by killing it.

@@ -93,7 +93,7 @@ const TURMOIL_WEIGHTS: [(Kind, u64); 8] = [
 ];
 
 /// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.
-pub const FIRST_SHORT: u64 = 4;
+pub const FIRST_SHORT_SEED: u64 = 4;
 
 /// Number of variants of each kind of run.
 pub const VARIANT_COUNT: u64 = 1000;
@@ -102,7 +102,7 @@ impl Kind {
     /// Returns the kind of a seed, and a number below [`VARIANT_COUNT`] that is spread evenly over the runs of this kind.
     #[must_use]
     pub fn of(seed: u64, world: WorldKind) -> (Kind, u64) {
-        if world == WorldKind::Pure && seed < FIRST_SHORT {
+        if world == WorldKind::Pure && seed < FIRST_SHORT_SEED {
             return (Kind::Long, 0);
         }
         // The multiples of the golden ratio, without their whole parts, are spread evenly. So each kind is spread evenly

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::conditions::Trial;
 use self::kind::{Kind, Scale};
-use self::shape::{LEASE_DRIFT_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
+use self::shape::{LEASE_DRIFT_PPM_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
 use crate::cluster::faults;
 pub use crate::kit::faults::WorldKind;
 use crate::kit::faults::{Fault, FaultKind, Window};
@@ -340,7 +340,7 @@ fn limit_clock_faults(faults: &mut Vec<Window>) {
 fn is_safe_for_leases(fault: &Fault) -> bool {
     match fault {
         Fault::ClockJump { .. } => false,
-        Fault::ClockDrift { ppm, .. } => ppm.abs() <= LEASE_DRIFT_MAX,
+        Fault::ClockDrift { ppm, .. } => ppm.abs() <= LEASE_DRIFT_PPM_MAX,
         _ => true,
     }
 }

@@ -104,7 +104,7 @@ pub struct Shape {
     /// Number of clients that take locks, execute transactions and watch keys; 0 if there are none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub coordinators: u64,
-    /// Whether leaders use read leases. If so, no clock jumps, and none drifts by more than [`LEASE_DRIFT_MAX`].
+    /// Whether leaders use read leases. If so, no clock jumps, and none drifts by more than [`LEASE_DRIFT_PPM_MAX`].
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub lease_reads: bool,
     /// The state machine of the built-in application.
@@ -278,7 +278,7 @@ pub struct Shape {
 }
 
 /// Duration of a DNS lookup while one of two servers is down, in milliseconds. It exceeds a node's connect timeout.
-pub const SLOW_LOOKUP: u64 = 2500;
+pub const SLOW_LOOKUP_MS: u64 = 2500;
 
 /// A time that no run reaches, in milliseconds: one hour. It is the longest time in a scenario.
 pub const NEVER: u64 = 3_600_000;
@@ -305,7 +305,7 @@ const SUCCESSOR_DELAY_MS: u64 = 1500;
 
 /// Largest drift of a clock while leaders have leases, in parts per million. Two clocks then differ in speed by less than
 /// the 10 percent that a lease allows.
-pub const LEASE_DRIFT_MAX: i64 = 40_000;
+pub const LEASE_DRIFT_PPM_MAX: i64 = 40_000;
 
 /// Maximum number of nodes in a generated shape, except in large runs.
 pub const NODES_MAX: u64 = 8;
@@ -645,7 +645,7 @@ impl Shape {
     }
 
     /// Returns the time of a node's first start, in milliseconds.
-    pub fn arrives(&self, node: u64) -> u64 {
+    pub fn first_start_at(&self, node: u64) -> u64 {
         if self.is_successor(node) {
             // The first successor has the rank 1.
             let rank = node + self.successors - self.nodes;

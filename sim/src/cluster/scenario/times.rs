@@ -15,7 +15,7 @@ use core::time::Duration;
 use rivven_cluster::partition::replicas;
 
 use super::conditions::Trial;
-use super::shape::{SLOW_LOOKUP, Shape};
+use super::shape::{SLOW_LOOKUP_MS, Shape};
 
 /// Timeout of a `RaftNode`'s client.
 const PRODUCTION_TIMEOUT: u64 = 10_000;
@@ -60,7 +60,7 @@ impl Shape {
     pub fn service_bound(&self) -> u64 {
         // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
         // its full timeout for a response that never comes, and then once more to find the leader.
-        let lookup_delay = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
+        let lookup_delay = if self.slow_names { 2 * SLOW_LOOKUP_MS } else { 0 };
         2000 + 6 * self.election_max + 2 * self.patience + lookup_delay
     }
 

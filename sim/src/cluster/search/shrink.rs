@@ -27,13 +27,13 @@ pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Rep
     Some(shrink_any(scenario, violation, runs_max, &|scenario| violation_of(run(scenario), rule)))
 }
 
-/// Like [`shrink`], on several threads. `keep` receives each smaller scenario, and returns whether to continue.
+/// Like [`shrink`], on several threads. `on_progress` receives each smaller scenario, and returns whether to continue.
 pub fn shrink_in_parallel(
     scenario: &Scenario,
     runs_max: u64,
     jobs: usize,
     run: &(dyn Fn(&Scenario) -> Report + Sync),
-    keep: &dyn Fn(&Shrunk) -> bool,
+    on_progress: &dyn Fn(&Shrunk) -> bool,
 ) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
@@ -45,7 +45,7 @@ pub fn shrink_in_parallel(
             threads.into_iter().map(|run| run.join().expect("a world contains its panics")).collect()
         })
     };
-    Some(Shrinker { runs_max, jobs, fail: &find_failures, keep }.shrink(scenario, violation))
+    Some(Shrinker { runs_max, jobs, find_failures: &find_failures, on_progress }.shrink(scenario, violation))
 }
 
 /// Returns the violation of a run and its simulated time, if it has violated `rule`.

@@ -174,12 +174,12 @@ impl Summary {
     }
 
     /// Returns the planned kinds of faults that never had an effect, so that the sweep did not test them.
-    pub fn idle_faults(&self) -> Vec<FaultKind> {
+    pub fn ineffective_faults(&self) -> Vec<FaultKind> {
         self.planned.iter().copied().filter(|kind| self.effects.of(*kind) == 0).collect()
     }
 
     /// Returns the coverage marks of this world that were never reached.
-    pub fn idle_marks(&self, world: WorldKind) -> Vec<Mark> {
+    pub fn unreached_marks(&self, world: WorldKind) -> Vec<Mark> {
         let marks = Mark::ALL.iter().copied().filter(|mark| mark.is_of(world));
         marks.filter(|mark| self.marks.of(*mark) == 0).collect()
     }
@@ -192,7 +192,7 @@ impl Summary {
     }
 
     /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
-    pub fn idle_feature_pairs(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
+    pub fn missing_feature_pairs(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
         if world == WorldKind::Pure { self.meetings.missing() } else { Vec::new() }
     }
 
@@ -203,10 +203,10 @@ impl Summary {
 
     /// Returns `true` if no invariant was violated and the sweep reached full coverage where that is required.
     pub fn is_clean(&self, world: WorldKind) -> bool {
-        let has_full_coverage = self.idle_faults().is_empty()
-            && self.idle_marks(world).is_empty()
+        let has_full_coverage = self.ineffective_faults().is_empty()
+            && self.unreached_marks(world).is_empty()
             && self.idle_rules(world).is_empty()
-            && self.idle_feature_pairs(world).is_empty();
+            && self.missing_feature_pairs(world).is_empty();
         self.violations.is_empty() && (has_full_coverage || !self.is_covering())
     }
 }

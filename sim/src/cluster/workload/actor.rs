@@ -20,7 +20,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::cluster::app::formats::LIFETIME_MAX;
+use crate::cluster::app::formats::SESSION_LIFETIME_SECONDS_MAX;
 use crate::cluster::checkers::{
     CallReport, Checkers, Claim, ClientResponse, Delivery, Exemption, Observation, Rule,
 };
@@ -56,7 +56,7 @@ pub(crate) enum Phase {
     /// All nodes are healed.
     Healed,
     /// Programs finish what they have begun.
-    Over,
+    WorkOver,
     /// The consumer group has processed its backlog.
     Drained,
     /// The cluster has recovered, and has said so. No program sends further requests.
@@ -64,7 +64,7 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// Returns the phase at a time in milliseconds, up to [`Phase::Over`].
+    /// Returns the phase at a time in milliseconds, up to [`Phase::WorkOver`].
     pub(crate) fn at(shape: &Shape, now_ms: u64) -> Phase {
         if now_ms < shape.faults_until {
             Phase::Faults
@@ -73,7 +73,7 @@ impl Phase {
         } else if now_ms < shape.work_until {
             Phase::Healed
         } else {
-            Phase::Over
+            Phase::WorkOver
         }
     }
 }
@@ -138,7 +138,7 @@ impl WorkloadEvent {
             WorkloadEvent::Observed(observation) => checkers.on_observation(observation),
             WorkloadEvent::Responded(response) => checkers.on_client_response(response),
             WorkloadEvent::Delivered(delivery) => checkers.on_delivery(delivery),
-            WorkloadEvent::Violated(rule, description) => checkers.broken(rule, description),
+            WorkloadEvent::Violated(rule, description) => checkers.record_violation(rule, description),
             WorkloadEvent::Called(report) => checkers.on_call(report),
             WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
             WorkloadEvent::SuspensionBegins => checkers.on_suspension(true),
@@ -147,7 +147,7 @@ impl WorkloadEvent {
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::FaultTookEffect(id, kind) => {
                 if kind.is_procedure() {
-                    checkers.count(Rule::Procedures);
+                    checkers.count_check(Rule::Procedures);
                 }
                 effects.count(id, kind);
             }
@@ -215,7 +215,7 @@ impl WorldHandle {
     }
 
     /// Returns the shape with which the run began.
-    pub(crate) fn planned(&self) -> &Shape {
+    pub(crate) fn initial_shape(&self) -> &Shape {
         &self.0.shape
     }
 
@@ -244,7 +244,7 @@ impl WorldHandle {
     }
 
     /// Sets what the programs see until the next call. The phase never goes back.
-    pub(crate) fn show(&self, now_ns: u64, checkers: &Checkers, phase: Phase) {
+    pub(crate) fn publish(&self, now_ns: u64, checkers: &Checkers, phase: Phase) {
         let mut state = lock(&self.0.state);
         state.moment = Moment {
             now_ns,
@@ -264,13 +264,13 @@ impl WorldHandle {
     }
 
     /// Records that the node of a host has stopped after a [`HostCommand::Stop`].
-    pub(crate) fn has_stopped(&self, host: u64) {
+    pub(crate) fn record_stop(&self, host: u64) {
         lock(&self.0.state).stopped_hosts.insert(host);
         self.0.state_changed.notify_waiters();
     }
 
     /// Returns what the operator is waiting for, unless all procedures are done.
-    pub(crate) fn operator(&self) -> Option<String> {
+    pub(crate) fn operator_goal(&self) -> Option<String> {
         lock(&self.0.state).operator_goal.clone()
     }
 
@@ -313,7 +313,7 @@ pub(crate) struct Actor {
 impl Actor {
     /// Returns the shape with which the run began.
     pub(crate) fn shape(&self) -> &Shape {
-        self.world.planned()
+        self.world.initial_shape()
     }
 
     pub(crate) fn draw<T>(&self, draw: impl FnOnce(&mut Stream) -> T) -> T {
@@ -331,7 +331,7 @@ impl Actor {
     }
 
     /// Like [`Actor::one_in`], but only while faults occur.
-    pub(crate) fn fails_one_in(&self, cases: u64) -> bool {
+    pub(crate) fn injects_fault_one_in(&self, cases: u64) -> bool {
         self.phase() == Phase::Faults && self.shape().trial != Some(Trial::Graceful) && self.one_in(cases)
     }
 
@@ -346,7 +346,7 @@ impl Actor {
     }
 
     /// Draws a duration from a range of milliseconds.
-    pub(crate) fn millis(&self, min_ms: u64, max_ms: u64) -> Duration {
+    pub(crate) fn random_millis(&self, min_ms: u64, max_ms: u64) -> Duration {
         Duration::from_millis(self.draw(|rng| rng.between(min_ms, max_ms)))
     }
 
@@ -411,13 +411,13 @@ impl Actor {
     }
 
     /// Checks whether programs must start no further work.
-    pub(crate) fn is_over(&self) -> bool {
-        self.phase() >= Phase::Over
+    pub(crate) fn is_work_over(&self) -> bool {
+        self.phase() >= Phase::WorkOver
     }
 
     /// Checks that the work is not over, and that this traffic does not pause.
     pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
-        !self.is_over() && self.shape().idle_until(traffic, self.millis_elapsed()).is_none()
+        !self.is_work_over() && self.shape().idle_until(traffic, self.millis_elapsed()).is_none()
     }
 
     /// Waits for a result, but not beyond the start of a phase.
@@ -430,9 +430,9 @@ impl Actor {
     }
 
     /// Pauses for a time from a range of milliseconds, but not beyond the end of the work.
-    pub(crate) async fn pause(&self, min_ms: u64, max_ms: u64) {
+    pub(crate) async fn sleep_random_millis(&self, min_ms: u64, max_ms: u64) {
         let pace = self.shape().pace_at(self.millis_elapsed());
-        self.until_phase(Phase::Over, sleep(self.millis(min_ms * pace, max_ms * pace))).await;
+        self.until_phase(Phase::WorkOver, sleep(self.random_millis(min_ms * pace, max_ms * pace))).await;
     }
 
     /// Waits until a time in milliseconds.
@@ -441,7 +441,7 @@ impl Actor {
     }
 
     /// Waits while this traffic pauses.
-    pub(crate) async fn rest(&self, traffic: Traffic) {
+    pub(crate) async fn wait_while_idle(&self, traffic: Traffic) {
         if let Some(resumes_at_ms) = self.shape().idle_until(traffic, self.millis_elapsed()) {
             self.wait_until(resumes_at_ms).await;
         }
@@ -503,5 +503,5 @@ pub(super) fn random_lifetime(actor: &Actor) -> Duration {
     if actor.shape().trial.is_some() {
         return actor.timeout();
     }
-    Duration::from_secs(1 + actor.below(LIFETIME_MAX))
+    Duration::from_secs(1 + actor.below(SESSION_LIFETIME_SECONDS_MAX))
 }

@@ -71,7 +71,7 @@ pub(super) fn is_planned(scenario: &Scenario) -> bool {
 pub(super) async fn take_backups(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     loop {
-        actor.pause(300, 3000).await;
+        actor.sleep_random_millis(300, 3000).await;
         actor.report(WorkloadEvent::BackupBegins);
         let began_ns = actor.moment().now_ns;
         let mut file = BackupFile { actor: &actor, bytes: Vec::new() };
@@ -102,7 +102,7 @@ pub(super) async fn take_backups(actor: Actor) {
             }
             Err(error) => !error.is_outage(),
         };
-        if is_served && actor.is_over() {
+        if is_served && actor.is_work_over() {
             return;
         }
         sleep(RETRY_INTERVAL).await;

@@ -38,7 +38,7 @@ const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// What a process knows of the earlier processes on its host.
 #[derive(Default)]
-pub(crate) struct Past {
+pub(crate) struct HostHistory {
     /// Time in nanoseconds at which the previous process began a shutdown that has to release its lock.
     lock_released_at_ns: Option<u64>,
     /// Number of records that all processes on the host have sent.
@@ -51,7 +51,7 @@ pub(crate) struct Embedder {
     client: Client,
     /// Name of its lock and its key, which the next process on its host uses, too.
     name: String,
-    host_history: Arc<Mutex<Past>>,
+    host_history: Arc<Mutex<HostHistory>>,
     guard: Option<LockGuard>,
     watch: Option<Watch>,
     manager: Option<Arc<PartitionManager>>,
@@ -62,14 +62,14 @@ pub(crate) struct Embedder {
 pub(super) async fn redeploy(actor: Actor) {
     let host_history = Arc::default();
     actor.wait_until(3000).await;
-    while !actor.is_over() {
+    while !actor.is_work_over() {
         let client = actor.open_client(Caller::Client);
         // Here the application has no node, and hosts are numbered from 1.
         let host = 0;
         let mut embedder = Embedder::new(actor.clone(), client.clone(), host, Arc::clone(&host_history));
         tokio::select! {
             biased;
-            () = actor.pause(500, 3000) => {}
+            () = actor.sleep_random_millis(500, 3000) => {}
             never = embedder.work() => never,
         }
         embedder.shut_down(client.shutdown()).await;
@@ -77,7 +77,12 @@ pub(super) async fn redeploy(actor: Actor) {
 }
 
 impl Embedder {
-    pub(crate) fn new(actor: Actor, client: Client, host: u64, host_history: Arc<Mutex<Past>>) -> Embedder {
+    pub(crate) fn new(
+        actor: Actor,
+        client: Client,
+        host: u64,
+        host_history: Arc<Mutex<HostHistory>>,
+    ) -> Embedder {
         let name = format!("embedder {host}");
         let client = Client::with_timeout(&client, actor.timeout());
         Embedder {
@@ -94,7 +99,7 @@ impl Embedder {
 
     /// Works until this future is dropped.
     pub(crate) async fn work<T>(&mut self) -> T {
-        while !self.actor.is_over() {
+        while !self.actor.is_work_over() {
             if self.actor.is_active(Traffic::Log) {
                 self.open_objects().await;
                 self.read_locally().await;
@@ -105,7 +110,7 @@ impl Embedder {
             while let Some(result) = self.in_flight.join_next().await {
                 result.expect("a write does not panic");
             }
-            self.actor.pause(200, 800).await;
+            self.actor.sleep_random_millis(200, 800).await;
         }
         self.guard = None;
         self.manager = None;
@@ -122,7 +127,7 @@ impl Embedder {
             self.watch = actor.call(Client::watch(client, Range::key("never written"), None)).await.ok();
         }
         if self.manager.is_none() && actor.shape().has_partitions() {
-            self.manager = records::open_manager(actor, client, Phase::Over).await;
+            self.manager = records::open_manager(actor, client, Phase::WorkOver).await;
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) async fn evict(actor: Actor) {
     let rounds = async {
         actor.wait_until(actor.shape().faults_until).await;
         for round_number in 0..u64::MAX {
-            sleep(actor.millis(100, 1000)).await;
+            sleep(actor.random_millis(100, 1000)).await;
             let methods = [EvictionMethod::Revoke, EvictionMethod::Withdraw, EvictionMethod::EndSession];
             let Some(method) = actor.pick(methods) else { continue };
             if !actor.has_feature_level(ACCESS_CHANGES) {
@@ -67,7 +67,7 @@ pub(super) async fn evict(actor: Actor) {
             actor.report_call(began_ns, Needs::Quorum, failure);
         }
     };
-    actor.until_phase(Phase::Over, rounds).await;
+    actor.until_phase(Phase::WorkOver, rounds).await;
 }
 
 /// One eviction: a client takes a lock, loses it, and takes it again.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
 use super::records::{open_manager, report_records};
-use crate::cluster::app::formats::{GROUP, KEY_PREFIX};
+use crate::cluster::app::formats::{GROUP_NAME, KEY_PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{Delivery, Needs, Processed};
 use crate::cluster::observe::coverage::Mark;
@@ -121,8 +121,13 @@ impl Plan {
                 actor.wait_until(actor.shape().faults_until / 2).await;
             }
             while actor.phase() < Phase::Drained {
-                sleep(if actor.is_over() { actor.millis(100, 300) } else { actor.millis(100, 1500) }).await;
-                actor.rest(Traffic::Log).await;
+                sleep(if actor.is_work_over() {
+                    actor.random_millis(100, 300)
+                } else {
+                    actor.random_millis(100, 1500)
+                })
+                .await;
+                actor.wait_while_idle(Traffic::Log).await;
                 let client = actor.start_program();
                 if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
                     self.participate(&actor, &client, manager).await;
@@ -136,12 +141,12 @@ impl Plan {
             member: name.to_owned(),
             begins_at_end: self.begins_at_end,
             lifetime: random_lifetime(actor),
-            commit_interval: actor.millis(50, 2500),
+            commit_interval: actor.random_millis(50, 2500),
             hand_over_within: REVOCATION_TIMEOUT,
             ..GroupSettings::default()
         });
         options.records_max = match actor.pick([4, 20, 500]) {
-            Some(records_max) if !actor.is_over() => records_max,
+            Some(records_max) if !actor.is_work_over() => records_max,
             Some(_) | None => 500,
         };
         options.poll_interval_max = actor.one_in(3).then_some(REVOCATION_TIMEOUT * 3 / 2);
@@ -161,11 +166,15 @@ impl Plan {
 
     async fn participate(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
         let name = format!("member {}.{}", actor.program_id, actor.millis_elapsed());
-        let join_request =
-            GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
+        let join_request = GroupConsumer::join_with(
+            Arc::clone(&manager),
+            GROUP_NAME,
+            FIRST_TOPIC,
+            self.options(actor, &name),
+        );
         let Ok(mut member) = actor.call_with(group_needs(), join_request).await else { return };
         let mut last_batch: Option<ProcessedBatch> = None;
-        while actor.is_active(Traffic::Log) || actor.is_over() {
+        while actor.is_active(Traffic::Log) || actor.is_work_over() {
             // The next call marks the last records as processed.
             if let Some(ProcessedBatch { received_at, position }) = last_batch.take()
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
@@ -188,15 +197,15 @@ impl Plan {
                         .map(|position| ProcessedBatch { received_at, position });
                 }
                 Some(Ok(None) | Err(_)) if actor.phase() >= Phase::Drained => break,
-                Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
+                Some(Ok(None) | Err(_)) => sleep(actor.random_millis(20, 100)).await,
             }
-            if actor.fails_one_in(60) {
+            if actor.injects_fault_one_in(60) {
                 return actor.crash(client);
             }
-            if !actor.is_over() && actor.one_in(80) {
+            if !actor.is_work_over() && actor.one_in(80) {
                 break;
             }
-            if actor.fails_one_in(30) {
+            if actor.injects_fault_one_in(30) {
                 self.administer(actor, client, &manager).await;
             }
         }
@@ -219,10 +228,10 @@ impl Plan {
         let first_offset = batch.records.first()?.offset;
         let record_count = batch.records.len();
         report_records(actor, partition, &batch.records);
-        if actor.fails_one_in(25) {
+        if actor.injects_fault_one_in(25) {
             sleep(REVOCATION_TIMEOUT * 2).await;
         }
-        let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::ExternalStore;
+        let is_partial = actor.injects_fault_one_in(4) && self.guarantee != Guarantee::ExternalStore;
         let partial_count = actor.pick(1..record_count);
         if is_partial && let Some(partial_count) = partial_count {
             batch.records.truncate(partial_count);
@@ -259,7 +268,7 @@ impl Plan {
         let processed = match commit_result {
             Ok(processed) => processed,
             Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
-                Processed::Perhaps
+                Processed::CommitUnknown
             }
             Err(_) => {
                 actor.hit(Mark::GroupCommitRejected);
@@ -282,9 +291,11 @@ impl Plan {
 
     /// Rewinds the group as an operator does, if its records may come again, or else removes its members.
     async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
-        let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
+        let positions = GroupPositions::new(Arc::clone(manager), GROUP_NAME, FIRST_TOPIC);
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
-            actor.call_ignoring_result(client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence())).await;
+            actor
+                .call_ignoring_result(client.transact(&GroupKeys::new(GROUP_NAME, FIRST_TOPIC).fence()))
+                .await;
             return;
         }
         if actor.one_in(3) {

@@ -29,15 +29,15 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     while actor.phase() == Phase::Faults {
         if is_write_refused(&actor, &client, command).await {
             actor.hit(Mark::DatabaseFull);
-            actor.pause(300, 1500).await;
+            actor.sleep_random_millis(300, 1500).await;
             if actor.one_in(HOARDER_COUNT) {
                 delete_data(&actor, &client).await;
             }
         }
-        actor.pause(1, 10).await;
+        actor.sleep_random_millis(1, 10).await;
     }
     for _ in 0..WRITES_MAX {
-        if actor.is_over() || is_write_refused(&actor, &client, command).await {
+        if actor.is_work_over() || is_write_refused(&actor, &client, command).await {
             break;
         }
     }
@@ -47,9 +47,9 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
             was_deletion_answered = true;
         }
         let resumes_at = Instant::now() + Duration::from_secs(1);
-        actor.pause(1000, 1200).await;
+        actor.sleep_random_millis(1000, 1200).await;
         // The end of the work cuts a pause short.
-        if actor.is_over() {
+        if actor.is_work_over() {
             sleep_until(resumes_at).await;
         }
         if !is_write_refused(&actor, &client, command).await {
@@ -66,13 +66,13 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
 
 /// Keeps commands in flight for a while, from a time in milliseconds on.
 pub(super) async fn send_burst(actor: Actor, at_ms: u64) {
-    actor.pause(at_ms, at_ms + 1).await;
+    actor.sleep_random_millis(at_ms, at_ms + 1).await;
     let client = actor.open_client(Caller::Client);
     let ends_at = Instant::now() + BURST_DURATION;
     while Instant::now() < ends_at {
         // The call checks its error, and the command has no answer.
         let _ = actor.call(client.propose(own_command(DISCARD))).await;
-        actor.pause(1, 40).await;
+        actor.sleep_random_millis(1, 40).await;
     }
 }
 
@@ -101,9 +101,9 @@ async fn delete_data(actor: &Actor, client: &Client) -> bool {
         if actor.call(deletion).await.is_ok() {
             return true;
         }
-        if actor.is_over() {
+        if actor.is_work_over() {
             return is_refused;
         }
-        actor.pause(100, 300).await;
+        actor.sleep_random_millis(100, 300).await;
     }
 }

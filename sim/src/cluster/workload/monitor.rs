@@ -14,9 +14,9 @@ pub(super) async fn poll_health(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     let polling = async {
         loop {
-            actor.pause(500, 2500).await;
-            if actor.is_over() {
-                sleep(actor.millis(100, 200)).await;
+            actor.sleep_random_millis(500, 2500).await;
+            if actor.is_work_over() {
+                sleep(actor.random_millis(100, 200)).await;
             }
             let began_ns = actor.moment().now_ns;
             if let Ok(health) = actor.call(client.cluster_health()).await {
@@ -31,14 +31,14 @@ pub(super) async fn poll_health(actor: Actor) {
 pub(super) async fn keep_lease(actor: Actor) {
     let client = actor.open_client(Caller::Client);
     let lifetime = random_lifetime(&actor);
-    while !actor.is_over() {
+    while !actor.is_work_over() {
         let opened_at_ns = actor.moment().now_ns;
         let lease = actor.call(client.lease(lifetime)).await;
-        actor.pause(100, 200).await;
+        actor.sleep_random_millis(100, 200).await;
         let Ok(lease) = lease else { continue };
         let mut is_valid = true;
-        while is_valid && !actor.is_over() {
-            actor.until_phase(Phase::Over, sleep(Duration::from_secs(1))).await;
+        while is_valid && !actor.is_work_over() {
+            actor.until_phase(Phase::WorkOver, sleep(Duration::from_secs(1))).await;
             is_valid = lease.remaining().is_some();
             // The renewals that were missed lie within one lifetime of the lease before the previous check.
             let lookback_ns = actor.shape().timeout() * MILLISECOND * 5 / 4;
@@ -52,10 +52,10 @@ pub(super) async fn keep_lease(actor: Actor) {
 /// Opens a session that outlasts the run, so that a deadline is pending while the cluster is idle.
 pub(super) async fn open_long_session(actor: Actor) {
     let client = actor.open_client(Caller::Client);
-    while !actor.is_over() {
+    while !actor.is_work_over() {
         if actor.call(client.open_session(LONG_SESSION)).await.is_ok() {
             return;
         }
-        actor.pause(100, 500).await;
+        actor.sleep_random_millis(100, 500).await;
     }
 }

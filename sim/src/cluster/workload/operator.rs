@@ -51,9 +51,9 @@ pub(super) async fn add_joiner(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     let shape = actor.shape();
     let host = shape.nodes;
-    let first_start_ms = shape.arrives(shape.nodes);
+    let first_start_ms = shape.first_start_at(shape.nodes);
     let address = Names::default().own(host).name();
-    sleep(actor.millis(first_start_ms / 2, first_start_ms + 200)).await;
+    sleep(actor.random_millis(first_start_ms / 2, first_start_ms + 200)).await;
     while actor.millis_elapsed() < first_start_ms + 1000 {
         if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
             return actor.hit(Mark::AddedByHand);
@@ -72,7 +72,7 @@ pub(super) async fn raise_level(actor: Actor) {
         if client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok()) {
             return;
         }
-        actor.pause(20, 200).await;
+        actor.sleep_random_millis(20, 200).await;
     }
 }
 
@@ -85,7 +85,7 @@ async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     {
         actor.report_effect(window);
     }
-    sleep(actor.millis(20, 400)).await;
+    sleep(actor.random_millis(20, 400)).await;
 }
 
 /// Requests the change of a fault. Returns `true` if the change is done.

@@ -70,13 +70,13 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
     if !client.members().await.is_ok_and(|members| members.members.len() == host_count) {
         return;
     }
-    while !actor.is_over() {
+    while !actor.is_work_over() {
         if let Ok(token) = client.create_token(1, TOKEN_LIFETIME).await
             && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 1, BRIEF_LIFETIME).await
         {
             actor.call_ignoring_result(client.cancel_join(welcome.node)).await;
         }
-        actor.pause(300, 1500).await;
+        actor.sleep_random_millis(300, 1500).await;
     }
 }
 
@@ -146,7 +146,7 @@ impl Operator {
     async fn stop_host_for_a_while(&self, host: u64) {
         self.actor.stop(host).await;
         let downtime_ms_max = if self.actor.one_in(3) { 3000 } else { 300 };
-        sleep(self.actor.millis(10, downtime_ms_max)).await;
+        sleep(self.actor.random_millis(10, downtime_ms_max)).await;
     }
 
     /// Operating, Restart a node.
@@ -305,7 +305,7 @@ impl Operator {
             self.join(host).await;
             if self.actor.one_in(4) {
                 // The new node is lost, too.
-                sleep(self.actor.millis(0, 1000)).await;
+                sleep(self.actor.random_millis(0, 1000)).await;
                 self.command_host(host, HostCommand::Wipe(false));
                 self.join(host).await;
             }
@@ -423,7 +423,7 @@ impl Operator {
         if !self.actor.shape().has_partitions() {
             return;
         }
-        let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
+        let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
         self.retry("a plan has started", || async { manager.start_plan().await.map_err(error_text) }).await;
         let check_ended = || async {
             match manager.progress() {
@@ -463,7 +463,7 @@ impl Operator {
     }
 
     async fn drain(&self, node: NodeId) {
-        let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
+        let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
         let step = || async {
             // As many nodes as replicas must remain, so no other node may drain.
             let mismarked_node = manager.with_metadata(|metadata| {

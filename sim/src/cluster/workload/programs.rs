@@ -133,9 +133,12 @@ fn topic_programs(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>
         programs.push(Box::pin(operator::raise_level(actor())));
     }
     programs.push(Box::pin(async move {
-        let Some(manager) =
-            records::open_manager(&process_actor, &process_actor.open_client(Caller::Client), Phase::Over)
-                .await
+        let Some(manager) = records::open_manager(
+            &process_actor,
+            &process_actor.open_client(Caller::Client),
+            Phase::WorkOver,
+        )
+        .await
         else {
             return;
         };

@@ -53,7 +53,7 @@ impl Workload {
             let timeout = if actor.shape().has_defaults {
                 ProducerSettings::default().timeout
             } else if has_short_timeout {
-                actor.millis(2, 30)
+                actor.random_millis(2, 30)
             } else {
                 actor.timeout()
             };
@@ -83,7 +83,7 @@ pub(super) async fn open_manager(
         loop {
             match actor.call(PartitionManager::open(client.clone(), PartitionSettings::default())).await {
                 Ok(manager) => return into_shared_manager(manager),
-                Err(_) => tokio::time::sleep(actor.millis(50, 200)).await,
+                Err(_) => tokio::time::sleep(actor.random_millis(50, 200)).await,
             }
         }
     };
@@ -104,14 +104,14 @@ pub(super) fn random_partition(actor: &Actor, manager: &PartitionManager) -> Opt
 
 /// Writes a few records at a time: to one partition, by key, or round-robin.
 async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeout: Duration) {
-    let linger = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
+    let linger = if actor.one_in(3) { actor.random_millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
     let settings = ProducerSettings { acks, timeout, patience: linger, batch_bytes, batch_records: 3 };
     let mut producers = SortedMap::new();
     let mut sequence = 0;
     let mut pending_sends = JoinSet::new();
     let last_committed = LastCommitted::default();
-    while !actor.is_over() {
+    while !actor.is_work_over() {
         if let Some((topic, partition)) = random_partition(&actor, &manager) {
             let new_producer = || Arc::new(Producer::new(Arc::clone(&manager), &topic, settings));
             let producer = producers.entry(topic.clone()).or_insert_with(new_producer);
@@ -135,8 +135,8 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
                 result.expect("sending does not panic");
             }
         }
-        actor.pause(1, 240).await;
-        actor.rest(Traffic::Records).await;
+        actor.sleep_random_millis(1, 240).await;
+        actor.wait_while_idle(Traffic::Records).await;
     }
     pending_sends.join_all().await;
 }
@@ -146,7 +146,7 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
     let producer = Arc::new(Producer::new(Arc::clone(&manager), FIRST_TOPIC, ProducerSettings::default()));
     let mut sequence = 0;
     let mut pending_sends = JoinSet::new();
-    while !actor.is_over() {
+    while !actor.is_work_over() {
         if manager.with_metadata(|metadata| metadata.topic_named(FIRST_TOPIC).is_some()) {
             sequence += 1;
             let record = Record { key: None, value: ordered_value(actor.program_id, sequence).into() };
@@ -159,7 +159,7 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
                 record,
             ));
         }
-        tokio::time::sleep(actor.millis(20, 40)).await;
+        tokio::time::sleep(actor.random_millis(20, 40)).await;
     }
     pending_sends.join_all().await;
 }

@@ -18,20 +18,20 @@ use crate::cluster::scenario::conditions::Traffic;
 /// Restricts the programs as soon as the cluster can. If the run has suspensions, it stays until the cluster has settled.
 pub(super) async fn change_policies(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
-    actor.until_phase(Phase::Over, restore_access(&actor, &operator)).await;
+    actor.until_phase(Phase::WorkOver, restore_access(&actor, &operator)).await;
     let last_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
     let mut is_suspended = false;
     let suspensions = async {
         while actor.shape().suspends_access {
-            sleep(actor.millis(300, 1000)).await;
-            actor.rest(Traffic::Log).await;
+            sleep(actor.random_millis(300, 1000)).await;
+            actor.wait_while_idle(Traffic::Log).await;
             is_suspended = actor.phase() <= last_phase && actor.one_in(6);
             if is_suspended {
                 actor.report(WorkloadEvent::SuspensionBegins);
                 if actor.call(suspend_access(&actor, &operator)).await.is_ok() {
                     actor.hit(Mark::AccessSuspended);
                 }
-                sleep(actor.millis(1, 2500)).await;
+                sleep(actor.random_millis(1, 2500)).await;
             }
             // A restore, or a late copy of a request, can bring an earlier suspension back.
             restore_access(&actor, &operator).await;
@@ -90,7 +90,7 @@ async fn restore_access(actor: &Actor, operator: &Client) {
         {
             return;
         }
-        sleep(actor.millis(50, 300)).await;
+        sleep(actor.random_millis(50, 300)).await;
     }
 }
 

@@ -21,7 +21,7 @@ use rivven_cluster::state_machine::StateMachine as _;
 
 use super::actor::{Actor, Phase};
 use crate::cluster::app::Application;
-use crate::cluster::app::names::{KEYS, PROGRAMS};
+use crate::cluster::app::names::{PROGRAMS_CLIENT_NAME, TENANT_KEYS};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
@@ -33,7 +33,7 @@ pub(super) fn certificate_holder(name: &str, certificate: u64) -> Holder {
 
 /// Returns the holder of the other programs' client certificate.
 pub(super) fn program_identity() -> Holder {
-    certificate_holder(&format!("{PROGRAMS}.client"), 0)
+    certificate_holder(&format!("{PROGRAMS_CLIENT_NAME}.client"), 0)
 }
 
 /// Returns the tenants. Two of them share a name.
@@ -78,11 +78,11 @@ async fn change_policies(actor: Actor) {
                 _ => operator.restrict(tenant.principal, random_grants(&actor)).await,
             }
         };
-        if let Some(Ok(())) = actor.until_phase(Phase::Over, change).await {
+        if let Some(Ok(())) = actor.until_phase(Phase::WorkOver, change).await {
             actor.hit(Mark::PolicyChanged);
         }
-        actor.pause(10, 400).await;
-        actor.rest(Traffic::Log).await;
+        actor.sleep_random_millis(10, 400).await;
+        actor.wait_while_idle(Traffic::Log).await;
     }
 }
 
@@ -105,21 +105,21 @@ fn random_grants(actor: &Actor) -> Vec<Grant> {
 async fn act_as_removed_nodes(actor: Actor) {
     let client = actor.open_client(Caller::Client);
     while actor.phase() < Phase::Healed {
-        actor.pause(500, 2000).await;
-        let Some(Ok(members)) = actor.until_phase(Phase::Over, client.members_of_any_node()).await else {
+        actor.sleep_random_millis(500, 2000).await;
+        let Some(Ok(members)) = actor.until_phase(Phase::WorkOver, client.members_of_any_node()).await else {
             continue;
         };
         let address = actor.pick(members.members.iter().filter_map(|member| member.address.clone()));
         let Some(removed_node) = actor.pick(members.removed.iter().copied()) else { continue };
         let Some(address) = address else { continue };
         let requests = [
-            Request::Query { query: KEYS[0].key.into() },
+            Request::Query { query: TENANT_KEYS[0].key.into() },
             Request::Entries { from: LogIndex::new(2), limit: 1 },
         ];
         let removed_client = actor.open_client(Caller::Node(removed_node));
         let request = actor.pick(requests).expect("there are two");
         if let Some(Ok(Reply::Rejected(Rejection::Denied(_)))) =
-            actor.until_phase(Phase::Over, removed_client.request(&address, request)).await
+            actor.until_phase(Phase::WorkOver, removed_client.request(&address, request)).await
         {
             actor.hit(Mark::RemovedNodeDenied);
         }
@@ -162,9 +162,9 @@ impl Tenant {
         let actor = self.actor.clone();
         while actor.phase() < Phase::Healed {
             let Some(Ok(members)) =
-                actor.until_phase(Phase::Over, self.admin_client.members_of_any_node()).await
+                actor.until_phase(Phase::WorkOver, self.admin_client.members_of_any_node()).await
             else {
-                actor.pause(50, 200).await;
+                actor.sleep_random_millis(50, 200).await;
                 continue;
             };
             let addresses: Vec<PeerName> =
@@ -172,13 +172,13 @@ impl Tenant {
             for _ in 0..8 {
                 let Some(address) = actor.pick(&addresses) else { break };
                 if let Some(Some(Reply::Rejected(Rejection::Denied(_)))) =
-                    actor.until_phase(Phase::Over, self.send_random_request(address)).await
+                    actor.until_phase(Phase::WorkOver, self.send_random_request(address)).await
                 {
                     actor.hit(Mark::PermissionDenied);
                 }
-                actor.pause(1, 80).await;
+                actor.sleep_random_millis(1, 80).await;
             }
-            actor.rest(Traffic::Log).await;
+            actor.wait_while_idle(Traffic::Log).await;
         }
     }
 
@@ -220,7 +220,7 @@ impl Tenant {
     }
 
     fn random_key(&self) -> Bytes {
-        self.actor.pick(KEYS).expect("there are keys").key.into()
+        self.actor.pick(TENANT_KEYS).expect("there are keys").key.into()
     }
 
     fn random_range(&self) -> Range {
@@ -231,7 +231,7 @@ impl Tenant {
                     .unwrap_or_default(),
             ),
             1 => Range::between("t/a/1", "t/b/1"),
-            2 => Range::between(KEYS[3].key, "rivven/barrier/4/t/c"),
+            2 => Range::between(TENANT_KEYS[3].key, "rivven/barrier/4/t/c"),
             _ => Range::key(self.random_key()),
         }
     }

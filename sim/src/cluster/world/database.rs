@@ -22,7 +22,7 @@ pub(super) fn is_on_disk(app: &impl Application) -> bool {
 impl DatabaseDisk {
     /// Opens the state machine of a release. A new database is created atomically.
     pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
-        self.forget_faults();
+        self.forget_ended_faults();
         let is_new = self.image().is_empty();
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
         // The application has just set the original capacity.
@@ -41,7 +41,7 @@ impl DatabaseDisk {
     }
 
     /// Forgets the faults that have ended. They explain no error of a new process.
-    pub(super) fn forget_faults(&mut self) {
+    pub(super) fn forget_ended_faults(&mut self) {
         let faults = self.device.disk_faults().or(self.device.files().disk_faults());
         self.may_fail = faults.causes_errors();
     }

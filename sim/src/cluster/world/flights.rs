@@ -39,14 +39,14 @@ impl Flights {
         if self.payloads == Payloads::Hashed
             && let Some(user_data) = USER_DATA.into_iter().find(is_in_file)
         {
-            checkers.broken(Rule::Replay, format!("a flight shows what users wrote: {user_data}"));
+            checkers.record_violation(Rule::Replay, format!("a flight shows what users wrote: {user_data}"));
         }
         let replay_result = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
         if replay_result.as_ref().is_ok_and(|replay_result| replay_result.is_same()) {
             reachable!(marks, FlightReplayed);
-            checkers.count(Rule::Replay);
+            checkers.count_check(Rule::Replay);
         } else {
-            checkers.broken(Rule::Replay, format!("a flight does not replay: {replay_result:?}"));
+            checkers.record_violation(Rule::Replay, format!("a flight does not replay: {replay_result:?}"));
         }
     }
 }

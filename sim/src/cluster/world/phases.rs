@@ -88,10 +88,10 @@ impl Phases {
         workload: &WorldHandle,
         checkers: &mut Checkers,
     ) {
-        if let Some(goal) = workload.operator() {
+        if let Some(goal) = workload.operator_goal() {
             self.awaits_operator = true;
             if now >= shape.quorum_until {
-                checkers.broken(Rule::Procedures, format!("an operator still waits until {goal}"));
+                checkers.record_violation(Rule::Procedures, format!("an operator still waits until {goal}"));
             }
             return;
         }
@@ -112,7 +112,7 @@ impl Phases {
         }
         let is_in_liveness_mode = has_faulty_minority && shape.trial == Some(Trial::Lasting);
         if !is_in_liveness_mode
-            && Liveness::serves_since(shape, history, phase_start)
+            && Liveness::serving_since_ms(shape, history, phase_start)
                 .is_some_and(|serving_since| now >= serving_since + SERVING_TIME)
         {
             if has_faulty_minority {
@@ -131,7 +131,7 @@ impl Phases {
         checkers: &mut Checkers,
     ) -> Option<(Rule, String)> {
         let must_drain = !self.is_drained && shape.group_members > 0;
-        let backlog = checkers.backlog(present_nodes);
+        let backlog = checkers.group_backlog(present_nodes);
         self.is_drained = !must_drain || backlog.is_none();
         let convergence = checkers.check_convergence(shape, present_nodes);
         if must_drain && let Some(description) = backlog {
@@ -140,7 +140,7 @@ impl Phases {
         if let Err(description) = convergence {
             return Some((Rule::Liveness, description));
         }
-        if let Some(description) = checkers.unrepaired() {
+        if let Some(description) = checkers.unrepaired_damage() {
             return Some((Rule::Repair, description));
         }
         if self.is_settled {
@@ -152,7 +152,7 @@ impl Phases {
         {
             return Some((Rule::Health, description));
         }
-        if let Some(description) = checkers.preferred_voter(shape) {
+        if let Some(description) = checkers.overlooked_preferred_voter(shape) {
             return Some((Rule::Leadership, description));
         }
         self.is_settled = true;
@@ -179,7 +179,7 @@ impl Phases {
             obstacle
         } else if !is_idle {
             (Rule::Liveness, format!("a client or a node still works{backup_note}"))
-        } else if let Some(description) = checkers.unanswered(present_nodes) {
+        } else if let Some(description) = checkers.unanswered_request(present_nodes) {
             (Rule::Conservation, description)
         } else {
             checkers.on_converged(shape, present_nodes);
@@ -209,7 +209,7 @@ impl Phases {
         }
         let is_overdue = now >= shape.ends.max(checkers.recovery.deadline());
         if is_overdue {
-            checkers.broken(rule, format!("not caught up in the end: {description}"));
+            checkers.record_violation(rule, format!("not caught up in the end: {description}"));
         }
         is_overdue
     }

@@ -82,7 +82,7 @@ impl Roster {
 
     /// Returns the time before which a host has no node.
     pub(super) fn arrival_time(&self, host: u64) -> u64 {
-        if host == self.spare_host() { 0 } else { self.shape.arrives(host) }
+        if host == self.spare_host() { 0 } else { self.shape.first_start_at(host) }
     }
 
     /// Checks that the supervisor of a host starts its node.
@@ -204,8 +204,8 @@ impl Roster {
         let lost_ids = lost_nodes(effective_faults)
             .into_iter()
             .chain(self.retired.iter().copied())
-            .chain(checkers.removed());
-        let lost_ids = checkers.with_stranded(&scenario.shape, lost_ids.collect());
+            .chain(checkers.removed_nodes());
+        let lost_ids = checkers.add_stranded_joiners(&scenario.shape, lost_ids.collect());
         let hosts = (1..=self.shape.nodes).chain(self.joined.keys().copied());
         hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()
     }

@@ -49,11 +49,11 @@ pub(super) struct Fleet {
     last_command: u8,
     /// The host that is sampled more often than the others.
     favorite_host: u64,
-    narrates: bool,
+    verbose: bool,
 }
 
 impl Fleet {
-    pub(super) fn new(mut rng: Stream, narrates: bool) -> Fleet {
+    pub(super) fn new(mut rng: Stream, verbose: bool) -> Fleet {
         Fleet {
             favorite_host: rng.between(1, 3),
             sends_lineage_in_streams: rng.chance(1, 2),
@@ -68,12 +68,12 @@ impl Fleet {
             replies: SortedMap::new(),
             has_strangers: false,
             last_command: 0,
-            narrates,
+            verbose,
         }
     }
 
-    pub(super) fn narrate(&self, host: u64, text: fmt::Arguments<'_>) {
-        if self.narrates {
+    pub(super) fn print_event(&self, host: u64, text: fmt::Arguments<'_>) {
+        if self.verbose {
             println!("{} host {host}: {text}", self.processes.now);
         }
     }
@@ -160,7 +160,7 @@ impl Fleet {
         let config = installation.config.clone();
         let binary = installation.binary.clone();
         let level = config.limits.feature_level_max;
-        self.narrate(
+        self.print_event(
             host,
             format_args!(
                 "node {} starts {:?} at level {level}, {:?}, {:?}",
@@ -185,7 +185,7 @@ impl Fleet {
                 self.drain(host);
             }
             Err(error) => {
-                self.narrate(host, format_args!("{error}"));
+                self.print_event(host, format_args!("{error}"));
                 assert!(error.needs_correction(), "a node has written an inconsistent state: {error}");
             }
         }
@@ -204,10 +204,10 @@ impl Fleet {
     }
 
     pub(super) fn send_request(&mut self, host: u64, from: Caller, request: Request) -> RequestId {
-        self.narrate(host, format_args!("{from:?} asks: {request:?}"));
+        self.print_event(host, format_args!("{from:?} asks: {request:?}"));
         let input = self.processes.request(host, from, request);
         self.handle_and_drain(host, input);
-        self.processes.last_request
+        self.processes.last_request_id
     }
 
     pub(super) fn propose(&mut self, host: u64) -> RequestId {
@@ -353,11 +353,11 @@ impl Driver for Fleet {
                 self.history.lineages.push(lineage);
             }
             NodeOutput::Reply { id, reply } => {
-                self.narrate(host, format_args!("{id:?}: {reply:?}"));
+                self.print_event(host, format_args!("{id:?}: {reply:?}"));
                 self.replies.insert(id, reply.into());
             }
             NodeOutput::Event(event) if !matches!(event, Event::Metadata { .. }) => {
-                self.narrate(host, format_args!("{event:?}"));
+                self.print_event(host, format_args!("{event:?}"));
                 self.history.check_event(&event);
             }
             NodeOutput::Stop(result) => {

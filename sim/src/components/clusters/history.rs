@@ -10,11 +10,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::host::Installation;
 use super::journal::Journal;
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 
 #[derive(Default)]
 pub(super) struct History {
-    pub(super) marks: Counts,
+    pub(super) marks: MarkCounts,
     /// The lineages that nodes have reported.
     pub(super) lineages: Vec<Lineage>,
     /// Nodes that have reached themselves at their own addresses.

@@ -36,11 +36,11 @@ use crate::kit::runtime::panics::caught;
 /// Silence after which a joining node replaces a member.
 const REPLACEMENT_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_MILLIS)]).enter();
-    let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), narrates);
+    let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), verbose);
     let result = caught(|| {
         operator::operate(&mut fleet);
         healing::heal(&mut fleet);

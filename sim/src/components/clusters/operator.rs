@@ -170,7 +170,7 @@ impl Operator<'_> {
         if !fleet.is_running(contact) {
             return;
         }
-        fleet.narrate(host, format_args!("{action:?}"));
+        fleet.print_event(host, format_args!("{action:?}"));
         match (action, spare_host) {
             (Action::Request, _) | (Action::Join | Action::Bootstrap, None) => requests::send(fleet, contact),
             (Action::Enroll, _) => self.enroll(contact),

@@ -75,7 +75,7 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
         MessageKind::Verdict | MessageKind::Superseded => vec![fleet.random_node()],
         MessageKind::Dismissal => vec![fleet.node(host).id(), node_id(FIRST_STRANGER_ID)],
     };
-    fleet.narrate(host, format_args!("{kind:?} from {senders:?}"));
+    fleet.print_event(host, format_args!("{kind:?} from {senders:?}"));
     let halt_before = fleet.node(host).status().halted;
     for from in senders {
         let Some(message) = random_message(fleet, host, from, kind) else { return };

@@ -124,7 +124,7 @@ fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
     let is_eligible_node = node == 1 || (node == 2 && is_cluster_backup);
     let may_restore = cluster == owner().cluster && is_eligible_node;
     let target = Owner { cluster, node: NodeId::new(node).expect("not 0") };
-    run.narrate(format_args!(
+    run.print_event(format_args!(
         "{target:?} restores a backup: {corruption:?}, of a cluster: {is_cluster_backup}"
     ));
 

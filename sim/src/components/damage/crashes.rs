@@ -66,7 +66,7 @@ fn crash_at_each_point(
             break;
         }
         let cut = *pick(&mut run.probe_rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
-        run.narrate(format_args!("{operation:?} on a copy ends after {crash_point} changes: {cut:?}"));
+        run.print_event(format_args!("{operation:?} on a copy ends after {crash_point} changes: {cut:?}"));
         copy.cut_after(crash_point, cut, &mut run.probe_rng);
         history.check_start(&resume(ReadOnly(copy.attach()))?.recover()?);
         crash_at_each_point(run, &copy, &history, later_operations)?;
@@ -77,7 +77,7 @@ fn crash_at_each_point(
 /// Checks that a store without one of its earlier segments is rejected, unless it no longer needs that segment.
 fn check_missing_segment(run: &Run, disk: &SimFolder, history: &History) {
     for name in layout::file_names(disk, "log-").iter().rev().skip(1) {
-        run.narrate(format_args!("a copy loses {name}"));
+        run.print_event(format_args!("a copy loses {name}"));
         let copy = disk.duplicate();
         layout::remove(&copy, name);
         if let Ok(recovered) = resume(ReadOnly(copy)).and_then(|mut store| store.recover()) {

@@ -160,7 +160,7 @@ impl Faults {
             Fault::Missing => layout::remove(disk, &name),
         }
         disk.settle();
-        run.narrate(format_args!("{fault:?} at byte {offset} of {name}"));
+        run.print_event(format_args!("{fault:?} at byte {offset} of {name}"));
         if name != "checkpoint" {
             self.record_fault(name, fault);
         }

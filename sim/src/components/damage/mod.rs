@@ -27,10 +27,10 @@ use self::run::Run;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut run = Run::new(seed, narrates);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut run = Run::new(seed, verbose);
     let simulate = if seed.is_multiple_of(10) { redb_store::simulate } else { segments::simulate };
     let violation = caught(|| simulate(&mut run)).err();
     Outcome { trace: 0, marks: run.marks.including(Mark::ALL), violation }

@@ -31,7 +31,7 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     if run.rng.chance(1, 3) {
         layout::remove(&copy, "checkpoint");
     }
-    run.narrate(format_args!("an operator inspects {:?}", layout::file_names(&copy, "")));
+    run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&copy, "")));
     let result = match run.rng.below(5) {
         0 => return salvage(run, &copy, faults, NO_PREFIX),
         1 => return start_on_partial_copy(run, &copy),
@@ -76,7 +76,7 @@ fn start_on_partial_copy(run: &mut Run, copy: &SimFolder) {
             layout::remove(copy, &name);
         }
     }
-    run.narrate(format_args!("only {:?} were copied", layout::file_names(copy, "")));
+    run.print_event(format_args!("only {:?} were copied", layout::file_names(copy, "")));
     if let Ok(recovered) = resume(copy.attach()).and_then(|mut store| store.recover()) {
         run.history.check_start(&recovered);
     }

@@ -73,7 +73,7 @@ fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(),
         let logs = vec![Change { partition, what: What::Truncate(batch.first.max(start).plus(1)) }];
         run.history.write(store, WriteBatch { logs, ..WriteBatch::default() })?;
     }
-    run.narrate(format_args!("the batch at {} of {partition} decays", batch.first));
+    run.print_event(format_args!("the batch at {} of {partition} decays", batch.first));
     device.settle();
     let image = device.image();
     let bytes = image.copy(0..image.len());

@@ -3,7 +3,7 @@
 use rivven_cluster::rng::{Seed, Stream};
 
 use super::history::History;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::below;
 
 pub(super) struct Run {
@@ -11,25 +11,25 @@ pub(super) struct Run {
     /// Makes the choices that affect only copies of the store.
     pub(super) probe_rng: Stream,
     pub(super) history: History,
-    pub(super) marks: Counts,
-    narrates: bool,
+    pub(super) marks: MarkCounts,
+    verbose: bool,
 }
 
 impl Run {
-    pub(super) fn new(seed: u64, narrates: bool) -> Run {
+    pub(super) fn new(seed: u64, verbose: bool) -> Run {
         let seed = Seed::new(seed).child("damage", 0);
         let history = History::new(seed.stream("history", 0));
         Run {
             rng: seed.stream("choices", 0),
             probe_rng: seed.stream("probes", 0),
             history,
-            marks: Counts::default(),
-            narrates,
+            marks: MarkCounts::default(),
+            verbose,
         }
     }
 
-    pub(super) fn narrate(&self, event: core::fmt::Arguments<'_>) {
-        if self.narrates {
+    pub(super) fn print_event(&self, event: core::fmt::Arguments<'_>) {
+        if self.verbose {
             println!("{event}");
         }
     }

@@ -57,7 +57,7 @@ pub(super) fn simulate(run: &mut Run) {
         } else {
             node.back_up(&mut store)
         };
-        node.run.narrate(format_args!("the process ends with {result:?}"));
+        node.run.print_event(format_args!("the process ends with {result:?}"));
         if let Err(error) = result
             && !node.disk.has_run_out_of_space()
         {
@@ -66,7 +66,7 @@ pub(super) fn simulate(run: &mut Run) {
         let cut = *pick(&mut node.run.rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
         node.disk.cut(cut, &mut node.run.rng);
         if node.run.rng.chance(1, 3) && node.disk.content("checkpoint").is_some() {
-            node.run.narrate(format_args!("the checkpoint is lost"));
+            node.run.print_event(format_args!("the checkpoint is lost"));
             layout::remove(&node.disk, "checkpoint");
         }
     }
@@ -109,7 +109,7 @@ impl Node<'_> {
 
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start(&mut self) -> Option<Store> {
-        self.run.narrate(format_args!("a process starts on {:?}", layout::file_names(&self.disk, "")));
+        self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk, "")));
         self.disk.limit(None);
         self.disk.clear_out_of_space();
         let verifies_at_start = !layout::file_names(&self.disk, "verify-").is_empty();
@@ -136,8 +136,9 @@ impl Node<'_> {
     fn run_operations(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let newest_content = self.disk.content(&self.newest_segment()).unwrap_or_default();
         if layout::record_ranges(&newest_content).is_empty() && self.run.rng.chance(1, 2) {
-            self.run
-                .narrate(format_args!("a batch is too large for the empty segment that a crash has left"));
+            self.run.print_event(format_args!(
+                "a batch is too large for the empty segment that a crash has left"
+            ));
             self.run.history.append(store, 1, newest_content.len())?;
         }
         for _ in 0..self.run.rng.below(40) {
@@ -174,7 +175,7 @@ impl Node<'_> {
     }
 
     fn fill_disk(&mut self) {
-        self.run.narrate(format_args!("the disk fills up"));
+        self.run.print_event(format_args!("the disk fills up"));
         self.disk.limit(Some(*pick(&mut self.run.rng, &[0, 0, 6000])));
     }
 
@@ -209,7 +210,8 @@ impl Node<'_> {
         let chosen = appended_batches.iter().nth(below(&mut self.run.rng, appended_batches.len().max(1)));
         let Some((&(partition, ..), batch)) = chosen else { return Ok(()) };
         let result = store.upkeep(&Upkeep::Repair { partition, batches: vec![batch.clone()] })?;
-        self.run.narrate(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
+        self.run
+            .print_event(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
         let is_repaired = matches!(result, UpkeepResult::Repaired(1..));
         assert!(!is_repaired || !self.faults.files.is_empty(), "an intact store repairs a batch");
         Ok(())
@@ -230,7 +232,7 @@ impl Node<'_> {
         let UpkeepResult::Scrubbed(report) = store.upkeep(&Upkeep::Scrub)? else {
             panic!("the log declines a scrub")
         };
-        self.run.narrate(format_args!("{report:?}"));
+        self.run.print_event(format_args!("{report:?}"));
         assert!(
             report.damaged.is_empty() || self.faults.worst_severity >= Severity::Records,
             "the scrub invents damage"
@@ -241,7 +243,7 @@ impl Node<'_> {
                 batches.retain(|_| self.run.rng.chance(1, 2));
             }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
-            self.run.narrate(format_args!("{offsets:?} of {partition}: {result:?}"));
+            self.run.print_event(format_args!("{offsets:?} of {partition}: {result:?}"));
         }
         if report.is_snapshot_damaged {
             assert!(self.faults.worst_severity >= Severity::Store, "the scrub rejects an intact snapshot");
@@ -282,7 +284,7 @@ impl Node<'_> {
         if self.faults.worst_severity == Severity::Harmless {
             return Ok(());
         }
-        self.run.narrate(format_args!("all damage is repaired"));
+        self.run.print_event(format_args!("all damage is repaired"));
         self.disk.limit(None);
         for _ in 0..SCRUB_PASSES {
             self.finish_scrub_pass(store)?;

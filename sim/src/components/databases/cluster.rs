@@ -24,8 +24,8 @@ use super::host::Host;
 use super::marks::Mark;
 use super::rows::command;
 use super::table::UNREADABLE;
-use crate::components::Counts;
-use crate::components::driver::{Driver, Processes, Work, recipient, three_nodes};
+use crate::components::MarkCounts;
+use crate::components::driver::{Driver, Processes, Work, recipient, three_node_ids};
 use crate::kit::runtime::choice::{below, pick};
 use crate::kit::runtime::panics::caught;
 
@@ -40,7 +40,7 @@ const STRANGER_ID: u64 = 9;
 
 pub(super) struct Cluster {
     pub(super) rng: Stream,
-    pub(super) marks: Counts,
+    pub(super) marks: MarkCounts,
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, Stored>,
     /// Percentage of the messages of transfers that meet a fault.
@@ -55,14 +55,14 @@ pub(super) struct Cluster {
     sent_payloads: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
     served_indexes: SortedMap<NodeId, LogIndex>,
-    narrates: bool,
+    verbose: bool,
 }
 
 impl Cluster {
-    pub(super) fn new(rng: Stream, narrates: bool) -> Cluster {
+    pub(super) fn new(rng: Stream, verbose: bool) -> Cluster {
         Cluster {
             rng,
-            marks: Counts::default(),
+            marks: MarkCounts::default(),
             hosts: SortedMap::new(),
             processes: Processes::new(),
             fault_percent: 0,
@@ -71,7 +71,7 @@ impl Cluster {
             stale_disk: Disk::default(),
             sent_payloads: SortedMap::new(),
             served_indexes: SortedMap::new(),
-            narrates,
+            verbose,
         }
     }
 
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// Ends all faults, and waits until all nodes serve a new write.
     pub(super) fn heal(&mut self) {
-        self.narrate(format_args!("all faults end"));
+        self.print_event(format_args!("all faults end"));
         self.fault_percent = 0;
         self.on_read = None;
         let mut last_index = LogIndex::default();
@@ -99,9 +99,9 @@ impl Cluster {
             disk.is_unreadable = false;
             last_index = last_index.max(disk.committed.rows.summary().index);
         }
-        let history = Arc::clone(&self.hosts[&three_nodes()[0]].history);
+        let history = Arc::clone(&self.hosts[&three_node_ids()[0]].history);
         for _ in 0..HEALING_SECONDS {
-            for id in three_nodes() {
+            for id in three_node_ids() {
                 self.start(id);
                 self.query(id);
             }
@@ -121,8 +121,8 @@ impl Cluster {
         panic!("the nodes do not converge: {:?}", Vec::from_iter(node_states));
     }
 
-    pub(super) fn narrate(&self, text: Arguments<'_>) {
-        if self.narrates {
+    pub(super) fn print_event(&self, text: Arguments<'_>) {
+        if self.verbose {
             println!("{:>7} ms: {text}", self.processes.now.as_nanos() / 1_000_000);
         }
     }
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     pub(super) fn crash(&mut self, id: NodeId) {
-        self.narrate(format_args!("node {id} crashes"));
+        self.print_event(format_args!("node {id} crashes"));
         let loses_power = self.rng.chance(1, 2);
         let host = self.host(id);
         host.disk = host.disk.after_crash(loses_power);
@@ -202,12 +202,12 @@ impl Cluster {
         let step_count = self.rng.between(1, 10);
         self.on_read = None;
         self.slow_reader = Some(id);
-        let placeholder = Cluster::new(self.rng.clone(), self.narrates);
+        let placeholder = Cluster::new(self.rng.clone(), self.verbose);
         let shared = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
         let shared_with_job = Arc::clone(&shared);
         disk.state().on_read = Some(Box::new(move || {
             let (cluster, result_of_steps) = &mut *lock(&shared_with_job);
-            cluster.narrate(format_args!("a read of node {id} takes {step_count} steps"));
+            cluster.print_event(format_args!("a read of node {id} takes {step_count} steps"));
             // A violation must not unwind through the job, because the node would treat it as a panic of its database.
             *result_of_steps = caught(|| {
                 for _ in 0..step_count {
@@ -278,7 +278,7 @@ impl Cluster {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "no rule is about the others")]
     fn check_event(&mut self, id: NodeId, event: &Event) {
-        self.narrate(format_args!("node {id}: {event:?}"));
+        self.print_event(format_args!("node {id}: {event:?}"));
         match event {
             Event::Halted { reason } => {
                 assert!(self.hosts[&id].disk.state().has_failed, "node {id} halts: {reason}");

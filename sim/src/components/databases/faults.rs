@@ -12,7 +12,7 @@ use super::host::{Host, RESERVE_BYTES};
 use super::operator;
 use super::rows::command;
 use super::table::History;
-use crate::components::driver::three_nodes;
+use crate::components::driver::three_node_ids;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Number of the journal record that has the progress of a database.
@@ -64,21 +64,21 @@ pub(super) fn step(cluster: &mut Cluster) {
         Some(id) if cluster.rng.chance(3, 4) => Some(id),
         _ => None,
     };
-    let any_node = *pick(&mut cluster.rng, &three_nodes());
+    let any_node = *pick(&mut cluster.rng, &three_node_ids());
     let id = preferred_node.unwrap_or(any_node);
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     // An isolated node falls behind, and then needs a transfer.
     let provokes_transfer = fetching_node.is_none() && cluster.rng.chance(1, 3);
     let step = if provokes_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
-    cluster.narrate(format_args!("{step:?} at node {id}"));
+    cluster.print_event(format_args!("{step:?} at node {id}"));
     take_step(cluster, id, step);
-    for id in three_nodes() {
+    for id in three_node_ids() {
         cluster.start(id);
     }
     let millis = cluster.rng.below(2000);
     cluster.run_for_millis(millis);
-    for id in three_nodes() {
+    for id in three_node_ids() {
         if !cluster.processes.running.contains_key(&id) && cluster.rng.chance(1, 2) {
             rehearse_recovery(cluster, id);
         }
@@ -144,7 +144,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         }
         Step::DamageDatabase => damage_first_node(cluster),
         Step::Upgrade => {
-            for id in three_nodes() {
+            for id in three_node_ids() {
                 cluster.crash(id);
                 cluster.host(id).version_max += 1;
             }
@@ -155,7 +155,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
 
 fn damage_first_node(cluster: &mut Cluster) {
     // The other two remain a quorum.
-    let victim = three_nodes()[0];
+    let victim = three_node_ids()[0];
 
     cluster.crash(victim);
     damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale_disk, &mut cluster.rng);
@@ -169,7 +169,7 @@ fn damage_first_node(cluster: &mut Cluster) {
 }
 
 fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
-    cluster.narrate(format_args!("an operator works on a copy of node {id}"));
+    cluster.print_event(format_args!("an operator works on a copy of node {id}"));
     let Cluster { hosts, rng, marks, stale_disk, .. } = cluster;
     let host = hosts.get_mut(&id).expect("one of the three").fork(rng);
     if rng.chance(1, 2) {

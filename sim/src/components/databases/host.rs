@@ -14,7 +14,7 @@ use rivven_cluster::time::Instant;
 use super::disk::Disk;
 use super::rows::{InMemory, Rows};
 use super::table::{History, Table};
-use crate::components::driver::{self, three_nodes};
+use crate::components::driver::{self, three_node_ids};
 use crate::kit::runtime::choice::pick;
 
 pub(super) const RESERVE_BYTES: usize = 16_000;
@@ -52,7 +52,7 @@ impl Host {
             snapshot_part_bytes: *pick(rng, &[100, 300, 300, 2000]),
             ..Limits::default()
         };
-        three_nodes().map(|id| {
+        three_node_ids().map(|id| {
             let copies_file = rng.chance(file_copy_quarters, 4);
             let has_directory = copies_file || rng.chance(7, 8);
             Host {

@@ -30,9 +30,9 @@ use crate::kit::runtime::panics::caught;
 
 const STEPS: usize = 60;
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("databases", 0);
     let mut knobs = Vec::new();
     for knob in [Knob::BatchBytes, Knob::UnsyncedBytes, Knob::ReaderBytes] {
@@ -40,7 +40,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         knobs.push((knob, limit_bytes));
     }
     let _knobs = Knobs::from_iter(knobs).enter();
-    let mut cluster = Cluster::new(rng, narrates);
+    let mut cluster = Cluster::new(rng, verbose);
     let result = caught(|| {
         cluster.bootstrap();
         cluster.on_read = Some(faults::step);

@@ -25,11 +25,11 @@ use super::host::Host;
 use super::marks::Mark;
 use super::rows::{Summary, command};
 use super::table::History;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Works on a [fork](Host::fork) of a host.
-pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     match rng.below(16) {
         0 | 1 => return import(host, rng, marks),
         2 => return reset(host, rng),
@@ -89,7 +89,7 @@ fn lose_database(mut host: Host, rng: &mut Stream) {
 }
 
 /// Completes a forced recovery without writing to the log, and checks the rows.
-fn recover(host: &mut Host, rng: &mut Stream, marks: &mut Counts) -> Result<Summary, StartError> {
+fn recover(host: &mut Host, rng: &mut Stream, marks: &mut MarkCounts) -> Result<Summary, StartError> {
     let commit = host.durable().hard_state.commit;
     let last_committed_change = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
     let mut node = host.start(rng, Instant::ORIGIN)?;
@@ -201,7 +201,7 @@ fn reset(mut host: Host, rng: &mut Stream) {
 }
 
 /// Restores the backup of a state in memory into the database of the host.
-fn import(mut host: Host, rng: &mut Stream, marks: &mut Counts) {
+fn import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     let initial_machine = host.in_memory();
     let mut previous_machine = run_alone(&mut host, initial_machine, rng);
     let backup = back_up(&mut host, &mut previous_machine);

@@ -19,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::rules::Checker;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver, Processes, Work, address, link_to};
+use crate::components::driver::{Driver, Processes, Work, address, link_up_input};
 use crate::kit::runtime::choice::pick;
 
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
@@ -47,11 +47,11 @@ pub(super) struct Cluster {
     pub(super) cut_links: BTreeSet<(NodeId, NodeId)>,
     pub(super) checker: Checker,
     replies: SortedMap<RequestId, Reply>,
-    narrates: bool,
+    verbose: bool,
 }
 
 impl Cluster {
-    pub(super) fn new(mut rng: Stream, narrates: bool) -> Cluster {
+    pub(super) fn new(mut rng: Stream, verbose: bool) -> Cluster {
         let rack_count = *pick(&mut rng, &[0, 2, 3, 3]);
         let mut hosts = SortedMap::new();
         for number in 1..=rng.between(3, 7) {
@@ -64,7 +64,7 @@ impl Cluster {
             let folder = SimFolder::default();
             folder.limit(Some(capacity));
             let rack = if rack_count == 0 { None } else { Some(format!("rack{}", number % rack_count)) };
-            if narrates {
+            if verbose {
                 println!("node {number} is in {rack:?}, and has room for {segment_count} segments");
             }
             hosts.insert(node_id(number), Host { rack, capacity_bytes: capacity, folder, store: None });
@@ -76,12 +76,12 @@ impl Cluster {
             cut_links: BTreeSet::new(),
             checker: Checker::default(),
             replies: SortedMap::new(),
-            narrates,
+            verbose,
         }
     }
 
-    pub(super) fn narrate(&self, text: fmt::Arguments<'_>) {
-        if self.narrates {
+    pub(super) fn print_event(&self, text: fmt::Arguments<'_>) {
+        if self.verbose {
             println!("{} {text}", self.processes.now);
         }
     }
@@ -100,7 +100,7 @@ impl Cluster {
         if self.processes.running.contains_key(&node) {
             return;
         }
-        self.narrate(format_args!("node {node} starts"));
+        self.print_event(format_args!("node {node} starts"));
         self.checker.down_nodes.remove(&node);
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
@@ -112,14 +112,14 @@ impl Cluster {
         let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), self.processes.now);
         self.processes.start(node, machine.expect("a valid configuration"));
         for peer in self.nodes().into_iter().filter(|peer| *peer != node) {
-            self.processes.schedule(node, Duration::ZERO, Work::Input(link_to(peer)));
+            self.processes.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
         }
         self.drain(node);
     }
 
     pub(super) fn stop(&mut self, node: NodeId) {
-        self.narrate(format_args!("node {node} stops"));
+        self.print_event(format_args!("node {node} stops"));
         self.processes.running.remove(&node);
         self.hosts.get_mut(&node).expect("each node has a host").store = None;
     }
@@ -130,7 +130,7 @@ impl Cluster {
             return None;
         }
         let input = self.processes.request(node, Caller::Operator, request);
-        let id = self.processes.last_request;
+        let id = self.processes.last_request_id;
         self.handle_and_drain(node, input);
         self.run_until(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&id));
         self.replies.remove(&id)
@@ -194,7 +194,7 @@ impl Driver for Cluster {
             }
             NodeOutput::Event(Event::Metadata { at, .. }) => {
                 for change in self.checker.observe_metadata(at, self.processes.node(node).metadata()) {
-                    self.narrate(format_args!("{change}"));
+                    self.print_event(format_args!("{change}"));
                 }
             }
             NodeOutput::Stop(result) => panic!("node {node} has halted: {result:?}"),
@@ -213,7 +213,7 @@ impl Driver for Cluster {
         let is_full = self.processes.node(node).accepts_only_deletions();
         let has_changed = self.checker.record_disk_state(node, is_full);
         if has_changed {
-            self.narrate(format_args!("node {node} is full: {is_full}"));
+            self.print_event(format_args!("node {node} is full: {is_full}"));
         }
     }
 }

@@ -21,10 +21,10 @@ use self::marks::Mark;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), narrates);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), verbose);
     let result = caught(|| operator::operate(&mut cluster));
     Outcome { trace: 0, marks: cluster.checker.marks.including(Mark::ALL), violation: result.err() }
 }

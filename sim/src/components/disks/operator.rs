@@ -52,7 +52,7 @@ pub(super) fn operate(cluster: &mut Cluster) {
             9 => drain(cluster, node),
             10 => {
                 let sender = random_node(cluster);
-                cluster.narrate(format_args!("no records pass from node {sender} to node {node}"));
+                cluster.print_event(format_args!("no records pass from node {sender} to node {node}"));
                 cluster.cut_links.insert((sender, node));
             }
             _ => rebalance_or_delete(cluster),
@@ -94,7 +94,7 @@ fn random_topic(cluster: &mut Cluster) -> Option<TopicId> {
 /// Sends a request to the leader, if there is one.
 fn send_to_leader(cluster: &mut Cluster, request: Request) {
     if let Some(leader) = cluster.processes.leaders().pop() {
-        cluster.narrate(format_args!("{request:?}"));
+        cluster.print_event(format_args!("{request:?}"));
         cluster.call(leader, request);
     }
 }
@@ -104,7 +104,7 @@ fn propose(cluster: &mut Cluster, command: Command) {
 }
 
 fn spec(cluster: &Cluster, replication_factor: u16) -> TopicSpec {
-    let name = format!("topic{}", cluster.processes.last_request);
+    let name = format!("topic{}", cluster.processes.last_request_id);
     TopicSpec {
         name,
         replicas: replication_factor,
@@ -193,7 +193,7 @@ fn produce(cluster: &mut Cluster) {
 fn fill(cluster: &mut Cluster, topic: TopicId) {
     let partition_count = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
     let bytes = cluster.rng.between(2000, 8000);
-    cluster.narrate(format_args!("topic {topic} gets records of {bytes} bytes"));
+    cluster.print_event(format_args!("topic {topic} gets records of {bytes} bytes"));
     for number in 0..saturating_u32(partition_count) {
         for _ in 0..16 {
             let is_acknowledged = write_to(cluster, PartitionId { topic, number }, bytes);
@@ -245,7 +245,7 @@ fn has_original_isr(record: &Partition) -> bool {
 
 /// Ends all faults. The cluster must reach its goal, and then stay as it is.
 fn settle(cluster: &mut Cluster) {
-    cluster.narrate(format_args!("the faults end"));
+    cluster.print_event(format_args!("the faults end"));
     cluster.cut_links.clear();
     start_all(cluster);
     let deadline = cluster.processes.now + SETTLE_TIMEOUT;

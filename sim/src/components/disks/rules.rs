@@ -7,11 +7,11 @@ use rivven_cluster::partition::metadata::{Metadata, Partition};
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 
 #[derive(Default)]
 pub(super) struct Checker {
-    pub(super) marks: Counts,
+    pub(super) marks: MarkCounts,
     /// The newest metadata of any node, and the index of its last change.
     pub(super) metadata: Metadata,
     changed_index: LogIndex,

@@ -31,7 +31,7 @@ use rivven_cluster::state_machine::{Context, StateMachine as _};
 use serde::de::DeserializeOwned;
 
 use self::topic::Partition;
-use super::Counts;
+use super::MarkCounts;
 pub use super::Outcome;
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::event_queue::Queue;
@@ -55,14 +55,14 @@ marks! {
     MemberLeft "a member left in order",
 }
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+/// Runs one seed. With `verbose`, it prints the events of the run.
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("group", 0);
     // Some topics have more partitions than fit into one transaction.
     let partition_count = if rng.chance(1, 40) { 300 } else { rng.between(1, 6) };
     let mut world = World {
         now_millis: 0,
-        narrates,
+        verbose,
         has_failures: rng.chance(2, 3),
         commits_results: rng.chance(1, 2),
         works_in_chunks: Seed::new(seed).stream("pieces", 0).chance(1, 5),
@@ -79,7 +79,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         members: SortedMap::new(),
         processed_records: BTreeSet::new(),
         repeatable_records: BTreeSet::new(),
-        marks: Counts::default(),
+        marks: MarkCounts::default(),
     };
     let violation = caught(|| world.run()).err();
     Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
@@ -88,7 +88,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 struct World {
     now_millis: u64,
     rng: Stream,
-    narrates: bool,
+    verbose: bool,
     has_failures: bool,
     /// Whether applications commit a result with each record.
     commits_results: bool,
@@ -109,7 +109,7 @@ struct World {
     processed_records: BTreeSet<Bytes>,
     /// Records whose results may be committed a second time.
     repeatable_records: BTreeSet<Bytes>,
-    marks: Counts,
+    marks: MarkCounts,
 }
 
 struct Member {
@@ -191,7 +191,7 @@ impl World {
             && let Some((due_millis, (session, event))) = self.queue.pop()
         {
             self.now_millis = due_millis;
-            if self.narrates {
+            if self.verbose {
                 println!("{due_millis:>6} member {session}: {event:?}");
             }
             self.on_event(session, event);
@@ -326,9 +326,9 @@ mod tests {
     #[test]
     fn invariants_hold_and_runs_are_deterministic() {
         for seed in 1..=30 {
-            let outcome = play(seed, false);
+            let outcome = run_seed(seed, false);
             assert_eq!(outcome.violation, None, "seed {seed}");
-            assert_eq!(outcome, play(seed, false), "seed {seed}");
+            assert_eq!(outcome, run_seed(seed, false), "seed {seed}");
         }
     }
 }

@@ -7,7 +7,7 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::credentials::save_pem;
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::quic::tls::key_pair;
 use crate::kit::runtime::choice::pick;
 
@@ -22,7 +22,7 @@ const NAMES: [(&[&str], bool); 5] = [
     (&[], false),
 ];
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
     let root = issue(rng, "root", None, None);

@@ -17,7 +17,7 @@ use rivven_cluster::{Client, Consumer, GroupConsumer, PartitionManager, Producer
 
 use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::world::identities::{Holder, credentials, node_id};
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::components::links::cluster::{Cluster, TOPIC, manager};
 use crate::components::wire::{Wire, run_paused};
 use crate::kit::runtime::choice::pick;
@@ -25,7 +25,7 @@ use crate::kit::runtime::choice::pick;
 const RECORDS: u64 = 3;
 const GROUP: &str = "team/readers";
 
-pub(super) fn check(rng: &mut Stream, _: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
     if !rng.chance(1, 8) {
         return;
     }

@@ -11,7 +11,7 @@ use rivven_cluster::rng::Stream;
 
 use super::marks::Mark;
 use crate::cluster::world::identities::{Holder, authority, credentials};
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
 // Positions in the array of the three files.
@@ -20,7 +20,7 @@ const KEY_FILE: usize = 2;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
     let read_text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");

@@ -8,12 +8,12 @@ use rivven_cluster::session::Proposal;
 
 use super::marks::Mark;
 use super::node::SingleNode;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
 const SECRET: &str = "a value that belongs to the user";
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let payloads = *pick(rng, &[Payloads::Hashed, Payloads::Whole]);
     let file = record(rng, payloads);
     let has_secret = String::from_utf8_lossy(&file).contains(SECRET);

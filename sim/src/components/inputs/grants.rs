@@ -8,7 +8,7 @@ use rivven_cluster::{ClientError, KeyValue, StateMachine as _};
 
 use super::marks::Mark;
 use super::names::check_encodings;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
 /// Keys, each with the lock or the group that it belongs to.
@@ -28,7 +28,7 @@ const KEYS: [(&str, Option<(Resource, &str)>); 13] = [
     ("z", None),
 ];
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
     check_encodings(&grants);
     let access = *pick(rng, &[Access::Read, Access::Write]);

@@ -19,10 +19,10 @@ mod settings;
 use rivven_cluster::rng::{Seed, Stream};
 
 use self::marks::Mark;
-use super::{Counts, Outcome};
+use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
-type Check = fn(&mut Stream, &mut Counts);
+type Check = fn(&mut Stream, &mut MarkCounts);
 
 /// The checks, each with its name and the number of its cases in a seed.
 const CHECKS: [(&str, u64, Check); 10] = [
@@ -38,13 +38,13 @@ const CHECKS: [(&str, u64, Check); 10] = [
     ("flights", 1, flights::check),
 ];
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut marks = Counts::default().including(Mark::ALL);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut marks = MarkCounts::default().including(Mark::ALL);
     let result = caught(|| {
         for (name, cases, check) in CHECKS {
-            if narrates {
+            if verbose {
                 println!("checking {name}");
             }
             let mut rng = Seed::new(seed).stream(name, 0);

@@ -13,10 +13,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let text = random_name(rng);
     let name = parse::<ClusterName>(&text, is_label(&text));
     marks.add(Mark::NameAccepted, u64::from(name.is_some()));

@@ -19,7 +19,7 @@ pub(super) struct SingleNode {
     /// The flight recorder, if the node is recorded.
     pub(super) ring: Option<Ring>,
     now: Instant,
-    last_request: RequestId,
+    last_request_id: RequestId,
 }
 
 pub(super) fn config() -> Config {
@@ -35,7 +35,7 @@ impl SingleNode {
         let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), started_at)
             .expect("valid settings");
         let mut single_node =
-            SingleNode { node, ring: None, now: started_at, last_request: RequestId::default() };
+            SingleNode { node, ring: None, now: started_at, last_request_id: RequestId::default() };
         single_node.drain();
         while single_node.node.metadata().feature_level() < FEATURE_LEVEL {
             assert!(
@@ -51,8 +51,8 @@ impl SingleNode {
 
     /// Sends the request of an operator.
     pub(super) fn send_request(&mut self, request: Request) -> Reply {
-        self.last_request = self.last_request.next();
-        self.handle(Input::Request { id: self.last_request, from: Caller::Operator, request });
+        self.last_request_id = self.last_request_id.next();
+        self.handle(Input::Request { id: self.last_request_id, from: Caller::Operator, request });
         let [reply] = self.drain().try_into().expect("a request has one reply");
         reply
     }

@@ -11,7 +11,7 @@ use rivven_cluster::wire::codec;
 use super::grants::random_grant;
 use super::marks::Mark;
 use super::node::SingleNode;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::components::envelope::{self, CHANGE_POLICY};
 use crate::kit::runtime::choice::pick;
 
@@ -21,7 +21,7 @@ const REVOCATIONS_MAX: usize = 16_384;
 const GRANTS_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let client = |number| format!("{number}.client").parse().expect("a principal");
     // A few seeds begin with a table that is full.
     let mut changes = match rng.below(200) {

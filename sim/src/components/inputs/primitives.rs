@@ -7,10 +7,10 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::{FRAME_BYTES_MAX, Frame, codec};
 
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     check_tape(rng);
     check_map(rng);
     if rng.chance(1, 32) {

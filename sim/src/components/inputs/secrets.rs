@@ -5,7 +5,7 @@ use rivven_cluster::primitives::redact;
 use rivven_cluster::rng::Stream;
 
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
 const UPPER: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -15,7 +15,7 @@ const HEXADECIMAL: &str = "0123456789abcdef";
 const BASE64: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 const LINE_BREAKS: [&str; 8] = ["\n", "\r\n", " ", "", "\\n", "\n    ", "\", \"", "%0A"];
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let prefix = random_harmless_text(rng);
     let suffix = random_harmless_text(rng);
     let quote = |value: &str| format!("{prefix}: {value} is wrong: {suffix}");

@@ -12,10 +12,10 @@ use rivven_cluster::time::Instant;
 
 use super::marks::Mark;
 use super::node::config;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let mut partitioning =
         Partitioning { weight: *pick(rng, &[0, 1, 1, u32::MAX]), ..Partitioning::default() };
     let default_interval = partitioning.settings.beat_interval;

@@ -80,9 +80,9 @@ impl fmt::Display for Measured {
     }
 }
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let case = Case::of(seed);
     let seed = Seed::new(seed);
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
@@ -95,7 +95,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         Ok(Err(_elapsed)) => (false, "the transfer does not end".to_owned()),
         Err(panic) => (false, panic),
     };
-    if narrates {
+    if verbose {
         println!("{case}: {summary}");
     }
     let violation = if is_ok { None } else { Some(format!("{case}: {summary}")) };

@@ -17,7 +17,7 @@ use rivven_cluster::session::Proposal;
 
 use self::world::{SYNC_TIME, World};
 use super::driver::Driver as _;
-use super::{Counts, Outcome};
+use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -38,19 +38,19 @@ const SCENARIOS: [(&str, Disturbance); 7] = [
     ("the leader was lost while it sent a large state", lost_sender),
 ];
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let (name, disturbance) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
     let mut rng = Seed::new(seed).stream("load", 0);
     let limits = Limits { lease_reads: rng.chance(1, 2), retained_entries: 0, ..Limits::default() };
-    if narrates {
+    if verbose {
         println!("{name}");
     }
     // An earlier run on this thread may have ended in the middle of a step.
     _ = rivven_cluster::effort::take();
     let violation = caught(|| disturbance(&mut World::start(rng, limits))).err();
-    Outcome { trace: 0, marks: Counts([(name, 1)].into()), violation }
+    Outcome { trace: 0, marks: MarkCounts([(name, 1)].into()), violation }
 }
 
 fn put(key: u64, value_bytes: usize) -> Request {

@@ -16,7 +16,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use crate::components::driver::{Driver, Processes, Work, config, recipient, three_nodes};
+use crate::components::driver::{Driver, Processes, Work, config, recipient, three_node_ids};
 
 /// Time that each input takes, beside the effort that the node reports.
 const INPUT_COST: Duration = Duration::from_micros(1);
@@ -54,7 +54,7 @@ impl World {
             disks: SortedMap::new(),
             last_arrivals: SortedMap::new(),
         };
-        for id in three_nodes() {
+        for id in three_node_ids() {
             world.restart(id);
         }
         world.run_for(Duration::from_secs(8));
@@ -72,7 +72,7 @@ impl World {
 
     /// Returns the leader, and then the followers.
     pub(super) fn leader_and_followers(&self) -> [NodeId; 3] {
-        let mut nodes = three_nodes();
+        let mut nodes = three_node_ids();
         nodes.sort_by_key(|id| !self.processes.node(*id).has_committed_in_its_term());
         nodes
     }

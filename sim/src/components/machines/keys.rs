@@ -15,8 +15,8 @@ use rivven_cluster::state_machine::Context;
 use rivven_cluster::wire::codec;
 
 use super::marks::Mark;
-use crate::cluster::checkers::transactions::{Applied, Model, agrees};
-use crate::components::Counts;
+use crate::cluster::checkers::transactions::{Applied, Model, matches_model};
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
 const KEYS: [&str; 8] =
@@ -123,11 +123,15 @@ impl KeyValueChecker {
                 if context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end {
                     self.check_page(scan, page);
                 }
-                // Scans of the past are left to `check_page`, so `agrees` must not compare this outcome.
+                // Scans of the past are left to `check_page`, so `matches_model` must not compare this outcome.
                 *expected_outcome = actual_outcome.clone();
             }
         }
-        assert!(agrees(&transacted, &expected), "wrong outcomes of the transaction at {}", context.index);
+        assert!(
+            matches_model(&transacted, &expected),
+            "wrong outcomes of the transaction at {}",
+            context.index
+        );
     }
 
     pub(super) fn end_session(&mut self, at: LogIndex, session: LogIndex) {
@@ -135,7 +139,7 @@ impl KeyValueChecker {
         self.model.on_session_end(at, session);
     }
 
-    pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine, marks: &mut Counts) {
+    pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine, marks: &mut MarkCounts) {
         let scan = self.random_scan(rng);
         if let Some(after) = scan.at {
             self.check_watch(&scan.range, after, machine, marks);
@@ -182,7 +186,7 @@ impl KeyValueChecker {
     }
 
     /// Checks a watch of each key.
-    pub(super) fn check_watches(&self, after: LogIndex, machine: &dyn StateMachine, marks: &mut Counts) {
+    pub(super) fn check_watches(&self, after: LogIndex, machine: &dyn StateMachine, marks: &mut MarkCounts) {
         if self.model.first.is_some_and(|history_start| history_start.at <= after) {
             for name in KEYS {
                 self.check_watch(&Range::key(name), after, machine, marks);
@@ -190,7 +194,13 @@ impl KeyValueChecker {
         }
     }
 
-    fn check_watch(&self, range: &Range, after: LogIndex, machine: &dyn StateMachine, marks: &mut Counts) {
+    fn check_watch(
+        &self,
+        range: &Range,
+        after: LogIndex,
+        machine: &dyn StateMachine,
+        marks: &mut MarkCounts,
+    ) {
         let watch = Query::Watch { range: range.clone(), after };
         let expected_changes: Vec<_> = self
             .model

@@ -21,10 +21,10 @@ use self::world::World;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut world = World::new(Seed::new(seed).stream("machines", 0), narrates);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut world = World::new(Seed::new(seed).stream("machines", 0), verbose);
     let violation = caught(|| {
         world.run();
         snapshots::check(&mut Seed::new(seed).stream("typed snapshots", 0), &mut world.marks);

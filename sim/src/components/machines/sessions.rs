@@ -10,7 +10,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::entries::CallerInfo;
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 
 /// The model of a client session.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Session {
         now: ClusterTime,
         request: &SessionUse,
         applied: &Applied,
-        marks: &mut Counts,
+        marks: &mut MarkCounts,
     ) {
         let sequence = request.ticket.number;
         self.oldest = self.oldest.max(request.ticket.oldest);

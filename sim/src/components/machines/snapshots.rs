@@ -6,7 +6,7 @@ use rivven_cluster::{Replicated, StateMachine as _, Typed};
 use serde::{Deserialize, Serialize};
 
 use super::marks::Mark;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
@@ -71,7 +71,7 @@ impl Replicated for Sample {
     }
 }
 
-pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let sample = Sample {
         flaw: *pick(
             rng,

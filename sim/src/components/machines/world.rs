@@ -30,7 +30,7 @@ use super::tokens;
 use super::typed::{self, Counter, CounterModel};
 use crate::cluster::checkers::model::tokens::{Change as EnrollmentChange, DAY, Enrollment};
 use crate::cluster::world::identities::node_id;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
 const STEPS: usize = 200;
@@ -58,8 +58,8 @@ const PRINTED_BYTES_MAX: usize = 60;
 
 pub(super) struct World {
     rng: Stream,
-    narrates: bool,
-    pub(super) marks: Counts,
+    verbose: bool,
+    pub(super) marks: MarkCounts,
     /// Index of the last applied entry.
     index: LogIndex,
     time: ClusterTime,
@@ -80,7 +80,7 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(mut rng: Stream, narrates: bool) -> World {
+    pub(super) fn new(mut rng: Stream, verbose: bool) -> World {
         let (store_version_min, counter_version_min) = *pick(&mut rng, &[(1, 1), (1, 2), (2, 1)]);
         let counter = Counter { reports_keys: rng.chance(1, 2), ..Counter::default() };
         let machine =
@@ -90,8 +90,8 @@ impl World {
             store_checker: KeyValueChecker::new(&mut rng),
             index: LogIndex::new(*pick(&mut rng, &[1, RESTORED_LOG_START])),
             rng,
-            narrates,
-            marks: Counts::default(),
+            verbose,
+            marks: MarkCounts::default(),
             time: ClusterTime::default(),
             store_version_min,
             counter_version_min,
@@ -326,7 +326,7 @@ impl World {
         let watched_prefix = self.restored_replica.machine.waits_for(&watch);
         self.index = previous_index.next();
         let at = Position { index: self.index, term: Term::new(1) };
-        if self.narrates {
+        if self.verbose {
             let entry_prefix = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
             println!(
                 "{} at {:?}, level {}: {entry_prefix}",
@@ -388,7 +388,7 @@ impl World {
                 self.store_checker.check_command(&context, &command, &answer);
             }
             Call::SessionEnded(id) => {
-                if self.narrates {
+                if self.verbose {
                     println!("  session {id} ends");
                 }
                 let ticket = rivven_cluster::session::command_in(entry).and_then(|(ticket, _)| ticket);

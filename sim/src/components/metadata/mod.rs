@@ -30,8 +30,8 @@ const COMMANDS_MAX: usize = 500;
 
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut world = World::new(Seed::new(seed).stream("metadata", 0), narrates);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut world = World::new(Seed::new(seed).stream("metadata", 0), verbose);
     let violation = caught(|| world.run()).err();
     Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }

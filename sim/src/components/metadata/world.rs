@@ -22,7 +22,7 @@ use super::log::Log;
 use super::marks::Mark;
 use super::validity::{is_active, is_valid};
 use super::{limits, snapshot};
-use crate::components::Counts;
+use crate::components::MarkCounts;
 
 /// Number of heartbeat intervals with faults.
 const FAULTY_TICKS: u32 = 120;
@@ -31,8 +31,8 @@ const HEALING_TICKS: u32 = 400;
 
 pub(super) struct World {
     rng: Stream,
-    narrates: bool,
-    pub(super) marks: Counts,
+    verbose: bool,
+    pub(super) marks: MarkCounts,
     now: Instant,
     log: Log,
     settings: Settings,
@@ -46,7 +46,7 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(mut rng: Stream, narrates: bool) -> World {
+    pub(super) fn new(mut rng: Stream, verbose: bool) -> World {
         let settings = Settings {
             silence_max: Duration::from_secs(rng.between(3, 6)),
             unfence_hold_max: Duration::from_secs(rng.below(4)),
@@ -58,8 +58,8 @@ impl World {
         let now = Instant::from_nanos(0);
         World {
             rng,
-            narrates,
-            marks: Counts::default(),
+            verbose,
+            marks: MarkCounts::default(),
             now,
             log: Log::default(),
             settings,
@@ -317,7 +317,7 @@ impl World {
 
     fn apply(&mut self, command: &Command) {
         let (result, deltas) = self.log.apply(command);
-        if self.narrates {
+        if self.verbose {
             println!("{:?} {command:?}: {result:?}", self.now);
         }
         self.controller.note(self.now, command, &result, &deltas, &self.log.metadata);

@@ -12,7 +12,7 @@ use rivven_cluster::time::Instant;
 use super::application::AppliedCommands;
 use super::marks::Mark;
 use crate::cluster::world::identities::node_id;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::components::envelope::ExportResult;
 
 /// Maximum number of open exports of a node.
@@ -34,8 +34,8 @@ pub(super) enum Expected {
 
 #[derive(Default)]
 pub(super) struct Checker {
-    pub(super) narrates: bool,
-    pub(super) marks: Counts,
+    pub(super) verbose: bool,
+    pub(super) marks: MarkCounts,
     pub(super) applied_commands: AppliedCommands,
     /// The client sessions that were opened, oldest first.
     pub(super) sessions: Vec<LogIndex>,
@@ -74,7 +74,7 @@ impl Checker {
             matches!(reply, Reply::Status(_)) || reply == round_tripped.into(),
             "{reply:?} changes on the wire"
         );
-        if self.narrates {
+        if self.verbose {
             println!("{now} node {node} replies to {request_id}: {:.200}", format!("{reply:?}"));
         }
         self.record_reply(&reply);
@@ -142,7 +142,7 @@ impl Checker {
     }
 
     pub(super) fn check_event(&mut self, event: &Event) {
-        if self.narrates {
+        if self.verbose {
             println!("{event:?}");
         }
         let is_unreadable = matches!(event, Event::SnapshotUnreadable { .. });

@@ -31,18 +31,18 @@ const STEPS_MAX: usize = 500;
 
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("nodes", 0);
     let _scope = settings::random_knobs(&mut rng).enter();
     let settings = Settings::random(&mut rng);
     let corrupts_messages = rng.chance(1, 8);
-    if narrates {
+    if verbose {
         println!("{settings:?}, bits flip: {corrupts_messages}");
     }
     let result = caught(|| {
         let mut world = World::new(rng, settings, corrupts_messages);
-        world.checker.narrates = narrates;
-        Run::new(&mut world).play();
+        world.checker.verbose = verbose;
+        Run::new(&mut world).run_seed();
         Outcome { trace: world.rng.draw(), marks: world.checker.marks.including(Mark::ALL), violation: None }
     });
     result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })

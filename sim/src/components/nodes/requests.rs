@@ -160,7 +160,7 @@ fn stale_query(_: &mut World, _: u64) -> (Request, Expected) {
 
 /// Draws a command that no other request has.
 fn put(world: &mut World, _: u64) -> (Request, Expected) {
-    let request_number = world.processes.last_request.value();
+    let request_number = world.processes.last_request_id.value();
     let key = Bytes::from(*pick(&mut world.rng, &["a", "b", "c"]));
     let command = kv::Command::Put { key, value: request_number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
@@ -198,7 +198,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
     let is_produce = matches!(partition_request, PartitionRequest::Produce(_));
     let is_direction_right = is_produce == (tag == envelope::WRITE_EXCHANGE);
     let requests = vec![(
-        world.processes.last_request,
+        world.processes.last_request_id,
         partition,
         LeaderEpoch::new(world.rng.below(3)),
         Question::Plain(partition_request),

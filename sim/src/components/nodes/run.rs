@@ -78,7 +78,7 @@ impl Run<'_> {
         Run { world, has_faults: true, outage: None, replayable_messages: Vec::new() }
     }
 
-    pub(super) fn play(&mut self) {
+    pub(super) fn run_seed(&mut self) {
         if self.world.rng.chance(3, 4) {
             for node in (1..=NODE_COUNT).cycle().take(30) {
                 requests::populate(self.world, node);
@@ -104,7 +104,7 @@ impl Run<'_> {
                 Some(leader) if self.world.rng.chance(1, 3) => leader,
                 _ => random_node,
             };
-            if self.world.checker.narrates {
+            if self.world.checker.verbose {
                 println!("{} {action:?} at node {node}, outage {:?}", self.world.processes.now, self.outage);
             }
             self.perform(action, node);

@@ -16,7 +16,7 @@ use super::settings::NODE_COUNT;
 use super::world::{Packet, World};
 use crate::cluster::workload::admin;
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver as _, address, link_to};
+use crate::components::driver::{Driver as _, address, link_up_input};
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const WIRE_MAX: usize = 96;
@@ -87,7 +87,7 @@ impl World {
             NodeInput::link(address(peer), LinkState::Down { reason: "a cable".to_owned() }),
         );
         self.handle_and_drain(node, NodeInput::unreachable(peer));
-        self.handle_and_drain(node, link_to(peer));
+        self.handle_and_drain(node, link_up_input(peer));
     }
 
     /// Sends a request of a client or an operator to a node.

@@ -19,7 +19,7 @@ use super::checker::{Checker, Expected};
 use super::disk::Disk;
 use super::settings::{NODE_COUNT, Settings};
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver, Processes, link_to, recipient};
+use crate::components::driver::{Driver, Processes, link_up_input, recipient};
 use crate::kit::runtime::choice::below;
 
 /// Time in which a cluster without faults elects a leader.
@@ -128,7 +128,7 @@ impl World {
     /// Passes a request to a node, without draining it.
     pub(super) fn submit(&mut self, node: u64, from: Sender, request: Request, expected: Expected) {
         let input = self.processes.request(node, from, request);
-        self.checker.pending.insert((node, self.processes.last_request), expected);
+        self.checker.pending.insert((node, self.processes.last_request_id), expected);
         self.processes.handle(node, input);
     }
 
@@ -214,7 +214,7 @@ impl Driver for World {
             }
             NodeOutput::Dial(name) => {
                 if let Some(peer) = recipient(&Peer::Address(name)) {
-                    self.processes.handle(node, link_to(peer));
+                    self.processes.handle(node, link_up_input(peer));
                 }
             }
             NodeOutput::Reply { id, reply } => self.checker.check_reply(self.processes.now, node, id, reply),

@@ -22,7 +22,7 @@ struct Members {
 }
 
 /// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
-pub(super) fn run(rng: &mut Stream, narrates: bool) -> u64 {
+pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
     let points_per_weight = 1 << rng.below(4);
     let mut members = Members {
         points_per_weight,
@@ -34,7 +34,7 @@ pub(super) fn run(rng: &mut Stream, narrates: bool) -> u64 {
     for _ in 0..CHANGES {
         let previous = members.clone();
         members.change_membership(rng);
-        if narrates {
+        if verbose {
             println!("look up keys on {:?}", Vec::from_iter(members.nodes.values()));
         }
         members.check_equality(rng, &previous);

@@ -7,25 +7,25 @@ mod planner;
 
 use rivven_cluster::rng::Seed;
 
-use super::{Counts, Outcome};
+use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("placement", 0);
     let mut nodes = planner::nodes(&mut rng);
     let mut placements = planner::placements(&mut rng);
     planner::vary(&mut rng, &mut nodes, &mut placements);
-    if narrates {
+    if verbose {
         println!("plan {placements:?}\non {nodes:?}");
     }
-    let mut marks = Counts::default();
+    let mut marks = MarkCounts::default();
     let result = caught(|| {
         let changed_partitions = planner::check(&nodes, placements.clone());
         marks.add("a plan changed a partition", u64::from(changed_partitions > 0));
         planner::check_rejection(&mut rng, nodes, placements);
-        marks.add("a key changed its owner", hashing::run(&mut rng, narrates));
+        marks.add("a key changed its owner", hashing::run(&mut rng, verbose));
     });
     Outcome { trace: 0, marks, violation: result.err() }
 }

@@ -15,7 +15,7 @@ use rivven_cluster::time::Instant;
 use super::marks::Mark;
 use super::member::Member;
 use super::settings::Settings;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::kit::runtime::choice::below;
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
@@ -46,8 +46,8 @@ pub(super) struct Group {
     pub(super) forges_messages: bool,
     /// Whether a message was falsified. From then on, the members need not agree.
     pub(super) has_forged: bool,
-    pub(super) narrates: bool,
-    pub(super) marks: Counts,
+    pub(super) verbose: bool,
+    pub(super) marks: MarkCounts,
 }
 
 impl Group {
@@ -69,8 +69,8 @@ impl Group {
             committed_memberships: vec![membership.clone()],
             requests: 0,
             has_forged: false,
-            narrates: false,
-            marks: Counts::default(),
+            verbose: false,
+            marks: MarkCounts::default(),
         }
     }
 
@@ -130,7 +130,7 @@ impl Group {
     /// Passes an input to a member, without polling it.
     pub(super) fn handle(&mut self, slot: usize, input: Input) {
         let member = &mut self.members[slot];
-        if self.narrates {
+        if self.verbose {
             println!("{} node {} <- {input:?}", member.now, member.id);
         }
         member.raft.handle(member.now, input);
@@ -140,7 +140,7 @@ impl Group {
         let member = &mut self.members[slot];
         if let Some(due) = member.raft.deadline() {
             member.now = member.now.max(due);
-            if self.narrates {
+            if self.verbose {
                 println!("{} node {} times out", member.now, member.id);
             }
             member.raft.handle_timeout(member.now);
@@ -214,7 +214,7 @@ impl Group {
     /// Ends a process, and starts another one on its disk.
     fn restart(&mut self, slot: usize) {
         let member = &mut self.members[slot];
-        if self.narrates {
+        if self.verbose {
             println!("{} node {} restarts", member.now, member.id);
         }
         *member = Member::start(member.id, member.boot + 1, member.disk.clone(), member.now, &self.settings);
@@ -236,7 +236,7 @@ impl Group {
 
     fn handle_output(&mut self, slot: usize, output: Output) {
         let member = &mut self.members[slot];
-        if self.narrates {
+        if self.verbose {
             println!("{} node {} -> {output:?}", member.now, member.id);
         }
         match output {

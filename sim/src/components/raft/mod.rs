@@ -30,19 +30,19 @@ const STEPS: usize = 2000;
 
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    caught(|| run(seed, narrates))
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    caught(|| run(seed, verbose))
         .unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }
 
-fn run(seed: u64, narrates: bool) -> Outcome {
+fn run(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("raft", 0);
     memberships::check_changes(&mut rng);
     let settings = Settings::random(&mut rng);
     let _knobs = settings::random_knobs(&mut rng).enter();
     let membership = memberships::random_initial_membership(&mut rng);
     let mut group = Group::new(rng, &membership, &settings);
-    group.narrates = narrates;
+    group.verbose = verbose;
     for _ in 0..STEPS {
         match group.below(16) {
             0 | 1 => group.send_random_input(),

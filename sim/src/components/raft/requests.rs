@@ -126,7 +126,7 @@ impl Group {
         if self.has_forged || !member.unapplied_entries.is_empty() {
             return;
         }
-        if self.narrates {
+        if self.verbose {
             println!("{} node {} continues from its image", member.now, member.id);
         }
         member.raft = image.clone().restore(&self.settings.timing, self.settings.flow);

@@ -33,7 +33,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::{Instant, WallSeconds};
 
 use self::log::{Log, RETENTION_SECONDS, RETRY_WINDOW};
-use super::{Counts, Outcome};
+use super::{MarkCounts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
@@ -56,16 +56,16 @@ marks! {
 
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut world = World::new(Seed::new(seed).stream("records", 0), narrates);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut world = World::new(Seed::new(seed).stream("records", 0), verbose);
     let violation = caught(|| world.run()).err();
     Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }
 
 struct World {
     rng: Stream,
-    narrates: bool,
-    marks: Counts,
+    verbose: bool,
+    marks: MarkCounts,
     now: Instant,
     /// The system clock.
     wall_clock: WallSeconds,
@@ -90,7 +90,7 @@ struct World {
     unwritten_changes: Vec<Change>,
     pending_write: Option<PendingWrite>,
     pending_reads: Vec<PendingRead>,
-    last_request: RequestId,
+    last_request_id: RequestId,
     /// The requests without a reply.
     pending_requests: SortedMap<RequestId, PartitionRequest>,
 }
@@ -113,7 +113,7 @@ struct PendingRead {
 }
 
 impl World {
-    fn new(mut rng: Stream, narrates: bool) -> World {
+    fn new(mut rng: Stream, verbose: bool) -> World {
         let settings = Settings {
             tail_bytes: to_usize(rng.below(3) * 500),
             answer_bytes: to_usize(rng.between(1, 400)),
@@ -125,8 +125,8 @@ impl World {
         World {
             has_cluster_id: rng.chance(1, 2),
             rng,
-            narrates,
-            marks: Counts::default(),
+            verbose,
+            marks: MarkCounts::default(),
             now: Instant::ORIGIN,
             wall_clock: WallSeconds(WALL_START),
             wall_clock_max: WallSeconds(WALL_START),
@@ -142,7 +142,7 @@ impl World {
             unwritten_changes: Vec::new(),
             pending_write: None,
             pending_reads: Vec::new(),
-            last_request: RequestId::new(0),
+            last_request_id: RequestId::new(0),
             pending_requests: SortedMap::new(),
         }
     }
@@ -214,7 +214,7 @@ impl World {
         self.now = self.now + elapsed;
         self.wall_clock = self.wall_clock.plus(elapsed);
         self.wall_clock_max = self.wall_clock_max.plus(elapsed).max(self.wall_clock);
-        self.narrate(&self.wall_clock);
+        self.print_event(&self.wall_clock);
         self.replicas.note_wall_clock(self.now, self.wall_clock);
         self.replicas.handle_timeout(self.now);
     }
@@ -227,8 +227,8 @@ impl World {
         *pick(&mut self.rng, items)
     }
 
-    fn narrate(&self, event: &dyn core::fmt::Debug) {
-        if self.narrates {
+    fn print_event(&self, event: &dyn core::fmt::Debug) {
+        if self.verbose {
             println!("{:?} {event:?}", self.now);
         }
     }

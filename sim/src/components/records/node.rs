@@ -21,7 +21,7 @@ impl World {
     pub(super) fn drain(&mut self) -> Vec<Output> {
         let outputs: Vec<Output> = core::iter::from_fn(|| self.replicas.poll()).collect();
         for output in &outputs {
-            self.narrate(output);
+            self.print_event(output);
             match output {
                 Output::Change(change) => {
                     if let What::Trim(start) = change.what
@@ -60,7 +60,7 @@ impl World {
     /// Completes the write in progress, and begins the next one.
     pub(super) fn write(&mut self) {
         if let Some(PendingWrite { changes, marks, log }) = self.pending_write.take() {
-            self.narrate(&marks);
+            self.print_event(&marks);
             for change in &changes {
                 self.disk.apply(change);
             }
@@ -82,7 +82,7 @@ impl World {
         }
         let position = below(&mut self.rng, self.pending_reads.len());
         let PendingRead { id, read, result } = self.pending_reads.swap_remove(position);
-        self.narrate(&id);
+        self.print_event(&id);
         self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));
     }
 
@@ -231,7 +231,7 @@ impl World {
     }
 
     fn apply_metadata(&mut self, command: &Command) -> Result<Outcome, Refusal> {
-        self.narrate(command);
+        self.print_event(command);
         self.metadata_index = self.metadata_index.next();
         let (result, _) = self.metadata.apply(self.metadata_index, command);
         result

@@ -28,7 +28,7 @@ impl World {
         let known_high_watermark = self.random_offset();
         let knows = (known_high_watermark, self.log.start);
         let fetch = Fetch { session: self.session(from), leader_epoch, at, last_epoch, knows };
-        self.narrate(&fetch);
+        self.print_event(&fetch);
         self.replicas.handle_message(self.now, from, Message::Fetch(vec![(self.partition, fetch)]));
     }
 
@@ -124,7 +124,7 @@ impl World {
 
     fn respond(&mut self, fetched: Fetched, records: Vec<Batch>) {
         let delivery = Delivery { partition: self.partition, fetched, records };
-        self.narrate(&delivery);
+        self.print_event(&delivery);
         self.replicas.handle_message(self.now, PEER, Message::Fetched(vec![delivery]));
         self.drain();
     }

@@ -182,10 +182,10 @@ impl World {
     /// Sends a request, and returns its error if it is rejected at once.
     fn send_request(&mut self, partition_request: PartitionRequest) -> Option<PartitionRequestError> {
         self.drain();
-        self.last_request = self.last_request.next();
-        self.narrate(&(self.last_request, &partition_request));
-        self.pending_requests.insert(self.last_request, partition_request.clone());
-        self.replicas.handle_ask(self.now, self.last_request, (self.partition, None), partition_request);
+        self.last_request_id = self.last_request_id.next();
+        self.print_event(&(self.last_request_id, &partition_request));
+        self.pending_requests.insert(self.last_request_id, partition_request.clone());
+        self.replicas.handle_ask(self.now, self.last_request_id, (self.partition, None), partition_request);
         for output in self.drain() {
             if let Output::Reply { answer: Err(error), .. } = output {
                 return Some(error);

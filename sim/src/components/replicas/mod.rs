@@ -27,7 +27,7 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use self::marks::Mark;
 use self::world::World;
-pub use super::{Counts, Outcome};
+pub use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
 /// Maximum number of steps that the bytes of a fuzzer decide.
@@ -35,8 +35,8 @@ const TAPE_STEPS_MAX: u64 = 2000;
 
 /// Runs a number of steps from one seed, then ends all faults. A narrated run prints what happens.
 #[must_use]
-pub fn play(seed: u64, step_count: u64, narrates: bool) -> Outcome {
-    play_from(Seed::new(seed).stream("replicas", 0), seed, step_count, narrates)
+pub fn run_seed(seed: u64, step_count: u64, verbose: bool) -> Outcome {
+    play_from(Seed::new(seed).stream("replicas", 0), seed, step_count, verbose)
 }
 
 /// Runs with draws from the bytes of a fuzzer, then ends all faults.
@@ -47,14 +47,14 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
     play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, step_count, false)
 }
 
-fn play_from(rng: Stream, seed: u64, step_count: u64, narrates: bool) -> Outcome {
+fn play_from(rng: Stream, seed: u64, step_count: u64, verbose: bool) -> Outcome {
     let mut world = World::new(rng, seed);
-    world.narrates = narrates;
+    world.verbose = verbose;
     let mut current_step = 0;
     let result = caught(|| {
         for step in 0..step_count {
             current_step = step;
-            world.narrate(|| format!("step {step}"));
+            world.print_event(|| format!("step {step}"));
             world.step();
             world.check();
         }

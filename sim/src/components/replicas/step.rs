@@ -151,7 +151,7 @@ impl World {
 
     pub(super) fn deliver(&mut self, packet: Packet) {
         let now = self.now;
-        self.narrate(|| format!("  arrives: {packet:?}"));
+        self.print_event(|| format!("  arrives: {packet:?}"));
         match packet {
             Packet::Fetch { from, to, fetch } => {
                 let follower = self.hosts[from].node;
@@ -213,7 +213,7 @@ impl World {
                 replica.written(mark);
                 let synced_end = node.synced_log.end();
                 let node_id = node.node;
-                self.narrate(|| format!("  node {node_id} has synced up to {synced_end}"));
+                self.print_event(|| format!("  node {node_id} has synced up to {synced_end}"));
             }
             None if node.is_dirty => {
                 let high_watermark = replica.high_watermark().value();

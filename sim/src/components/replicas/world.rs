@@ -21,7 +21,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::Counts;
+use super::MarkCounts;
 use super::host::{Host, Record};
 use super::marks::Mark;
 use crate::components::shared::Shared;
@@ -116,11 +116,11 @@ pub(super) struct World {
     pub(super) absent_host: Option<usize>,
     /// Whether all faults have ended.
     pub(super) is_fault_free: bool,
-    pub(super) marks: Counts,
+    pub(super) marks: MarkCounts,
     /// Hash of the effects so far.
     pub(super) trace: u64,
     /// Whether to print what happens.
-    pub(super) narrates: bool,
+    pub(super) verbose: bool,
 }
 
 impl World {
@@ -139,10 +139,10 @@ impl World {
 
     /// Creates a cluster in which nothing happens at random. Two replicas must be in sync, and messages carry a few
     /// records each.
-    pub(super) fn scripted(narrates: bool) -> World {
+    pub(super) fn scripted(verbose: bool) -> World {
         let rng = Seed::new(0).stream("replicas", 0);
         World {
-            narrates,
+            verbose,
             is_fault_free: true,
             ..World::of(NODE_COUNT, rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
         }
@@ -183,9 +183,9 @@ impl World {
             spares_leader: false,
             absent_host: None,
             is_fault_free: false,
-            marks: Counts::default(),
+            marks: MarkCounts::default(),
             trace: 0,
-            narrates: false,
+            verbose: false,
         };
         for host in 0..world.hosts.len() {
             world.register(host);
@@ -213,7 +213,7 @@ impl World {
     pub(super) fn commit_metadata(&mut self, command: Command) -> Result<Outcome, Refusal> {
         self.metadata_index = self.metadata_index.next();
         let (result, deltas) = Rc::make_mut(&mut self.metadata).apply(self.metadata_index, &command);
-        self.narrate(|| format!("  ordered: {command:?}: {result:?}"));
+        self.print_event(|| format!("  ordered: {command:?}: {result:?}"));
         if !deltas.is_empty() {
             self.record_view();
         }
@@ -251,7 +251,7 @@ impl World {
             self.marks.add(Mark::ElectedEligible, u64::from(is_new_epoch && is_eligible));
         }
         self.marks.add(Mark::Leaderless, u64::from(view.partition.leader.is_none()));
-        self.narrate(|| format!("  view {}: {:?}", self.views.len(), view.partition));
+        self.print_event(|| format!("  view {}: {:?}", self.views.len(), view.partition));
         self.views.push(Shared::new(view));
     }
 
@@ -264,7 +264,7 @@ impl World {
     pub(super) fn observe(&mut self, host: usize, view_index: usize) {
         let view = View::clone(&self.views[view_index]);
         let now = self.now;
-        self.narrate(|| format!("  node {} sees view {view_index}", self.hosts[host].node));
+        self.print_event(|| format!("  node {} sees view {view_index}", self.hosts[host].node));
         let node = &mut *self.hosts[host];
         node.applied_view = view_index;
         let Some(session) = node.session else { return };
@@ -282,7 +282,7 @@ impl World {
     pub(super) fn drain(&mut self, host: usize) {
         while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
             self.mix_into_trace(to_u64(host));
-            self.narrate(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
+            self.print_event(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
             let node = &mut *self.hosts[host];
             match effect {
                 Effect::Append(batch) => {
@@ -414,7 +414,7 @@ impl World {
         node.is_dirty = false;
         self.pending_produces.retain(|_, produce| produce.host != host);
         self.marks.add(Mark::Crashed, 1);
-        self.narrate(|| format!("  node {} crashes", self.hosts[host].node));
+        self.print_event(|| format!("  node {} crashes", self.hosts[host].node));
     }
 
     /// Replaces a disk with an empty one, or with one that has an old copy of the log.
@@ -436,7 +436,7 @@ impl World {
         node.stored_high_watermark = 0;
         node.token += 1;
         self.marks.add(Mark::DiskLost, 1);
-        self.narrate(|| format!("  node {} has another disk, with {end} records", self.hosts[host].node));
+        self.print_event(|| format!("  node {} has another disk, with {end} records", self.hosts[host].node));
     }
 
     pub(super) fn send(&mut self, packet: Packet) {
@@ -444,8 +444,8 @@ impl World {
     }
 
     /// Prints what happens, if the run is narrated.
-    pub(super) fn narrate(&self, text: impl FnOnce() -> String) {
-        if self.narrates {
+    pub(super) fn print_event(&self, text: impl FnOnce() -> String) {
+        if self.verbose {
             println!("{}", text());
         }
     }

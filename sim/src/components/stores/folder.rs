@@ -35,7 +35,7 @@ pub(super) struct TurnFolder {
     pub(super) turns: Turns,
     pub(super) faults: Arc<Mutex<ProcessFaults>>,
     pub(super) counts: Arc<CallStats>,
-    pub(super) narrates: bool,
+    pub(super) verbose: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ impl TurnFolder {
     fn count_call(&self, call: &str) {
         let hash = xxh3_64_with_seed(call.as_bytes(), self.counts.trace.load(Ordering::Relaxed));
         self.counts.trace.store(hash, Ordering::Relaxed);
-        if self.narrates {
+        if self.verbose {
             println!("{call}");
         }
         let mut faults = lock(&self.faults);

@@ -24,7 +24,7 @@ use rivven_cluster::rng::Seed;
 
 use self::marks::Mark;
 use self::process::Processes;
-use super::Counts;
+use super::MarkCounts;
 pub use super::Outcome;
 use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
 use crate::kit::runtime::panics::caught;
@@ -32,13 +32,13 @@ use crate::kit::runtime::panics::caught;
 /// One seed in this many tests redb.
 const REDB_ONE_IN: u64 = 8;
 
-/// Runs one seed, and prints what happens if `narrates` is set.
-pub fn play(seed: u64, narrates: bool) -> Outcome {
+/// Runs one seed, and prints what happens if `verbose` is set.
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if seed.is_multiple_of(REDB_ONE_IN) {
         let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
-        return Outcome { trace: 0, marks: Counts::default(), violation };
+        return Outcome { trace: 0, marks: MarkCounts::default(), violation };
     }
-    let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
+    let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), verbose);
     let violation = caught(|| processes.run()).flatten().err();
     Outcome { trace: processes.trace(), marks: processes.marks.including(Mark::ALL), violation }
 }
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn runs_are_deterministic() {
         for seed in 1..=10 {
-            assert_eq!(play(seed, false), play(seed, false));
+            assert_eq!(run_seed(seed, false), run_seed(seed, false));
         }
     }
 }

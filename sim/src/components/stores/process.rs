@@ -34,8 +34,8 @@ pub(super) struct Processes {
     /// The batch that the last process had not finished.
     unacknowledged_step: Option<Step>,
     counts: Arc<CallStats>,
-    narrates: bool,
-    pub(super) marks: components::Counts,
+    verbose: bool,
+    pub(super) marks: components::MarkCounts,
 }
 
 /// What the thread that saves a snapshot hands back.
@@ -61,7 +61,7 @@ struct Process {
 }
 
 impl Processes {
-    pub(super) fn new(seed: Seed, narrates: bool) -> Processes {
+    pub(super) fn new(seed: Seed, verbose: bool) -> Processes {
         Processes {
             seed,
             rng: seed.stream("processes", 0),
@@ -69,8 +69,8 @@ impl Processes {
             model: Life::of(seed.stream("operations", 0)),
             unacknowledged_step: None,
             counts: Arc::default(),
-            narrates,
-            marks: components::Counts::default(),
+            verbose,
+            marks: components::MarkCounts::default(),
         }
     }
 
@@ -106,7 +106,7 @@ impl Processes {
             turns: Turns::new(self.seed.stream("turns", process_number)),
             faults: Arc::new(Mutex::new(faults)),
             counts: Arc::clone(&self.counts),
-            narrates: self.narrates,
+            verbose: self.verbose,
         }
     }
 

@@ -22,7 +22,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 use rivven_cluster::time::Instant;
 
-use super::theory::{is_whole, is_whole_without_suspects};
+use super::theory::{agrees_on_membership, agrees_without_suspects};
 use super::world::{NARRATES, SEED_MEMBERS, Setting, World, id_of, is_death, slot_of};
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
@@ -44,8 +44,8 @@ const TAPE_FAULTS_MAX: usize = 10;
 
 /// Runs one seed.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    NARRATES.set(narrates);
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    NARRATES.set(verbose);
     let mut trace = 0;
     let violation = catch_violation(|| match seed % 8 {
         0 => run_with_partition(seed, &mut trace),
@@ -61,7 +61,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 fn run_second_world(seed: u64, trace: &mut u64) -> Option<String> {
     match seed % 16 {
         0 => {
-            *trace = over_quic::play(seed);
+            *trace = over_quic::run_seed(seed);
             None
         }
         1 | 9 => fleet::start_partitioned(seed, trace),
@@ -69,7 +69,7 @@ fn run_second_world(seed: u64, trace: &mut u64) -> Option<String> {
         3 => fleet::isolate_member(seed, trace),
         5 => fleet::update_metadata(seed, trace),
         6 | 7 | 10 | 11 => {
-            *trace = solo::play(seed);
+            *trace = solo::run_seed(seed);
             None
         }
         _ => None,
@@ -190,7 +190,7 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     }
     // The operator stops the fenced member, or the copy if none was fenced.
     world.crash(if is_original_fenced { original } else { copy });
-    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, is_whole);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_on_membership);
     *trace = world.trace();
     elapsed.is_none().then(|| describe_disagreement(&world))
 }
@@ -216,7 +216,7 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.reunite();
-    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, is_whole_without_suspects);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_without_suspects);
     *trace = world.trace();
     if let Some(death) = world.reported_events.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
@@ -286,7 +286,7 @@ fn end_faults(world: &mut World) {
 
 fn all_agree(world: &World) -> bool {
     if !world.has_corrupted() {
-        return is_whole(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
+        return agrees_on_membership(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
     }
     // A member may have sent a false claim about itself, such as that it left. Its receivers rightly believe it.
     world.running().all(|(observer, swim)| {

@@ -11,7 +11,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, State};
 
-use super::theory::{is_whole, longest_suspicion_timeout, mass_failure_limit};
+use super::theory::{agrees_on_membership, longest_suspicion_timeout, mass_failure_limit};
 use super::world::{SEED_MEMBERS, Setting, World, address_of, id_of, is_death};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,7 +62,7 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
         world.set_side(slot, 0);
         world.set_addresses(slot, &name, addresses_of(0..member_count));
     }
-    let elapsed = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, is_whole);
+    let elapsed = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, agrees_on_membership);
     *trace = world.trace();
     elapsed.is_none().then(|| {
         format!("{group_count} groups of {group_size} behind one name did not merge within {MERGE_TIMEOUT:?}")
@@ -133,7 +133,7 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
             "{death:?} after {isolated_count} of {member_count} were cut off for {duration:?}"
         ));
     }
-    if !is_whole(&world) {
+    if !agrees_on_membership(&world) {
         return Some(format!("no agreement {suspicion_timeout_max:?} after a cut of {duration:?}"));
     }
     None

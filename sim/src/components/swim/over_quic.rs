@@ -39,7 +39,7 @@ struct Member {
 }
 
 /// Runs one seed, and returns the number of its datagrams.
-pub(super) fn play(seed: u64) -> u64 {
+pub(super) fn run_seed(seed: u64) -> u64 {
     let seed = Seed::new(seed);
     run_paused(seed, async {
         let mut rng = seed.stream("members", 0);
@@ -60,7 +60,7 @@ pub(super) fn play(seed: u64) -> u64 {
         world.check_misconfigured_member().await;
         assert!(world.all_agree().await, "a misconfigured member has changed the view of the others");
         world.check_cloned_member().await;
-        world.wire.datagrams()
+        world.wire.datagram_count()
     })
 }
 

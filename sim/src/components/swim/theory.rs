@@ -102,7 +102,7 @@ pub fn quiet_load(members: usize, seed: u64) -> Gate {
 
 /// Checks that every running member considers exactly the running members alive.
 #[must_use]
-pub fn is_whole(world: &World) -> bool {
+pub fn agrees_on_membership(world: &World) -> bool {
     let running_count = world.running().count();
     let mut members = world.running();
     let Some((_, first)) = members.next() else { return true };
@@ -111,9 +111,9 @@ pub fn is_whole(world: &World) -> bool {
         && members.all(|(_, swim)| swim.size() == running_count && swim.membership_hash() == first_hash)
 }
 
-/// Checks that [`is_whole`] holds, and that the tables hold only members that are alive.
-pub(super) fn is_whole_without_suspects(world: &World) -> bool {
-    is_whole(world)
+/// Checks that [`agrees_on_membership`] holds, and that the tables hold only members that are alive.
+pub(super) fn agrees_without_suspects(world: &World) -> bool {
+    agrees_on_membership(world)
         && world.running().all(|(_, swim)| swim.members().all(|member| member.state == State::Alive))
 }
 
@@ -279,11 +279,8 @@ pub fn merge(members: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
     } else {
         30
     };
-    let elapsed = world.run_until_done(
-        CHECK_INTERVAL,
-        Duration::from_secs(2 * limit_seconds),
-        is_whole_without_suspects,
-    );
+    let elapsed =
+        world.run_until_done(CHECK_INTERVAL, Duration::from_secs(2 * limit_seconds), agrees_without_suspects);
     world.run_for(Duration::from_secs(5));
     let deaths = world.reported_events.len();
     let name = format!(
@@ -310,7 +307,7 @@ pub fn join(members: usize, seed: u64) -> Vec<Gate> {
     let joiner_table_size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
     let time_to_know_all = world
         .run_until_done(CHECK_INTERVAL, Duration::from_secs(60), |world| joiner_table_size(world) > members);
-    let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), is_whole);
+    let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), agrees_on_membership);
     let total_time =
         time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
     let limit_seconds = if members <= 1000 { 3.0 } else { 10.0 };

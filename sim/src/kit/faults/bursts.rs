@@ -80,7 +80,11 @@ impl Plan {
 
     /// Draws bursts of the kinds that `is_allowed` accepts.
     #[cfg(feature = "quic")]
-    pub(crate) fn complete(mut self, mut rng: Stream, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<Window> {
+    pub(crate) fn fill_with_bursts(
+        mut self,
+        mut rng: Stream,
+        is_allowed: impl Fn(FaultKind) -> bool,
+    ) -> Vec<Window> {
         let kinds = random_kinds(&mut rng, &self.kinds(is_allowed));
         self.add_bursts(&mut rng, &kinds, CLUSTER_GAP_MAX_MS);
         self.windows
@@ -101,7 +105,7 @@ impl Plan {
         while now_ms < self.faults_until_ms {
             let burst_end_ms = (now_ms + rng.between(4000, 14_000)).min(self.faults_until_ms);
             while now_ms < burst_end_ms {
-                self.add_some(rng, kinds, now_ms, burst_end_ms);
+                self.add_random_fault(rng, kinds, now_ms, burst_end_ms);
                 now_ms += rng.between(50, gap_max_ms);
             }
             now_ms += rng.between(1500, 5000);
@@ -109,7 +113,13 @@ impl Plan {
     }
 
     /// Adds one fault, or the same fault for several nodes at once.
-    pub(crate) fn add_some(&mut self, rng: &mut Stream, kinds: &[FaultKind], now_ms: u64, burst_end_ms: u64) {
+    pub(crate) fn add_random_fault(
+        &mut self,
+        rng: &mut Stream,
+        kinds: &[FaultKind],
+        now_ms: u64,
+        burst_end_ms: u64,
+    ) {
         let kind = *pick(rng, kinds);
         let hits_several_nodes = self.node_count > 1 && rng.chance(1, 6);
         let victim_count = if hits_several_nodes { rng.between(2, self.node_count + 1) } else { 1 };
@@ -166,7 +176,7 @@ impl Plan {
         if window.fault.kind().takes_a_voter() && leaves_too_few_voters {
             return;
         }
-        if damaged_nodes(extended_plan).len() > minority(self.initial_voter_count, lost_voter_count) {
+        if damaged_nodes(extended_plan).len() > minority_size(self.initial_voter_count, lost_voter_count) {
             return;
         }
         window.id = to_u64(self.windows.len()) + 1;
@@ -244,7 +254,7 @@ impl Plan {
 }
 
 /// Returns the size of the largest minority of the initial voters that remain when `lost_voter_count` of them are removed or demoted.
-pub(crate) fn minority(initial_voters: u64, lost_voter_count: usize) -> usize {
+pub(crate) fn minority_size(initial_voters: u64, lost_voter_count: usize) -> usize {
     to_usize(initial_voters).saturating_sub(lost_voter_count + 1) / 2
 }
 

@@ -157,7 +157,7 @@ impl Network {
             faults::bursts::Plan::new(WorldKind::Turmoil, self.host_count(), self.host_count(), until_ms);
         // Which kinds are drawn and then dropped determines the faults of a seed, so this set must not change.
         let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
-        let mut faults = plan.complete(self.seed.stream("plan", 0), may_be_drawn);
+        let mut faults = plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
         faults.retain(|window| affects_datagrams(window.fault.kind()));
         for window in faults {
             self.plan.add(window.begins, window.ends, window.fault);

@@ -50,7 +50,8 @@ pub fn shrink_any<S: Shrink, V>(
     fails: &dyn Fn(&S) -> Option<(V, Duration)>,
 ) -> Shrunk<S, V> {
     let run_all = |scenarios: &[S]| scenarios.iter().map(fails).collect();
-    Shrinker { runs_max, jobs: 1, fail: &run_all, keep: &|_| true }.shrink(scenario, violation)
+    Shrinker { runs_max, jobs: 1, find_failures: &run_all, on_progress: &|_| true }
+        .shrink(scenario, violation)
 }
 
 /// The violation of a run and its simulated time, if the run has failed.
@@ -62,15 +63,15 @@ pub(crate) struct Shrinker<'a, S, V> {
     /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on it.
     pub(crate) jobs: usize,
     /// Runs scenarios.
-    pub(crate) fail: &'a dyn Fn(&[S]) -> Vec<Failure<V>>,
+    pub(crate) find_failures: &'a dyn Fn(&[S]) -> Vec<Failure<V>>,
     /// Receives the smallest scenario so far, and returns whether to continue.
-    pub(crate) keep: &'a dyn Fn(&Shrunk<S, V>) -> bool,
+    pub(crate) on_progress: &'a dyn Fn(&Shrunk<S, V>) -> bool,
 }
 
 impl<S: Shrink, V> Shrinker<'_, S, V> {
     pub(crate) fn shrink(mut self, scenario: &S, violation: V) -> Shrunk<S, V> {
         let mut best = Shrunk { scenario: scenario.clone(), violation, runs: 1 };
-        let should_continue = (self.keep)(&best);
+        let should_continue = (self.on_progress)(&best);
         if should_continue {
             self.remove_faults_after_violation(&mut best);
             self.remove_fault_groups(&mut best);
@@ -101,13 +102,13 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
                 scenarios.push(scenario);
             }
         }
-        let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.fail);
+        let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.find_failures);
         for ((index, scenario), failure) in indexes.into_iter().zip(&scenarios).zip(failures) {
             best.runs += 1;
             let Some((violation, _)) = failure else { continue };
             best.scenario = scenario.clone();
             best.violation = violation;
-            let should_continue = (self.keep)(best);
+            let should_continue = (self.on_progress)(best);
             if !should_continue {
                 // Without a budget, all remaining phases end at once.
                 self.runs_max = 0;
@@ -120,7 +121,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     /// Removes the faults that begin after the violation, because they cannot have caused it.
     fn remove_faults_after_violation(&mut self, best: &mut Shrunk<S, V>) {
         best.runs += 1;
-        let failure = (self.fail)(core::slice::from_ref(&best.scenario)).remove(0);
+        let failure = (self.find_failures)(core::slice::from_ref(&best.scenario)).remove(0);
         let Some((_, simulated)) = failure else {
             return;
         };

@@ -20,7 +20,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use self::model::{PolicyModel, RequiredPermission, needs_of_command, needs_of_query};
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::names::{PROGRAMS, TOPIC, grants_of_programs};
+use crate::cluster::app::names::{PROGRAMS_CLIENT_NAME, TOPIC, grants_of_programs};
 use crate::cluster::observe::questions::questions;
 
 /// Follows the policy in the committed log, and the requests of callers with a name.
@@ -158,7 +158,7 @@ impl Permissions {
         let Some(pending) = self.nodes.get(&node).and_then(|process| process.pending.get(id)) else {
             return false;
         };
-        pending.sender.principal.name() == Some(PROGRAMS)
+        pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME)
             && has_denial(reply)
             && self.may_be_suspended(pending.applied, &pending.sender.principal)
     }
@@ -171,7 +171,7 @@ impl Permissions {
         let Some(Content::Command(entry)) = content else { return false };
         let Some(caller) = caller_in(entry) else { return false };
         let Some((Some(ticket), _)) = command_in(entry) else { return false };
-        caller.name() == Some(PROGRAMS)
+        caller.name() == Some(PROGRAMS_CLIENT_NAME)
             && !self.session_owners.contains_key(&ticket.session)
             && self.policy_at(index).model.restricts(&caller)
     }
@@ -249,7 +249,7 @@ impl Permissions {
         // The programs also send what is malformed, and what only a later release understands.
         let is_denied =
             matches!(reply, Reply::Rejected(Rejection::Denied(reason)) if !reason.contains("cannot decode"));
-        let is_workload_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS);
+        let is_workload_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME);
         let ends_ownerless_session =
             pending.ends_session && pending.session.is_some_and(|id| !self.session_owners.contains_key(&id));
         if is_workload_denied
@@ -306,7 +306,9 @@ impl Permissions {
         match (caller_in(entry), command_in(entry)) {
             // An entry with a caller and without a command opens a session.
             (Some(caller), None) => _ = self.session_owners.insert(index, caller),
-            (Some(caller), Some((_, command))) if caller.name().is_some_and(|name| name != PROGRAMS) => {
+            (Some(caller), Some((_, command)))
+                if caller.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME) =>
+            {
                 self.callers.insert(index, caller);
                 if let Some(reason) = self
                     .policy_at(index)

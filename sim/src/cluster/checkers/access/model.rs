@@ -9,7 +9,7 @@ use rivven_cluster::kv::{Command, Operation, Query, Range, Transaction};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
-use crate::cluster::app::names::KEYS;
+use crate::cluster::app::names::TENANT_KEYS;
 
 /// A permission that a request needs.
 pub(super) type RequiredPermission = (Access, Resource, &'static str);
@@ -97,7 +97,7 @@ fn allows(grant: &Grant, permission: &RequiredPermission) -> bool {
 fn required_permissions(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
     // Only a range that begins among the system keys includes them. The empty key and `r` sort before their prefix.
     let includes_system_keys = !range.contains(b"") && !range.contains(b"r");
-    let keys = KEYS.iter().filter(move |known_key| {
+    let keys = TENANT_KEYS.iter().filter(move |known_key| {
         range.contains(known_key.key.as_bytes())
             && (includes_system_keys || known_key.resource == Resource::Key)
     });

@@ -34,5 +34,5 @@ impl When {
     /// Any state so far, for a result that may be stale.
     ///
     /// After a recovery, such a claim cannot be refuted: a lost node may answer from a state that the model lacks.
-    pub(crate) const EARLIER: When = When::Since(LogIndex::new(0));
+    pub(crate) const ANY_SO_FAR: When = When::Since(LogIndex::new(0));
 }

@@ -227,7 +227,7 @@ mod tests {
         let base = LogIndex::new(3);
         assert_eq!(is_accepted_after(base, When::InBranchOf(LogIndex::new(5)), 5), Some(false));
         assert_eq!(is_accepted_after(base, When::InBranchOf(LogIndex::new(2)), 5), None);
-        assert_eq!(is_accepted_after(base, When::EARLIER, 5), None);
+        assert_eq!(is_accepted_after(base, When::ANY_SO_FAR, 5), None);
         assert_eq!(is_accepted(When::InBranchOf(LogIndex::new(5)), 5), Some(true));
     }
 

@@ -47,17 +47,17 @@ impl Records {
 
     /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
     ///
-    /// An answer can wait in a mailbox until the node leads in a later epoch, so `asked_in` takes precedence over the present one.
+    /// An answer can wait in a mailbox until the node leads in a later epoch, so `request_epoch` takes precedence over the present one.
     pub fn check_end(
         &self,
         node: u64,
         id: PartitionId,
         end: Offset,
-        asked_in: Option<LeaderEpoch>,
+        request_epoch: Option<LeaderEpoch>,
     ) -> Verdict {
         let Some(epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let epoch = asked_in.as_ref().unwrap_or(epoch);
+        let epoch = request_epoch.as_ref().unwrap_or(epoch);
         match committed.batches.range(end..).find(|(_, (_, commit_epoch))| commit_epoch < epoch) {
             Some((first, _)) if !self.is_unchecked(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"

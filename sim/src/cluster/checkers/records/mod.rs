@@ -175,7 +175,7 @@ pub enum ClientResponse {
         /// That offset.
         end: Offset,
         /// The epoch in which the node led when the request arrived, if it did and the request was part of an exchange.
-        asked_in: Option<LeaderEpoch>,
+        request_epoch: Option<LeaderEpoch>,
     },
     /// A record is committed.
     Record {

@@ -40,7 +40,7 @@ pub(crate) fn is_first_page_of(page: &Page, entries: &[(Bytes, Entry)]) -> bool 
 }
 
 /// Checks that an answer equals that of the model, apart from paging.
-pub(crate) fn agrees(found: &Transacted, expected: &Transacted) -> bool {
+pub(crate) fn matches_model(found: &Transacted, expected: &Transacted) -> bool {
     let is_same = |pair| match pair {
         (Outcome::Scanned(found), Outcome::Scanned(full_page)) => {
             found == full_page || (found.at == full_page.at && is_first_page_of(&found, &full_page.entries))
@@ -142,7 +142,7 @@ impl Transactions {
             let expected = self.model_answers.get(at);
             let is_right = match (&answer, expected) {
                 (None, Some(Err(refusal))) => is_reported_malformed && is_too_early(refusal),
-                (Some(Ok(found)), Some(Ok(expected))) => agrees(found, expected),
+                (Some(Ok(found)), Some(Ok(expected))) => matches_model(found, expected),
                 (found, expected) => found.as_ref() == expected,
             };
             if !is_right {
@@ -158,7 +158,7 @@ impl Transactions {
         }
         for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= read_index) {
             let expected = self.model_answers.get(&transacted.at);
-            let is_right = matches!(expected, Some(Ok(expected)) if agrees(transacted, expected));
+            let is_right = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
             if !is_right {
                 let description = format!("a client was answered {transacted:?}, the log says {expected:?}");
                 return broken(Rule::Transactions, description);

@@ -25,7 +25,7 @@ impl Checkers {
             Observation::Executed { session, at } => self.after_loss.check_session(*session, *at),
             Observation::Transacted(_)
             | Observation::Compacted { .. }
-            | Observation::Relies { .. }
+            | Observation::LeaseReliance { .. }
             | Observation::Held(_) => Ok(()),
         };
         self.record_verdict(verdict);

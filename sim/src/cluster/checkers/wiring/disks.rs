@@ -35,31 +35,34 @@ impl Checkers {
 
     /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
     /// happen on a sound disk.
-    pub fn starts_after_quarantine(&mut self, node: u64) {
+    pub fn on_start_after_quarantine(&mut self, node: u64) {
         if !self.damaged_nodes.contains(&node) && !self.awaiting_first_write.contains(&node) {
             let (rule, description) = if self.decayed_nodes.contains(&node) {
                 (Rule::Repair, "quarantines its store, although only records are damaged")
             } else {
                 (Rule::Invariant, "takes a sound disk for a damaged one")
             };
-            self.broken(rule, format!("node {node} {description}"));
+            self.record_violation(rule, format!("node {node} {description}"));
         }
         self.decayed_nodes.remove(&node);
         self.on_disk_wiped(node);
         self.awaiting_first_write.insert(node);
         self.quarantined_nodes.insert(node);
-        self.started(node, &Durable::default());
+        self.on_start(node, &Durable::default());
     }
 
     /// Records that `node` refuses to start on its disk, which must be a damaged one.
     pub fn on_start_refused(&mut self, node: u64, error: &str) {
-        if !self.suspects(node) {
-            self.broken(Rule::Invariant, format!("node {node} refuses to start on a sound disk: {error}"));
+        if !self.is_damaged(node) {
+            self.record_violation(
+                Rule::Invariant,
+                format!("node {node} refuses to start on a sound disk: {error}"),
+            );
         }
     }
 
     /// Records that the disk of `node` may have lost or changed data without an error.
-    pub fn suspect(&mut self, node: u64) {
+    pub fn mark_damaged(&mut self, node: u64) {
         self.exempt(Exemption::DamagedNodeExcused);
         self.damaged_nodes.insert(node);
     }
@@ -70,7 +73,7 @@ impl Checkers {
     }
 
     /// Records that records of `node` have decayed.
-    pub fn has_decayed(&mut self, node: u64) {
+    pub fn on_records_decayed(&mut self, node: u64) {
         self.decayed_nodes.insert(node);
     }
 
@@ -80,25 +83,25 @@ impl Checkers {
     }
 
     /// Describes damage that could be repaired, and is still there.
-    pub fn unrepaired(&self) -> Option<String> {
+    pub fn unrepaired_damage(&self) -> Option<String> {
         self.unrepaired_damage.clone()
     }
 
     /// Records one more damage of the disk of `node`.
     pub fn on_damage(&mut self, node: u64) {
-        self.suspect(node);
+        self.mark_damaged(node);
         self.stored.on_damage(node);
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
     pub fn on_disk_reverted(&mut self, node: u64) {
-        self.suspect(node);
+        self.mark_damaged(node);
         self.stored.on_disk_reverted(node);
         self.stop_checking(Exemption::RevertedDisk);
     }
 
     /// Checks whether the disk of `node` may have lost or changed data without an error.
-    pub fn suspects(&self, node: u64) -> bool {
+    pub fn is_damaged(&self, node: u64) -> bool {
         self.damaged_nodes.contains(&node)
     }
 
@@ -108,7 +111,7 @@ impl Checkers {
     }
 
     /// Records that a process of `node` started with this durable state.
-    pub fn started(&mut self, node: u64, durable: &Durable) {
+    pub fn on_start(&mut self, node: u64, durable: &Durable) {
         if self.clusters.is_foreign(node) {
             return;
         }
@@ -129,7 +132,10 @@ impl Checkers {
         if self.has_sound_disk(node)
             && let Some(damage) = durable.logs.damage()
         {
-            self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
+            self.record_violation(
+                Rule::Stored,
+                format!("node {node} finds damaged records on a sound disk: {damage}"),
+            );
         }
         self.replayed_log.on_written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
@@ -162,9 +168,9 @@ impl Checkers {
 
     /// Checks that `node` repairs data only on a damaged disk.
     pub(super) fn on_repair(&mut self, node: u64) {
-        self.count(Rule::Repair);
+        self.count_check(Rule::Repair);
         if self.has_sound_disk(node) {
-            self.broken(Rule::Repair, format!("node {node} replaces data on a sound disk"));
+            self.record_violation(Rule::Repair, format!("node {node} replaces data on a sound disk"));
         }
     }
 }

@@ -37,9 +37,9 @@ impl Checkers {
         if self.clusters.is_foreign(node) {
             return;
         }
-        self.count(Rule::Application);
+        self.count_check(Rule::Application);
         if let Err(description) = app.check(machine) {
-            self.broken(Rule::Application, format!("on node {node}: {description}"));
+            self.record_violation(Rule::Application, format!("on node {node}: {description}"));
         }
     }
 
@@ -60,7 +60,7 @@ impl Checkers {
     }
 
     /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
-    pub fn saves(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
+    pub fn on_snapshot_save(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
         let is_checked =
             self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(SNAPSHOT_SAMPLING);
         if !is_checked {
@@ -68,7 +68,7 @@ impl Checkers {
         }
         let Ok((cluster_state, machine_state)) = ClusterState::restore(&snapshot.state) else { return };
         if self.features.is_current(node) && cluster_state.snapshot(machine_state) != snapshot.state {
-            self.broken(
+            self.record_violation(
                 Rule::Stored,
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
@@ -77,7 +77,7 @@ impl Checkers {
         if cluster_state.metadata().feature_level() < SYSTEM_KEYS
             && !cluster_part.ends_with(&cluster_state.metadata_snapshot())
         {
-            self.broken(
+            self.record_violation(
                 Rule::Features,
                 format!("node {node} saves a section after the metadata, which its feature level lacks"),
             );
@@ -91,7 +91,7 @@ impl Checkers {
         // A state on disk restores a snapshot only after a node has asked for it.
         let _ = machine.stored();
         if let Err(error) = machine.restore_as(version, machine_state) {
-            self.broken(
+            self.record_violation(
                 Rule::Stored,
                 format!("node {node} saves a snapshot that cannot be restored: {error}"),
             );
@@ -105,9 +105,9 @@ impl Checkers {
 
     /// Checks that some node has reported the wrong results of `node`.
     pub fn check_divergence_reported(&mut self, node: u64) {
-        self.count(Rule::Divergence);
+        self.count_check(Rule::Divergence);
         if self.divergence == InjectedDivergence::Unreported {
-            self.broken(
+            self.record_violation(
                 Rule::Divergence,
                 format!("node {node} has returned wrong results for seconds, and no node reports it"),
             );

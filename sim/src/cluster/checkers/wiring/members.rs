@@ -31,7 +31,7 @@ impl Checkers {
     }
 
     /// Returns the nodes that were removed from the cluster.
-    pub fn removed(&self) -> impl Iterator<Item = u64> {
+    pub fn removed_nodes(&self) -> impl Iterator<Item = u64> {
         self.committed.members().removed().iter().map(|node| node.value())
     }
 
@@ -64,7 +64,7 @@ impl Checkers {
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
     pub(crate) fn check_no_second_bootstrap(&mut self, node: u64) {
         if self.clusters.is_foreign(node) {
-            self.broken(
+            self.record_violation(
                 Rule::OneCluster,
                 format!("node {node} has founded a second cluster beside its first"),
             );
@@ -87,7 +87,7 @@ impl Checkers {
             model.on_recovery(durable.continues_at().unwrap_or_default());
         }
         self.exempt(Exemption::LostWrites);
-        self.count(Rule::Survivor);
+        self.count_check(Rule::Survivor);
         self.health.members_changed_at = self.now;
         self.record_verdict(self.fencing_tokens.check_recovery_term(
             node,
@@ -143,7 +143,7 @@ impl Checkers {
     /// that was rolled back may do so.
     pub fn on_unsupported_rules(&mut self, node: u64, was_rolled_back: bool, error: &str) {
         if !was_rolled_back {
-            self.broken(
+            self.record_violation(
                 Rule::Features,
                 format!("the version was raised over the head of node {node}: {error}"),
             );

@@ -38,8 +38,8 @@ impl Checkers {
     /// outputs.
     pub fn on_node_response(&mut self, node: u64, response: ClientResponse) {
         match response {
-            ClientResponse::End { partition, end, asked_in } if self.features.is_current(node) => {
-                self.record_verdict(self.records.check_end(node, partition, end, asked_in));
+            ClientResponse::End { partition, end, request_epoch } if self.features.is_current(node) => {
+                self.record_verdict(self.records.check_end(node, partition, end, request_epoch));
             }
             // Earlier releases report an end before they know it.
             ClientResponse::End { .. } => {}
@@ -58,7 +58,7 @@ impl Checkers {
 
     /// Checks what a producer or consumer received over the network.
     pub fn on_client_response(&mut self, response: ClientResponse) {
-        self.count(Rule::Records);
+        self.count_check(Rule::Records);
         self.records.on_client_response(response);
     }
 

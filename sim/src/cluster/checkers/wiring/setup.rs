@@ -21,7 +21,7 @@ use crate::cluster::checkers::steps::Steps;
 use crate::cluster::checkers::uneven_clocks::UnevenClocks;
 use crate::cluster::checkers::{Checkers, model};
 use crate::cluster::scenario::Scenario;
-use crate::cluster::scenario::shape::{LEASE_DRIFT_MAX, Shape};
+use crate::cluster::scenario::shape::{LEASE_DRIFT_PPM_MAX, Shape};
 use crate::kit::faults::Fault;
 use crate::kit::rule::Rule;
 
@@ -92,6 +92,6 @@ impl Checkers {
 /// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
 fn vote_promise_of(shape: &Shape) -> Duration {
     // The drift is in parts per million, which is nanoseconds per millisecond.
-    let nanos_per_millisecond = 1_000_000 - LEASE_DRIFT_MAX.unsigned_abs();
+    let nanos_per_millisecond = 1_000_000 - LEASE_DRIFT_PPM_MAX.unsigned_abs();
     Duration::from_nanos(shape.election_min * nanos_per_millisecond)
 }

@@ -16,7 +16,7 @@ impl Checkers {
         }
         let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
-        self.count(Rule::Invariant);
+        self.count_check(Rule::Invariant);
         self.health.on_step(node, self.now);
         self.last_index = self.last_index.max(indexes.last);
         if indexes.commit > self.commit_index {
@@ -35,7 +35,7 @@ impl Checkers {
     }
 
     /// Checks the Raft state of `node` after it has returned all its outputs.
-    pub fn settled(
+    pub fn on_drained(
         &mut self,
         node: u64,
         output_count: u64,
@@ -43,7 +43,7 @@ impl Checkers {
         indexes: Option<Indexes>,
     ) {
         if let Some(description) = self.pending_divergence.take() {
-            self.broken(Rule::StateMachineSafety, description);
+            self.record_violation(Rule::StateMachineSafety, description);
         }
         self.record_check(Rule::Resources, resources::check_outputs(node, output_count));
         let Some(soft_state) = soft_state else { return };
@@ -66,7 +66,7 @@ impl Checkers {
 
     /// Passes an entry to the checkers when the first node has committed it.
     fn on_commit(&mut self, at: Position) {
-        self.count(Rule::Committed);
+        self.count_check(Rule::Committed);
         if matches!(self.replayed_log.content(at), Some(Content::Change(_))) {
             self.health.members_changed_at = self.now;
         }

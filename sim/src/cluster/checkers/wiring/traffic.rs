@@ -42,7 +42,7 @@ impl Checkers {
     }
 
     /// Checks an input before `node` handles it.
-    pub fn input(&mut self, node: u64, input: &Input) {
+    pub fn on_input(&mut self, node: u64, input: &Input) {
         if self.clusters.is_foreign(node) {
             return;
         }
@@ -108,7 +108,7 @@ impl Checkers {
         let verdict = self.features.on_receive(node, message);
         self.record_check(Rule::Features, verdict);
         if let Message::Raft(message) = message {
-            self.count(Rule::Alarm);
+            self.count_check(Rule::Alarm);
             self.health.record_contact(node, self.now);
             self.read_leases.on_receive(node, message, self.now);
             self.disruption.on_receive(node, from, message);
@@ -123,7 +123,7 @@ impl Checkers {
     }
 
     /// Checks an output of `node`.
-    pub fn output(&mut self, node: u64, output: &Output) {
+    pub fn on_output(&mut self, node: u64, output: &Output) {
         if let Output::Write(batch) = output {
             self.clusters.on_write(node, batch);
         }
@@ -196,22 +196,27 @@ impl Checkers {
                 self.records.on_metadata_change(node, deltas);
             }
             Event::Standing(soft_state) => self.on_soft_state(node, *soft_state),
-            Event::Halted { reason: Halt::Removed } if !self.removed().any(|removed| removed == node) => {
+            Event::Halted { reason: Halt::Removed }
+                if !self.removed_nodes().any(|removed| removed == node) =>
+            {
                 let description = format!("node {node} stops as if it had been removed");
-                self.broken(Rule::Invariant, description);
+                self.record_violation(Rule::Invariant, description);
             }
             Event::Halted { reason: Halt::Superseded(stop) } => {
-                self.broken(Rule::OneCluster, format!("node {node} of the latest generation stops: {stop}"));
+                self.record_violation(
+                    Rule::OneCluster,
+                    format!("node {node} of the latest generation stops: {stop}"),
+                );
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.on_outdated(node),
             Event::Halted { .. } if self.latest_leader.node == node => self.on_leader_halt(node),
             Event::Formed { .. } | Event::TakenIn => {
-                self.count(Rule::Formation);
+                self.count_check(Rule::Formation);
                 self.features.on_join(node);
             }
             Event::Alarm { from, refusal } if !self.forgers.contains(&from.value()) => {
                 let description = format!("node {node} refuses what node {from} says: {refusal:?}");
-                self.broken(Rule::Alarm, description);
+                self.record_violation(Rule::Alarm, description);
             }
             Event::Diverged(difference) => match self.divergence {
                 InjectedDivergence::Unreported | InjectedDivergence::Reported => {
@@ -221,12 +226,15 @@ impl Checkers {
                     self.pending_divergence = Some(format!("node {node} reports: {difference}"))
                 }
             },
-            Event::QueryPanicked { reason } if reason == ledger::DEFECT => {}
+            Event::QueryPanicked { reason } if reason == ledger::PANIC_MESSAGE => {}
             Event::StateUnreadable { .. } if self.expects_unreadable_state => {}
             event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. }) => {
-                self.broken(Rule::Invariant, format!("the state machine of node {node} fails: {event:?}"));
+                self.record_violation(
+                    Rule::Invariant,
+                    format!("the state machine of node {node} fails: {event:?}"),
+                );
             }
-            Event::FetchingState(gap) if !self.suspects(node) => {
+            Event::FetchingState(gap) if !self.is_damaged(node) => {
                 let verdict = self.databases.check_missing_state(node, *gap);
                 self.record_verdict(verdict);
             }

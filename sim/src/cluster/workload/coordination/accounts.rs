@@ -55,10 +55,10 @@ pub(super) async fn run_accountant(
     };
     let mut values = (0..).map(|count| Bytes::from(format!("{instance_id:x}.{count}")));
     let mut next_value = || values.next().unwrap_or_default();
-    while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_over() {
+    while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_work_over() {
         accountant.write_without_transaction(next_value()).await;
         accountant.read().await;
-        actor.pause(5, 150).await;
+        actor.sleep_random_millis(5, 150).await;
     }
     let Ok((_, metadata)) = actor.call(client.metadata()).await else { return };
     accountant.spares_recipes = metadata.feature_level() >= SYSTEM_KEYS && !accountant.keys.has_prefix();
@@ -89,7 +89,7 @@ pub(super) async fn run_accountant(
                 }
             }
         }
-        actor.pause(5, 250).await;
+        actor.sleep_random_millis(5, 250).await;
     }
 }
 
@@ -173,9 +173,9 @@ impl Accountant<'_> {
                 actor.call(Client::transact(&self.keys.client, &transaction)).await
             }
         };
-        let transacted = if actor.fails_one_in(20) {
+        let transacted = if actor.injects_fault_one_in(20) {
             // The call is abandoned, and may still take effect.
-            let Ok(result) = timeout(actor.millis(1, 50), request).await else { return Ok(None) };
+            let Ok(result) = timeout(actor.random_millis(1, 50), request).await else { return Ok(None) };
             result?
         } else {
             request.await?

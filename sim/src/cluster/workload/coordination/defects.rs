@@ -27,7 +27,7 @@ pub(in crate::cluster::workload) async fn garble_state(actor: Actor, window: Win
         }
         sleep(COMMAND_INTERVAL).await;
     }
-    while !actor.is_over() && ledger.apply(&Command::Encode(Encoding::Repaired)).await.is_err() {
+    while !actor.is_work_over() && ledger.apply(&Command::Encode(Encoding::Repaired)).await.is_err() {
         sleep(COMMAND_INTERVAL).await;
     }
 }
@@ -43,7 +43,7 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
     // The node is seen to agree again only at a command that follows the comparison of its last wrong result.
     // `Scribble(0)` also repairs a diverged state that the node may have passed on in a snapshot.
     sleep(COMPARISON_DELAY).await;
-    while client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await.is_err() && !actor.is_over() {
+    while client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await.is_err() && !actor.is_work_over() {
         sleep(COMMAND_INTERVAL).await;
     }
 }

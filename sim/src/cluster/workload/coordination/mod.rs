@@ -23,7 +23,7 @@ pub(super) use self::defects::{garble_state, probe_results, send_poison};
 use self::recipes::Recipe;
 use super::actor::Actor;
 use super::generator::{self, Role};
-pub use crate::cluster::app::formats::{LIFETIME_MAX, is_transaction, transaction_in};
+pub use crate::cluster::app::formats::{SESSION_LIFETIME_SECONDS_MAX, is_transaction, transaction_in};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
 /// A row of the table above.
@@ -70,8 +70,8 @@ impl Plan {
             actor.wait_until(starts_at_ms).await;
             let has_ledger = is_built_in && actor.shape().program != Program::Map;
             for start_count in 0.. {
-                actor.rest(Traffic::Log).await;
-                if actor.is_over() {
+                actor.wait_while_idle(Traffic::Log).await;
+                if actor.is_work_over() {
                     return;
                 }
                 let client = actor.start_program();
@@ -91,7 +91,7 @@ impl Plan {
                         watcher::watch(&actor, &client, instance_id).await
                     }
                 }
-                actor.pause(50, 700).await;
+                actor.sleep_random_millis(50, 700).await;
             }
         })
     }

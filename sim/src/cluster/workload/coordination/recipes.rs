@@ -80,14 +80,14 @@ impl Participant<'_> {
                         // The entries of a failed round may still be there, and would count in the next one.
                         barrier_round += 1;
                     }
-                    actor.pause(50, 600).await;
+                    actor.sleep_random_millis(50, 600).await;
                     continue;
                 }
             };
             if let Ok(guard) = self.acquire_place(queue, turn).await {
                 self.hold(guard, queue, turn).await;
             }
-            actor.pause(5, 250).await;
+            actor.sleep_random_millis(5, 250).await;
         }
     }
 
@@ -96,14 +96,17 @@ impl Participant<'_> {
         let Some(remaining) = self.lease.remaining() else { return false };
         let valid_until_ns =
             self.actor.moment().now_ns + u64::try_from(remaining.as_nanos()).unwrap_or_default();
-        self.actor.observe(Observation::Relies { session: self.lease.session().id(), until: valid_until_ns });
+        self.actor.observe(Observation::LeaseReliance {
+            session: self.lease.session().id(),
+            until: valid_until_ns,
+        });
         true
     }
 
     /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
     async fn acquire_place(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
-        let wait_timeout = self.actor.millis(1, 200);
+        let wait_timeout = self.actor.random_millis(1, 200);
         let lease =
             if actor.one_in(8) { Lease::with_timeout(self.lease, wait_timeout) } else { self.lease.clone() };
         let acquisition = actor.call(async {
@@ -140,10 +143,11 @@ impl Participant<'_> {
     async fn hold(&self, guard: LockGuard, queue: Queue, turn: Turn) {
         let actor = self.actor;
         let mut tenure = self.tenure(&guard, queue.prefix(RECIPE_NAME), turn);
-        let hold_time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
+        let hold_time =
+            if actor.one_in(8) { actor.random_millis(1000, 4000) } else { actor.random_millis(10, 400) };
         let work = async {
             self.use_place(&guard, queue, turn).await;
-            actor.until_phase(Phase::Over, sleep(hold_time)).await;
+            actor.until_phase(Phase::WorkOver, sleep(hold_time)).await;
         };
         tokio::select! {
             biased;
@@ -153,7 +157,7 @@ impl Participant<'_> {
         tenure.until = actor.moment().now_ns;
         actor.observe(Observation::Held(tenure));
         self.observe_lease();
-        if actor.fails_one_in(8) {
+        if actor.injects_fault_one_in(8) {
             actor.crash(self.client);
         } else if actor.one_in(12) {
             self.break_own_lock(&guard, queue).await;
@@ -228,7 +232,7 @@ impl Participant<'_> {
         let actor = self.actor;
         let waits_for_others = self.actor.one_in(2);
         let pass = || async {
-            sleep(actor.millis(0, 150)).await;
+            sleep(actor.random_millis(0, 150)).await;
             let guard = actor.call(self.lease.barrier(name, BARRIER_SIZE)).await?;
             let tenure = self.tenure(&guard, Queue::Barrier.prefix(name), Turn::Participants(BARRIER_SIZE));
             actor.observe(Observation::Held(tenure));

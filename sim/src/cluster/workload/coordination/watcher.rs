@@ -41,14 +41,14 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
     let Ok(mut watch) = open_result else { return };
     if range == Range::prefix(UNUSED_PREFIX) {
         // Meanwhile the changes of other keys displace its position from the history.
-        actor.pause(500, 3000).await;
+        actor.sleep_random_millis(500, 3000).await;
     }
     while actor.is_active(Traffic::Log) {
         let after = watch.after();
         // A watch that stops waiting misses nothing.
-        let next_changes = timeout(actor.millis(50, 7000), actor.call(watch.next()));
+        let next_changes = timeout(actor.random_millis(50, 7000), actor.call(watch.next()));
         // `None` if the wait has timed out, or the work is over.
-        let result = actor.until_phase(Phase::Over, next_changes).await.and_then(Result::ok);
+        let result = actor.until_phase(Phase::WorkOver, next_changes).await.and_then(Result::ok);
         match result {
             Some(Ok(changes)) => {
                 let range = keys.range_in_store(range.clone());
@@ -60,7 +60,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
                 actor.observe(Observation::Compacted { range, after, until: actor.moment().last_index });
                 return actor.hit(Mark::WatchCompacted);
             }
-            Some(Err(_)) => actor.pause(50, 500).await,
+            Some(Err(_)) => actor.sleep_random_millis(50, 500).await,
             // The watch has advanced without a change in its range.
             None if watch.after() > after => {
                 let range = keys.range_in_store(range.clone());
@@ -73,7 +73,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
             return;
         }
         let delay_ms_max = if actor.one_in(10) { 4000 } else { 200 };
-        actor.pause(1, delay_ms_max).await;
+        actor.sleep_random_millis(1, delay_ms_max).await;
         if actor.one_in(10)
             && let Ok(resumed_watch) = actor.call(keys.client.watch(range.clone(), Some(watch.after()))).await
         {
@@ -89,7 +89,7 @@ async fn replay_history(actor: &Actor, keys: &Keys, watch_id: u64) {
     let mut after = LogIndex::default();
     for _ in 0..4 {
         let Ok(mut watch) = actor.call(keys.client.watch(range.clone(), Some(after))).await else { return };
-        match timeout(actor.millis(200, 500), actor.call(watch.next())).await {
+        match timeout(actor.random_millis(200, 500), actor.call(watch.next())).await {
             Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => after = compacted.kept,
             // The history begins with the first transaction, which may be later.
             Ok(Ok(changes)) if after > LogIndex::default() => {

@@ -105,7 +105,7 @@ impl CheckedConsumer {
     }
 
     async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> CallResult {
-        let request = self.consumer.next_batches(actor.millis(0, 200));
+        let request = self.consumer.next_batches(actor.random_millis(0, 200));
         let batches = actor.call_with(self.needs.clone(), request).await.ok()?;
         let end = batches.last()?.end();
         let from = self.expected_offset.unwrap_or(batches[0].first);
@@ -162,7 +162,7 @@ impl CheckedConsumer {
         let mut earlier_boundaries =
             self.batch_boundaries.range((partition, Offset::default())..=(partition, before));
         let Some(&(_, boundary)) = earlier_boundaries.next_back() else { return };
-        actor.claim(When::EARLIER, (partition, start, boundary), move |_, state| {
+        actor.claim(When::ANY_SO_FAR, (partition, start, boundary), move |_, state| {
             let loss = Delta::MayHaveLost(partition);
             let is_unclean_election =
                 state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&loss));
@@ -238,7 +238,7 @@ impl CheckedConsumer {
         let result = if actor.one_in(10) {
             actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await
         } else {
-            actor.call_with(self.needs.clone(), self.consumer.next_within(actor.millis(0, 200))).await
+            actor.call_with(self.needs.clone(), self.consumer.next_within(actor.random_millis(0, 200))).await
         };
         let Some(partition) = self.consumer.partition() else { return };
         match result {

@@ -11,7 +11,7 @@ use rivven_cluster::{GroupConsumer, PartitionManager};
 use tokio::time::timeout;
 
 use super::caller::{CallResult, Caller};
-use crate::cluster::app::formats::GROUP;
+use crate::cluster::app::formats::GROUP_NAME;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, State, When};
 use crate::cluster::workload::actor::{Actor, random_lifetime};
@@ -24,7 +24,7 @@ const GENERATOR_GROUP: &str = "spare/group";
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let manager = caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
-    let name = actor.pick([GROUP, GENERATOR_GROUP])?;
+    let name = actor.pick([GROUP_NAME, GENERATOR_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), name, FIRST_TOPIC);
     let window = actor.linearization_window();
     // The group of the other programs is only read.
@@ -119,8 +119,10 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
             .ok()?
     };
     let mut subscription = GroupConsumer::subscribe(&member);
-    let next_batch =
-        timeout(actor.millis(50, 1000), actor.call_with(group_needs(), GroupConsumer::next(&mut member)));
+    let next_batch = timeout(
+        actor.random_millis(50, 1000),
+        actor.call_with(group_needs(), GroupConsumer::next(&mut member)),
+    );
     let Ok(Ok(batch)) = next_batch.await else { return None };
     let partition = batch.position.partition();
     report_records(actor, partition, &batch.records);

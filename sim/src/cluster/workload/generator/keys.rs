@@ -45,7 +45,9 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         7 => {
             // The client remembers the level, which a restore can lower.
             actor.call(client.raise_feature_level()).await.ok()?;
-            actor.claim(When::EARLIER, (), |(), state| Some(state.metadata.feature_level() >= TRANSACTIONS));
+            actor.claim(When::ANY_SO_FAR, (), |(), state| {
+                Some(state.metadata.feature_level() >= TRANSACTIONS)
+            });
         }
         8 => take_lock(actor, client).await?,
         _ => read_queue(actor, client).await?,
@@ -107,7 +109,7 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     const LOCK_NAME: &str = "spare";
     let window = actor.linearization_window();
     let lock_request = actor.call(Client::lock(client, LOCK_NAME, random_lifetime(actor)));
-    let guard = actor.until_phase(Phase::Over, lock_request).await?.ok()?;
+    let guard = actor.until_phase(Phase::WorkOver, lock_request).await?.ok()?;
     let token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
     actor.claim(window, token, |token, state| {

@@ -48,8 +48,11 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             let seen_total = checked_query(actor, ledger, Query::Deposited(0)).await?;
             let window = actor.linearization_window();
             let query = Query::Deposited(seen_total);
-            let watch = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
-            let Some(Ok(Ok(new_total))) = actor.until_phase(Phase::Over, watch).await else { return None };
+            let watch =
+                timeout(actor.random_millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
+            let Some(Ok(Ok(new_total))) = actor.until_phase(Phase::WorkOver, watch).await else {
+                return None;
+            };
             actor.require(new_total != seen_total, new_total);
             actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
         }
@@ -147,7 +150,7 @@ async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> Call
         Duration::from_millis(ALARM_DELAY_MS_MAX) + actor.timeout(),
         actor.call(ledger.watch(&query)),
     );
-    match actor.until_phase(Phase::Over, watch).await? {
+    match actor.until_phase(Phase::WorkOver, watch).await? {
         Ok(reply) => {
             actor.claim(window, reply.ok()?, move |reply, state| is_expected_reply(*reply, &query, state))
         }

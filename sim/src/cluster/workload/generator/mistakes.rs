@@ -183,7 +183,7 @@ async fn change_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
             let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
             if result.is_ok() {
                 // That is allowed for a node that is no member.
-                actor.claim(When::EARLIER, node, |node, state| {
+                actor.claim(When::ANY_SO_FAR, node, |node, state| {
                     Some(!state.members.contains(*node) && !state.members.suspended().contains_key(node))
                 });
                 return None;

@@ -128,19 +128,19 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
         let shared_manager =
             if let Role::Consumer(manager) = &role { Some(Arc::clone(manager)) } else { None };
         let mut caller = Caller::new(actor.clone(), is_operator, shared_manager);
-        while !actor.is_over() {
+        while !actor.is_work_over() {
             let subject = *actor.pick(&subjects).expect("each role has a subject");
             let call = call(subject, &mut caller, &mut consumers);
-            if actor.fails_one_in(20) {
+            if actor.injects_fault_one_in(20) {
                 // The call is abandoned, and may still take effect.
-                _ = timeout(actor.millis(1, 50), call).await;
+                _ = timeout(actor.random_millis(1, 50), call).await;
             } else {
                 call.await;
             }
-            if matches!(role, Role::Explorer { .. }) && actor.fails_one_in(30) {
+            if matches!(role, Role::Explorer { .. }) && actor.injects_fault_one_in(30) {
                 caller.reconnect();
             }
-            actor.pause(1, role.delay_ms_max(&caller)).await;
+            actor.sleep_random_millis(1, role.delay_ms_max(&caller)).await;
         }
     })
 }

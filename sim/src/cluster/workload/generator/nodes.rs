@@ -27,10 +27,10 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
     let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_eligible))?.clone();
     let when = match members.members.iter().filter_map(|member| member.matched).max() {
         Some(match_index) => When::InBranchOf(match_index),
-        None => When::EARLIER,
+        None => When::ANY_SO_FAR,
     };
     actor.claim(when, members, |members, state| Some(agrees_with_model(members, state)));
-    if actor.fails_one_in(12) {
+    if actor.injects_fault_one_in(12) {
         let target = actor.one_in(2).then_some(node);
         let leader = actor.call(client.transfer_leadership(target)).await.ok()?;
         let may_be_any_node = target.is_none() && caller.is_operator;

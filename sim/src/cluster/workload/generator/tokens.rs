@@ -24,7 +24,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             let uses = actor.pick([0, 1, 2, u32::MAX])?;
             let lifetime = actor.pick([
                 Duration::ZERO,
-                actor.millis(1, 4000),
+                actor.random_millis(1, 4000),
                 Duration::from_secs(3600),
                 Duration::MAX,
             ])?;
@@ -56,7 +56,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         }
         6 => {
             for join in actor.call(client.pending_joins()).await.ok()? {
-                actor.claim(When::EARLIER, join, |join, state| {
+                actor.claim(When::ANY_SO_FAR, join, |join, state| {
                     let mut tokens = state.tokens.as_ref()?.tokens.values();
                     Some(tokens.any(|token| token.admitted.contains(&join.node.value())))
                 });

@@ -72,7 +72,7 @@ impl SimDisk {
         let result = operation(&mut disk);
         if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(self.host, FaultKind::Misdirection);
-            lock(&self.checkers).suspect(self.node);
+            lock(&self.checkers).mark_damaged(self.node);
         }
         result
     }

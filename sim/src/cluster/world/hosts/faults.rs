@@ -71,7 +71,7 @@ impl NodeFaults {
 
     /// Counts the fault that made a write fail: an active disk fault, or else a recent one. Returns `false` if there
     /// is none.
-    pub(crate) fn write_failed(&mut self, node: u64) -> bool {
+    pub(crate) fn record_write_failure(&mut self, node: u64) -> bool {
         let lasting_kinds = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
         let all_kinds =
             [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];

@@ -50,15 +50,15 @@ impl Hardware {
         database.device.clone()
     }
 
-    /// Checks whether a fault explains an error of the database, since [`forget_faults`](Self::forget_faults).
+    /// Checks whether a fault explains an error of the database, since [`forget_ended_faults`](Self::forget_ended_faults).
     pub(crate) fn database_may_fail(&self) -> bool {
         let database = &lock(&self.disk).database;
         database.has_database && database.may_fail
     }
 
     /// Forgets the faults of the database that have ended.
-    pub(crate) fn forget_faults(&self) {
-        lock(&self.disk).database.forget_faults();
+    pub(crate) fn forget_ended_faults(&self) {
+        lock(&self.disk).database.forget_ended_faults();
     }
 
     /// Lets the files of the log grow only a little more.

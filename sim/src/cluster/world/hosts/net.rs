@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::clock::{SimWall, sim_millis};
 use super::faults::NodeFaults;
 use super::pause::{PausableRuntime, PauseGate};
-use crate::cluster::scenario::shape::SLOW_LOOKUP;
+use crate::cluster::scenario::shape::SLOW_LOOKUP_MS;
 use crate::cluster::world::names::{Address, Names};
 use crate::kit::faults::{FaultKind, Host, NetworkFaults};
 use crate::kit::quic::entropy::provider;
@@ -123,7 +123,7 @@ impl Resolver for SimResolver {
         }
         Box::pin(async move {
             if names.are_slow {
-                sleep(Duration::from_millis(SLOW_LOOKUP)).await;
+                sleep(Duration::from_millis(SLOW_LOOKUP_MS)).await;
             }
             Ok(addresses)
         })

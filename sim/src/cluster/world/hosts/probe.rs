@@ -26,7 +26,7 @@ pub(crate) trait Inspect<M>: Describe {
 
 impl<A: Application> Inspect<A::Machine> for A {
     fn saves(&self, checkers: &mut Checkers, node: u64, snapshot: &Snapshot) {
-        checkers.saves(self, node, snapshot);
+        checkers.on_snapshot_save(self, node, snapshot);
     }
 
     fn has_applied(&self, checkers: &mut Checkers, node: u64, machine: &A::Machine) {
@@ -62,13 +62,13 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         self.trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
         let mut checkers = lock(&self.site.checkers);
         checkers.set_time_without_ages(sim_nanos());
-        checkers.input(self.node, input);
+        checkers.on_input(self.node, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
-            let is_explained = lock(&self.site.node_faults).write_failed(self.host);
-            if !is_explained && !checkers.suspects(self.node) {
+            let is_explained = lock(&self.site.node_faults).record_write_failure(self.host);
+            if !is_explained && !checkers.is_damaged(self.node) {
                 let description =
                     format!("node {} halts: a write failed on a sound disk: {reason}", self.node);
-                checkers.broken(Rule::Invariant, description);
+                checkers.record_violation(Rule::Invariant, description);
             }
         }
     }
@@ -87,7 +87,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         lock(&self.site.marks).observe(self.host, output);
         match &mut self.first_step_outputs {
             Some(first_step_outputs) => first_step_outputs.push(output.clone()),
-            None => lock(&self.site.checkers).output(self.node, output),
+            None => lock(&self.site.checkers).on_output(self.node, output),
         }
         if let Output::SaveSnapshot(snapshot) = output {
             self.app.saves(&mut lock(&self.site.checkers), self.node, snapshot);
@@ -111,15 +111,15 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.record_database_calls(self.node, node);
         checkers.on_restore(self.node, node);
         for output in self.first_step_outputs.take().unwrap_or_default() {
-            checkers.output(self.node, &output);
+            checkers.on_output(self.node, &output);
         }
         if !executed.is_empty() {
             self.app.has_applied(&mut checkers, self.node, node.state_machine().machine());
         }
         checkers.on_step(self.node, node.standing(), node.indexes());
         checkers.on_step_end(self.node, node, now);
-        checkers.on_sessions_ended(self.node, &node.state_machine().take_ended());
-        checkers.settled(self.node, output_count, node.standing(), node.indexes());
+        checkers.on_sessions_ended(self.node, &node.state_machine().take_ended_sessions());
+        checkers.on_drained(self.node, output_count, node.standing(), node.indexes());
         if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {

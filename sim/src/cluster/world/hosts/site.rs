@@ -98,14 +98,14 @@ impl Site {
         let opened = disk.open(&owner(node));
         if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
-            lock(&self.checkers).suspect(node);
+            lock(&self.checkers).mark_damaged(node);
         }
         let durable = opened?;
         if starts_after_quarantine(&durable) {
-            lock(&self.checkers).starts_after_quarantine(node);
+            lock(&self.checkers).on_start_after_quarantine(node);
             reachable!(lock(&self.marks), StoreSetAside);
         } else {
-            lock(&self.checkers).started(node, &durable);
+            lock(&self.checkers).on_start(node, &durable);
         }
         Ok(durable)
     }

@@ -25,9 +25,9 @@ impl<A: Application> World<A> {
         self.marks.hit(Mark::BackedUpOnline);
         match self.restore_elsewhere(file, report) {
             Ok(restored) => self.checkers.check_backup(&restored),
-            Err(error) => {
-                self.checkers.broken(Rule::Survivor, format!("a backup of the cluster is unusable: {error}"))
-            }
+            Err(error) => self
+                .checkers
+                .record_violation(Rule::Survivor, format!("a backup of the cluster is unusable: {error}")),
         }
     }
 

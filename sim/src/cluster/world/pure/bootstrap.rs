@@ -33,11 +33,12 @@ impl<A: Application> World<A> {
         let result = write_record();
         self.end_process(FIRST_NODE, Cut::Killed);
         if let Err(error) = result {
-            self.checkers.broken(Rule::Invariant, format!("the founding record cannot be written: {error}"));
+            self.checkers
+                .record_violation(Rule::Invariant, format!("the founding record cannot be written: {error}"));
         }
         let id = batch.id;
-        self.checkers.output(FIRST_NODE, &Output::Write(batch));
-        self.checkers.input(FIRST_NODE, &Input::Written(id));
+        self.checkers.on_output(FIRST_NODE, &Output::Write(batch));
+        self.checkers.on_input(FIRST_NODE, &Input::Written(id));
     }
 
     /// Empties the data directory of each initial member that keeps the cluster from forming.

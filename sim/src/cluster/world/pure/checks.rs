@@ -44,10 +44,10 @@ impl<A: Application> World<A> {
         self.checkers.on_step(id, process.standing(), process.indexes());
         if let Some(running_node) = process.node() {
             if let Some(description) = running_node.state_machine().end_step() {
-                self.checkers.broken(Rule::Divergence, format!("node {id} {description}"));
+                self.checkers.record_violation(Rule::Divergence, format!("node {id} {description}"));
             }
-            if let Some(location) = running_node.state_machine().blocked_in() {
-                self.checkers.broken(
+            if let Some(location) = running_node.state_machine().blocking_call_location() {
+                self.checkers.record_violation(
                     Rule::Resources,
                     format!("node {id} calls its state machine on its own task, at {location}"),
                 );
@@ -98,8 +98,8 @@ impl<A: Application> World<A> {
         if self.app.releases() > 1 && executed_commands.iter().any(|executed| executed.version > 1) {
             reachable!(self.marks, VersionRaised);
         }
-        self.checkers.on_sessions_ended(id, &process.take_ended());
-        self.checkers.settled(id, output_count, process.standing(), process.indexes());
+        self.checkers.on_sessions_ended(id, &process.take_ended_sessions());
+        self.checkers.on_drained(id, output_count, process.standing(), process.indexes());
         if let Some(soft_state) = process.standing()
             && process.has_committed_in_its_term()
         {

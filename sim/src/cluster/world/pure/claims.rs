@@ -14,10 +14,10 @@ use crate::cluster::observe::questions::{answers, questions};
 enum Claim {
     /// The batch with this producer sequence is committed.
     Committed(Stamp),
-    /// These are the records from an offset on. `asked_in` is the epoch in which the node led when the request arrived.
-    From { consume: Consume, asked_in: Option<LeaderEpoch> },
+    /// These are the records from an offset on. `request_epoch` is the epoch in which the node led when the request arrived.
+    From { consume: Consume, request_epoch: Option<LeaderEpoch> },
     /// The partition ends at this offset.
-    End { asked_in: Option<LeaderEpoch> },
+    End { request_epoch: Option<LeaderEpoch> },
     /// The records before an offset are deleted.
     Deleted,
 }
@@ -51,9 +51,9 @@ impl Claims {
         let session = request.exchange().map_or(id.value(), |exchange| exchange.session);
         self.sessions.insert(id, session);
         for (tag, partition, question) in questions(request) {
-            let asked_in =
+            let request_epoch =
                 if matches!(request, Request::Ask { .. }) { None } else { leader_epoch(partition) };
-            if let Some(claim) = Claim::of(&question, asked_in) {
+            if let Some(claim) = Claim::of(&question, request_epoch) {
                 self.pending.insert(QuestionId { session, tag }, (partition, claim));
             }
         }
@@ -76,7 +76,7 @@ impl Claims {
 
 impl Claim {
     /// Returns what the answer to a question will claim, if anything.
-    fn of(question: &Question, asked_in: Option<LeaderEpoch>) -> Option<Claim> {
+    fn of(question: &Question, request_epoch: Option<LeaderEpoch>) -> Option<Claim> {
         if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) {
             return None;
         }
@@ -85,8 +85,8 @@ impl Claim {
         }
         match question.plain() {
             PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Committed),
-            PartitionRequest::Consume(consume) => Some(Claim::From { consume, asked_in }),
-            PartitionRequest::Offsets => Some(Claim::End { asked_in }),
+            PartitionRequest::Consume(consume) => Some(Claim::From { consume, request_epoch }),
+            PartitionRequest::Offsets => Some(Claim::End { request_epoch }),
             PartitionRequest::Produce(_) => None,
         }
     }
@@ -100,12 +100,12 @@ impl Claim {
             (Claim::From { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
-            (Claim::From { consume, asked_in }, Answer::Consumed { high_watermark: end, .. }) => {
+            (Claim::From { consume, request_epoch }, Answer::Consumed { high_watermark: end, .. }) => {
                 let shows_end = consume.from >= end && !consume.from_anybody;
-                shows_end.then_some(ClientResponse::End { partition, end, asked_in })
+                shows_end.then_some(ClientResponse::End { partition, end, request_epoch })
             }
-            (Claim::End { asked_in }, Answer::Offsets { high_watermark: end, .. }) => {
-                Some(ClientResponse::End { partition, end, asked_in })
+            (Claim::End { request_epoch }, Answer::Offsets { high_watermark: end, .. }) => {
+                Some(ClientResponse::End { partition, end, request_epoch })
             }
             (Claim::Deleted, Answer::Offsets { start, .. }) => {
                 Some(ClientResponse::Deleted { partition, start })

@@ -65,7 +65,7 @@ impl<A: Application> World<A> {
             && let Err(BackupError::Database(error)) = verify_database(durable, &mut machine)
         {
             let description = format!("node {} could not continue alone: {error}", self.roster.id(node));
-            self.checkers.broken(Rule::Database, description);
+            self.checkers.record_violation(Rule::Database, description);
         }
     }
 
@@ -110,7 +110,7 @@ impl<A: Application> World<A> {
         }
         if self.scenario.shape.link_kbits > 0 {
             self.phases.record_state_transfer(
-                self.workload.planned(),
+                self.workload.initial_shape(),
                 fetched_bytes,
                 self.now / MILLISECOND,
                 &mut self.checkers,
@@ -169,7 +169,7 @@ impl<A: Application> World<A> {
         } else if !database.may_fail {
             let description =
                 format!("node {} cannot use its database, on a sound disk: {error}", self.roster.id(node));
-            self.checkers.broken(Rule::Database, description);
+            self.checkers.record_violation(Rule::Database, description);
         }
     }
 }

@@ -71,7 +71,7 @@ impl<A: Application> World<A> {
             return;
         }
         self.effects.count(fault_id, FaultKind::Decay);
-        self.checkers.has_decayed(self.roster.id(node));
+        self.checkers.on_records_decayed(self.roster.id(node));
         if restarts {
             // A checkpoint is only a cache. Without it, the start reads the damaged segment.
             self.end_process(node, Cut::Killed);
@@ -101,7 +101,7 @@ impl<A: Application> World<A> {
         let random_offset = to_usize(self.choices.stream(Draw::Fault, fault_id).below(1 << 30));
         if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(random_offset) {
             self.effects.count(fault_id, FaultKind::Decay);
-            self.checkers.has_decayed(self.roster.id(node));
+            self.checkers.on_records_decayed(self.roster.id(node));
         }
     }
 
@@ -195,7 +195,7 @@ impl<A: Application> World<A> {
         let inventories: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.inventory()?))).collect();
         let mut damaged_stores = inventories
             .iter()
-            .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.suspects(*id));
+            .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.is_damaged(*id));
         let is_repairable = |inventory: &Inventory| {
             let intact: BTreeSet<_> =
                 inventories.iter().flat_map(|(_, other)| other.intact_batches()).collect();

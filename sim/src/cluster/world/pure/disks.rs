@@ -165,7 +165,7 @@ impl<A: Application> World<A> {
         if self.host(node).is_impostor && lacks_rules() {
             self.checkers.stop_checking(Exemption::WrongProgramSnapshot);
         }
-        self.checkers.saves(&self.app, self.roster.id(node), snapshot);
+        self.checkers.on_snapshot_save(&self.app, self.roster.id(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
         let faults_before = self.record_write_faults(node);
         let result = run(self);
@@ -243,7 +243,7 @@ impl<A: Application> World<A> {
     pub(super) fn detect_misdirection(&mut self, node: u64, faults_before: DiskFaults) {
         if faults_before.misdirects_by.is_some() && self.host(node).disk.disk_faults().misdirects_by.is_none()
         {
-            self.checkers.suspect(self.roster.id(node));
+            self.checkers.mark_damaged(self.roster.id(node));
             self.count_effect(node, FaultKind::Misdirection);
         }
     }
@@ -286,7 +286,7 @@ impl<A: Application> World<A> {
                     .logs
                     .iter()
                     .flat_map(|(_, log)| log.batches())
-                    .map(|batch| u64::from(batch.length) + LogUsage::BATCH_BYTES)
+                    .map(|batch| u64::from(batch.length) + LogUsage::BATCH_OVERHEAD_BYTES)
                     .sum(),
                 state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
                 snapshot_bytes,
@@ -313,9 +313,9 @@ impl<A: Application> World<A> {
             self.count_effect(node, FaultKind::FailedSync);
         } else if self.host(node).disk.has_run_out_of_space() {
             self.count_effect(node, FaultKind::DiskFills);
-        } else if !self.checkers.suspects(self.roster.id(node)) {
+        } else if !self.checkers.is_damaged(self.roster.id(node)) {
             let description = format!("node {node} halts: a write failed on a sound disk: {reason}");
-            self.checkers.broken(Rule::Invariant, description);
+            self.checkers.record_violation(Rule::Invariant, description);
         }
     }
 }

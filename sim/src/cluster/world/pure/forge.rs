@@ -94,14 +94,14 @@ impl<A: Application> World<A> {
             if drops_after.refused > drops_before.refused {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
-                self.checkers.count(Rule::Lies);
+                self.checkers.count_check(Rule::Lies);
             } else if let Some(forged) = sent {
                 let is_dropped_silently =
                     intake.may_drop(&forged.body) && self.raft_state(victim) == raft_before;
                 if drops_after != drops_before || is_dropped_silently {
                     self.checkers.exempt(Exemption::ForgeryDropped);
                 } else {
-                    self.checkers.broken(
+                    self.checkers.record_violation(
                         Rule::Lies,
                         format!("node {victim} accepts a forged message of node {forger}: {forged:?}"),
                     );

@@ -86,7 +86,7 @@ impl<A: Application> World<A> {
 
     fn send_datagram(&mut self, from: u64, target: Target, bytes: Vec<u8>) {
         if target.address == LOOPBACK {
-            self.checkers.broken(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
+            self.checkers.record_violation(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
         let Some(to) = node_of(target.address) else { return };
         for delay in self.gossip_delays(from, to, bytes.len()) {

@@ -43,7 +43,7 @@ impl<A: Application> World<A> {
         self.checkers.on_operator_stop(self.roster.id(node));
         self.roster.stop(node);
         let deadline = self.now + LEAVE_TIMEOUT;
-        let Some(process) = &mut self.host(node).process else { return self.workload.has_stopped(node) };
+        let Some(process) = &mut self.host(node).process else { return self.workload.record_stop(node) };
         process.shutdown_deadline = Some(deadline);
         let process_number = process.number;
         self.queue.push(self.now, Event::Input { node, process_number, input: Input::Leave.into() });
@@ -65,7 +65,7 @@ impl<A: Application> World<A> {
             && soft_state.role == Role::Leader
             && (has_left || !self.checkers.has_transferred(soft_state.term))
         {
-            self.checkers.broken(
+            self.checkers.record_violation(
                 Rule::Procedures,
                 format!("the node on host {node} has shut down without a successor"),
             );

@@ -160,10 +160,10 @@ impl<A: Application> World<A> {
         }
         let had_stopped_checking = self.checkers.has_stopped_checking();
         if starts_after_quarantine(&durable) {
-            self.checkers.starts_after_quarantine(id);
+            self.checkers.on_start_after_quarantine(id);
             reachable!(self.marks, StoreSetAside);
         } else {
-            self.checkers.started(id, &durable);
+            self.checkers.on_start(id, &durable);
         }
         if self.checkers.has_stopped_checking() && !had_stopped_checking {
             reachable!(self.marks, RolledBack);
@@ -222,7 +222,8 @@ impl<A: Application> World<A> {
         }
         if self.scenario.shape.store == Store::Segments {
             // A log that cannot be read is quarantined, whatever is wrong with it.
-            self.checkers.broken(Rule::Invariant, format!("node {node} cannot open its log: {error}"));
+            self.checkers
+                .record_violation(Rule::Invariant, format!("node {node} cannot open its log: {error}"));
         }
         self.on_start_refused(node, error);
     }
@@ -283,8 +284,10 @@ impl<A: Application> World<A> {
         self.detect_misdirection(node, faults_before);
         let has_changed_failed_store = core::mem::take(&mut self.host(node).disk.was_changed_after_failure);
         if has_changed_failed_store {
-            self.checkers
-                .broken(Rule::Invariant, format!("node {node} has changed its store after that had failed"));
+            self.checkers.record_violation(
+                Rule::Invariant,
+                format!("node {node} has changed its store after that had failed"),
+            );
         }
         let Some(process) = self.remove_process(node) else { return interrupted_write };
         let is_write_lost = process.is_writing && rng.chance(1, 2);
@@ -335,7 +338,7 @@ impl<A: Application> World<A> {
         }
         self.clear_links(node);
         if ended_process.shutdown_deadline.is_some() {
-            self.workload.has_stopped(node);
+            self.workload.record_stop(node);
         }
         for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
             let is_graceful = ended_process.shutdown_deadline.is_some();

@@ -31,7 +31,7 @@ impl<A: Application> World<A> {
                 && self.release.is_none()
                 && durable.is_ok_and(|durable| has_lineage_in(&durable, durable.hard_state.commit))
             {
-                self.checkers.ignore(node);
+                self.checkers.ignore_node(node);
                 self.roster.bring_back(node);
                 self.schedule_start(node, 0, RETURNS_WITHIN);
             } else {
@@ -43,8 +43,10 @@ impl<A: Application> World<A> {
     /// Checks that a node which has started was not stopped by a later generation before.
     pub(super) fn check_not_superseded(&mut self, node: u64) {
         if self.host(node).is_superseded {
-            self.checkers
-                .broken(Rule::OneCluster, format!("node {node} has forgotten that it was superseded"));
+            self.checkers.record_violation(
+                Rule::OneCluster,
+                format!("node {node} has forgotten that it was superseded"),
+            );
         }
     }
 
@@ -61,7 +63,7 @@ impl<A: Application> World<A> {
                 .map(|state| state.role);
             let description =
                 format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");
-            self.checkers.broken(Rule::OneCluster, description);
+            self.checkers.record_violation(Rule::OneCluster, description);
         }
         false
     }

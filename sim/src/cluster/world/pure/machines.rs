@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::{Context, StateMachine};
 use super::World;
 use super::event::Event;
 use super::process::Process;
-use crate::cluster::app::recorded::INJECTED;
+use crate::cluster::app::recorded::INJECTED_FAULT_MESSAGE;
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::Rule;
 use crate::cluster::storage::block_device::Cut;
@@ -105,7 +105,8 @@ impl<A: Application> World<A> {
             return;
         }
         if self.checkers.has_formed() {
-            self.checkers.broken(Rule::Formation, format!("a cluster has formed although {}", window.fault));
+            self.checkers
+                .record_violation(Rule::Formation, format!("a cluster has formed although {}", window.fault));
         }
         self.effects.count(window.id, FaultKind::WrongFounder);
         self.end_process(node, Cut::Killed);
@@ -116,13 +117,16 @@ impl<A: Application> World<A> {
 
     /// Checks that only the poison halts a node, and that an operator learns what to do.
     pub(super) fn on_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
-        if self.is_on_disk && failure.message != INJECTED {
+        if self.is_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
             return self.on_database_failure(node, &failure.to_string());
         }
-        let is_explained = failure.message == INJECTED && self.checkers.is_poison(failure.index);
+        let is_explained =
+            failure.message == INJECTED_FAULT_MESSAGE && self.checkers.is_poison(failure.index);
         if !is_explained || !Halt::StateMachineFailed(failure.clone()).needs_correction() {
-            self.checkers
-                .broken(Rule::Application, format!("node {} halts: {failure}", self.roster.id(node)));
+            self.checkers.record_violation(
+                Rule::Application,
+                format!("node {} halts: {failure}", self.roster.id(node)),
+            );
         }
         self.count_effect_of_kind(FaultKind::Poison);
     }

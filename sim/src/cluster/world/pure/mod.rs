@@ -351,7 +351,7 @@ impl<A: Application> World<A> {
     fn schedule_initial_events(&mut self) {
         for node in 1..=self.scenario.shape.nodes {
             let delay = self.random_delay(node, 0, 200);
-            let arrival_time = self.scenario.shape.arrives(node) * MILLISECOND;
+            let arrival_time = self.scenario.shape.first_start_at(node) * MILLISECOND;
             self.queue.push(arrival_time + delay, Event::StartProcess { node });
         }
         for client in 1..=self.scenario.shape.clients {

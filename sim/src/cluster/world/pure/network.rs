@@ -68,8 +68,10 @@ impl<A: Application> World<A> {
                 {
                     let receiver =
                         if to == CLIENT_HOST { "the clients".to_owned() } else { format!("host {to}") };
-                    self.checkers
-                        .broken(Rule::Efficiency, format!("from host {from} to {receiver}, {description}"));
+                    self.checkers.record_violation(
+                        Rule::Efficiency,
+                        format!("from host {from} to {receiver}, {description}"),
+                    );
                 }
             }
             SendOutcome::Dropped(link_message) => {
@@ -192,7 +194,7 @@ impl<A: Application> World<A> {
         if required_level > supported_level {
             // The receiver drops a message that its version cannot decode.
             if self.host(to).process.is_some() {
-                self.checkers.input(self.roster.id(to), &input);
+                self.checkers.on_input(self.roster.id(to), &input);
             }
             return;
         }

@@ -59,7 +59,7 @@ impl<A: Application> World<A> {
             ) {
                 self.transferred_at = world_now;
             }
-            self.checkers.input(self.roster.id(node), input);
+            self.checkers.on_input(self.roster.id(node), input);
             self.trace.record(world_now, &Record::Input { node, now: now.as_nanos(), input });
         }
         process.handle(now, arrival);
@@ -163,7 +163,7 @@ impl<A: Application> World<A> {
 
     fn observe(&mut self, node: u64, output: &Output) {
         self.host(node).has_partition_output |= concerns_partitions(output);
-        self.checkers.output(self.roster.id(node), output);
+        self.checkers.on_output(self.roster.id(node), output);
         self.marks.observe(node, output);
         self.trace.record(self.now, &Record::Output { node, output });
     }
@@ -198,8 +198,10 @@ impl<A: Application> World<A> {
             Output::Event(NodeEvent::DutyViolated { duty: PASS_RESULTS_DUTY, .. })
                 if self.has_overdue_write(node) => {}
             Output::Event(NodeEvent::DutyViolated { reason, .. }) => {
-                self.checkers
-                    .broken(Rule::Invariant, format!("node {node} blames a correct driver: {reason}"));
+                self.checkers.record_violation(
+                    Rule::Invariant,
+                    format!("node {node} blames a correct driver: {reason}"),
+                );
             }
             Output::Event(_) => {}
         }

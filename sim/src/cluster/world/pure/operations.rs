@@ -215,7 +215,7 @@ impl<A: Application> World<A> {
     pub(super) fn replace_disk(&mut self, node: u64, window: &Window) {
         self.end_process(node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
-            self.checkers.suspect(node);
+            self.checkers.mark_damaged(node);
             if let Err(error) = self.host(node).disk.quarantine() {
                 self.checkers.on_operation_failure(node, &error.into());
             }
@@ -254,7 +254,7 @@ impl<A: Application> World<A> {
         host.last_process_number = last_process_number;
         self.roster.start(spare_host);
         self.cloned_host = Some(node);
-        self.checkers.ignore(spare_host);
+        self.checkers.ignore_node(spare_host);
         self.checkers.stop_checking(Exemption::ClonedHost);
         self.start_soon(node);
         self.start_soon(spare_host);

@@ -252,9 +252,9 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Returns the sessions that have ended since the last call.
-    pub(super) fn take_ended(&mut self) -> Vec<SessionEnd> {
+    pub(super) fn take_ended_sessions(&mut self) -> Vec<SessionEnd> {
         match &mut self.program {
-            Program::Present(driven) => driven.machine.state_machine().take_ended(),
+            Program::Present(driven) => driven.machine.state_machine().take_ended_sessions(),
             Program::Released(released) => {
                 let ended = core::mem::take(&mut released.turn.ended).into_iter();
                 ended.map(|(session, index)| SessionEnd { session, index }).collect()

@@ -20,7 +20,7 @@ use super::World;
 use super::event::{Attempt, Event};
 use super::program_runtime::{Outbox, Outcome, RequestQueues, RunningPrograms, UnsentRequest};
 use crate::cluster::app::Application;
-use crate::cluster::app::names::PROGRAMS;
+use crate::cluster::app::names::PROGRAMS_CLIENT_NAME;
 use crate::cluster::checkers::Rule;
 use crate::cluster::workload::actor::{WorkloadEnvironment, WorkloadEvent};
 use crate::cluster::workload::programs::Programs;
@@ -77,7 +77,7 @@ impl<A: Application> World<A> {
         else {
             return;
         };
-        self.workload.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now_millis));
+        self.workload.publish(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now_millis));
         let have_ended = programs.take_turn(now_millis);
         for event in self.workload.take_events() {
             if let WorkloadEvent::BackedUp(file, report) = &event {
@@ -97,13 +97,13 @@ impl<A: Application> World<A> {
             programs.waiting.insert(attempt.request_number, reply_to);
             // Tenants send raw requests, for each other's sessions, too.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
-                && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS)
+                && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS_CLIENT_NAME)
                 && let Some(number) =
                     programs.record_ticket(attempt.request_number, *ticket, command.is_empty())
             {
                 let description =
                     format!("{ticket:?} discards the result of command {number}, which is still awaited");
-                self.checkers.broken(Rule::Clients, description);
+                self.checkers.record_violation(Rule::Clients, description);
             }
             let connect_deadline = connect_deadline.saturating_duration_since(programs.origin).as_nanos();
             self.send_request(attempt, request, saturating_u64(connect_deadline));

@@ -49,7 +49,7 @@ impl<A: Application> World<A> {
             Ok(durable) => durable,
             Err(error) => return self.on_start_refused(node, &error.to_string()),
         };
-        self.checkers.started(node, &durable);
+        self.checkers.on_start(node, &durable);
         self.checkers.record_feature_level(node, release.feature_level);
         match release.start(config, seed, local_now, files, SEGMENT_BYTES) {
             Ok((released, turn)) => {

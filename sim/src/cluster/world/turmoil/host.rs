@@ -244,7 +244,8 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
     } else {
         return;
     };
-    lock(checkers).broken(Rule::Invariant, format!("the node on host {host} {symptom} after its end"));
+    lock(checkers)
+        .record_violation(Rule::Invariant, format!("the node on host {host} {symptom} after its end"));
 }
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
@@ -272,7 +273,7 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
         RaftNodeError::Driver(DriverError::Halted(halt))
             if database_may_fail
                 || !matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. }) => {}
-        _ => checkers.broken(Rule::Invariant, format!("node {}: {message}", roster.id(host))),
+        _ => checkers.record_violation(Rule::Invariant, format!("node {}: {message}", roster.id(host))),
     }
     Exit::Failed(message)
 }

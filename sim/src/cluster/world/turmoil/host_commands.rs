@@ -30,10 +30,10 @@ impl Run {
             && !self.is_running(host)
         {
             self.stopping_host = None;
-            self.shared.workload.has_stopped(host);
+            self.shared.workload.record_stop(host);
         }
         let phase = self.phases.at(&self.scenario.shape, self.now);
-        self.shared.workload.show(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
+        self.shared.workload.publish(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
     }
 
     /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.

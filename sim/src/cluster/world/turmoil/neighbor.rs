@@ -41,7 +41,7 @@ pub(super) struct Neighbor {
 impl Neighbor {
     pub(super) async fn run(self) {
         let actor = &self.actor;
-        while !actor.is_over() {
+        while !actor.is_work_over() {
             let valid_credentials = self.renewals.credentials(Caller::Client);
             let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
@@ -78,7 +78,7 @@ impl Neighbor {
                     }
                 }
             }
-            actor.pause(200, 1500).await;
+            actor.sleep_random_millis(200, 1500).await;
         }
     }
 
@@ -97,7 +97,8 @@ impl Neighbor {
     /// Lets `client_count` new clients each send all these requests to one node at once. Returns the number of replies.
     async fn burst(&self, credentials: &Credentials, client_count: usize, requests: &[Request]) -> usize {
         let node = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
-        let config = ClientConfig { addresses: vec![node.clone()], timeout: self.actor.millis(20, 1000) };
+        let config =
+            ClientConfig { addresses: vec![node.clone()], timeout: self.actor.random_millis(20, 1000) };
         let mut calls = JoinSet::new();
         for _ in 0..client_count {
             let seed = Seed::new(self.actor.draw(Stream::draw));

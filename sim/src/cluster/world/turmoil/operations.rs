@@ -114,7 +114,7 @@ impl Run {
         self.operation.initial_member_fault = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
-            lock(&self.shared.site.checkers).suspect(node);
+            lock(&self.shared.site.checkers).mark_damaged(node);
             let quarantine = lock(&self.hardware(node).disk).quarantine();
             if let Err(error) = quarantine {
                 lock(&self.shared.site.checkers).on_operation_failure(node, &error.into());

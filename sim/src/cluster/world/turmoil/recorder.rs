@@ -58,7 +58,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         if let Some(ring) = &mut self.ring {
             ring.settled(node);
         }
-        if self.shared.workload.phase() < Phase::Over {
+        if self.shared.workload.phase() < Phase::WorkOver {
             return;
         }
         self.end_recording();

@@ -9,7 +9,7 @@ use rivven_cluster::quic::{CertificateReloader, Credentials};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::WALL_ORIGIN_UNIX;
 
-use crate::cluster::app::names::PROGRAMS;
+use crate::cluster::app::names::PROGRAMS_CLIENT_NAME;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::hosts::clock::{WALL_START_SECONDS, sim_millis};
@@ -91,7 +91,7 @@ impl Renewals {
         let regular_expiry = (now / period + 2) * period;
         if let Some(lapse) = self.lapse
             && now < lapse.renews_at
-            && holder.principal.name() == Some(PROGRAMS)
+            && holder.principal.name() == Some(PROGRAMS_CLIENT_NAME)
         {
             return Some(regular_expiry.min(lapse.expires_at));
         }

@@ -168,7 +168,8 @@ impl Run {
             self.switch_faults(&mut sim);
             self.serve_programs(&mut sim);
             if let Err(error) = sim.step() {
-                lock(&self.shared.site.checkers).broken(Rule::Invariant, format!("a host stopped: {error}"));
+                lock(&self.shared.site.checkers)
+                    .record_violation(Rule::Invariant, format!("a host stopped: {error}"));
             }
         }
         self.finish();

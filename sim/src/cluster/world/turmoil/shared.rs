@@ -13,7 +13,7 @@ use super::renewal::Renewals;
 use crate::cluster::app::history::History;
 use crate::cluster::workload::actor::WorldHandle;
 use crate::cluster::workload::default_app::DefaultApp;
-use crate::cluster::workload::embedder::Past;
+use crate::cluster::workload::embedder::HostHistory;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::roster::Roster;
@@ -45,7 +45,7 @@ pub(super) struct Installation {
     /// Asks the process to shut down, as long as it runs.
     pub(super) stop_signal: Arc<Mutex<Weak<Notify>>>,
     /// What the application on this host remembers.
-    pub(super) embedder_past: Arc<Mutex<Past>>,
+    pub(super) embedder_past: Arc<Mutex<HostHistory>>,
 }
 
 /// Credentials that nodes have received in a token exchange.

@@ -42,7 +42,7 @@ impl Worker {
         let mut session = None;
         let mut was_calm = false;
         let lifetime = self.actor.shape().session_lifetime();
-        while !self.actor.is_over() {
+        while !self.actor.is_work_over() {
             let is_calm = self.actor.phase() > Phase::Faults;
             if is_calm != was_calm {
                 was_calm = is_calm;
@@ -52,7 +52,7 @@ impl Worker {
             ticket.operation += 1;
             let call = self.app.call(&mut memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
-            let is_cancelled = self.actor.fails_one_in(50);
+            let is_cancelled = self.actor.injects_fault_one_in(50);
             let timeout_millis = if is_cancelled { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
             let call_future = execute_call(client, ticket, &call, &mut session, lifetime);
             let outcome = match (timeout(Duration::from_millis(timeout_millis), call_future).await, &call) {
@@ -67,7 +67,7 @@ impl Worker {
             let (millis_min, millis_max) = self.actor.shape().think;
             let pace = self.actor.shape().pace_at(self.actor.millis_elapsed());
             tokio::time::sleep(Duration::from_millis(pace * rng.between(millis_min, millis_max))).await;
-            self.actor.rest(Traffic::Log).await;
+            self.actor.wait_while_idle(Traffic::Log).await;
         }
     }
 

@@ -23,10 +23,10 @@ use super::fleet::Fleet;
 use crate::components::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed. With `narrates`, it prints the events of the run.
+/// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
-pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), narrates));
+pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
+    let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), verbose));
     let result = caught(|| operator::operate(&mut site));
     Outcome { trace: 0, marks: site.marks.including(Mark::ALL), violation: result.err() }
 }

@@ -76,7 +76,7 @@ pub(super) fn operate(site: &mut Site) {
 impl Operator<'_> {
     fn act(&mut self, action: Action) {
         let member = self.random_member();
-        self.site.fleet.narrate(self.site.members[&member], format_args!("{action:?}"));
+        self.site.fleet.print_event(self.site.members[&member], format_args!("{action:?}"));
         match action {
             Action::BackUp => self.back_up(),
             Action::Replace => self.replace(member),

@@ -11,7 +11,7 @@ use rivven_cluster::state_machine::Rules;
 
 use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
-use crate::components::Counts;
+use crate::components::MarkCounts;
 use crate::components::clusters::fleet::Fleet;
 use crate::components::clusters::host::{Installation, address};
 use crate::components::clusters::journal::Journal;
@@ -27,7 +27,7 @@ const RECOVERY_TIMEOUT_MILLIS: u64 = 12_000;
 
 pub(super) struct Site {
     pub(super) fleet: Fleet,
-    pub(super) marks: Counts,
+    pub(super) marks: MarkCounts,
     pub(super) takeover: TakeoverModel,
     /// The lineage of production, once it has one.
     pub(super) production_lineage: Option<Lineage>,
@@ -53,7 +53,7 @@ impl Site {
         let binary = Journal { rules: Rules::default(), commands: Vec::new() };
         Site {
             fleet,
-            marks: Counts::default(),
+            marks: MarkCounts::default(),
             takeover: TakeoverModel::default(),
             production_lineage: None,
             members: SortedMap::new(),

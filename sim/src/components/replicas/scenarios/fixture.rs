@@ -53,8 +53,8 @@ fn sorted_numbers(nodes: &[NodeId]) -> Vec<u64> {
 }
 
 impl Fixture {
-    pub(super) fn new(narrates: bool) -> Fixture {
-        let world = World::scripted(narrates);
+    pub(super) fn new(verbose: bool) -> Fixture {
+        let world = World::scripted(verbose);
         let mut fixture = Fixture { world, without_metadata: Vec::new(), cut: Vec::new() };
         fixture.run_rounds();
         fixture

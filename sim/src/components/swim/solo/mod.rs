@@ -72,7 +72,7 @@ impl Damage {
 }
 
 /// Runs one seed, and returns a hash of its result. Panics if a rule is violated.
-pub(super) fn play(seed: u64) -> u64 {
+pub(super) fn run_seed(seed: u64) -> u64 {
     let mut driver = Driver::start(Seed::new(seed));
     let has_floods = driver.peers.rng.chance(1, 2);
     for step in 0..STEPS_MAX {

@@ -28,14 +28,15 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
         3 => inspect_copy(actor, manager, cache_window)?,
         4 => {
             let node_count = to_usize(actor.below(actor.shape().nodes + 2));
-            timeout(actor.millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
+            timeout(actor.random_millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
             actor.claim(cache_window, node_count, |node_count, state| {
                 Some(active_nodes(state).len() >= *node_count)
             });
         }
         5 => {
-            let event =
-                timeout(actor.millis(1, 500), PartitionManager::subscribe(manager).recv()).await.ok()?;
+            let event = timeout(actor.random_millis(1, 500), PartitionManager::subscribe(manager).recv())
+                .await
+                .ok()?;
             let Ok(MetadataEvent::Changed(index, delta)) = event else { return None };
             actor.claim(When::At(index), delta, |delta, state| {
                 Some(state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(delta)))
@@ -48,7 +49,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
                 _ => actor.call(Client::explain(client, node)).await.ok()?,
             };
             let when =
-                explanation.record.as_ref().map_or(When::EARLIER, |record| When::Since(record.changed));
+                explanation.record.as_ref().map_or(When::ANY_SO_FAR, |record| When::Since(record.changed));
             actor.claim(when, explanation, move |explanation, state| {
                 let replica_count = state.metadata.partitions_of(node).count();
                 Some(
@@ -64,7 +65,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
 /// Checks that the list has exactly the reassignments of one state as copying or blocked.
 async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let list = actor.call(manager.moves()).await.ok()?;
-    actor.claim(When::EARLIER, list, |list, state| {
+    actor.claim(When::ANY_SO_FAR, list, |list, state| {
         let is_running = |listed_move: &Move| {
             let record = state.metadata.partition(listed_move.partition);
             let reassignment = record.and_then(|record| record.reassignment.as_deref());
@@ -94,7 +95,9 @@ pub(super) async fn look_up(
 ) -> CallResult {
     let mut consumer = Consumer::new(Arc::clone(manager), &name, number, StartAt::Earliest);
     let window = actor.linearization_window();
-    let Ok(Err(failure)) = timeout(actor.millis(50, 300), consumer.offsets()).await else { return None };
+    let Ok(Err(failure)) = timeout(actor.random_millis(50, 300), consumer.offsets()).await else {
+        return None;
+    };
     if let ConsumeFailure::Partition(
         PartitionError::TopicUnknown(_)
         | PartitionError::PartitionUnknown { .. }
@@ -114,8 +117,8 @@ async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
     let (index, mut metadata) = actor.call(client.metadata()).await.ok()?;
     actor.require(commit_index <= index, index);
     claim_metadata(actor, When::At(index), index, metadata.clone());
-    actor.pause(0, 500).await;
-    let watch = timeout(actor.millis(50, 500), actor.call(client.watch_metadata(index)));
+    actor.sleep_random_millis(0, 500).await;
+    let watch = timeout(actor.random_millis(50, 500), actor.call(client.watch_metadata(index)));
     let Ok(Ok(Some(update))) = watch.await else { return None };
     for (at, command) in &update.commands {
         let is_replayed = index < *at && matches!(metadata.replay(*at, command), (Ok(_), _));
