@@ -56,7 +56,7 @@ impl Formation {
 mod tests {
     use super::*;
 
-    fn founders(ids: &[u64]) -> VoterSet {
+    fn initial_voters(ids: &[u64]) -> VoterSet {
         VoterSet::new(ids.iter().copied().filter_map(NodeId::new).collect()).unwrap()
     }
 
