@@ -183,41 +183,41 @@ impl<V> History<V> {
     /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
     pub fn trim(&mut self) {
         while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > CHANGE_BYTES_MAX {
-            let Some((first, _)) = self.changes.front() else { return };
-            let Some((last, _)) = self.changes.back() else { return };
-            if first.at == last.at {
+            let Some((first_change, _)) = self.changes.front() else { return };
+            let Some((last_change, _)) = self.changes.back() else { return };
+            if first_change.at == last_change.at {
                 return;
             }
-            let index = first.at;
-            self.delete(index, &mut |_| {});
+            let index = first_change.at;
+            self.delete_through(index, &mut |_| {});
         }
     }
 
     /// Drops the oldest changes, even those of the last command, until at most `bytes_max` bytes remain. Passes each
-    /// one to `deleted`, in order.
-    pub(crate) fn trim_to(&mut self, bytes_max: usize, mut deleted: impl FnMut(&Change<V>)) {
+    /// one to `on_deleted`, in order.
+    pub(crate) fn trim_to(&mut self, bytes_max: usize, mut on_deleted: impl FnMut(&Change<V>)) {
         while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > bytes_max {
-            let Some((first, _)) = self.changes.front() else { return };
-            let index = first.at;
-            self.delete(index, &mut deleted);
+            let Some((first_change, _)) = self.changes.front() else { return };
+            let index = first_change.at;
+            self.delete_through(index, &mut on_deleted);
         }
     }
 
     /// Deletes all changes of the command at `index`, so that clients see a command completely or not at all.
-    fn delete(&mut self, index: LogIndex, deleted: &mut impl FnMut(&Change<V>)) {
-        while let Some((change, length)) = self.changes.pop_front_if(|(change, _)| change.at <= index) {
-            self.bytes -= length;
-            deleted(&change);
+    fn delete_through(&mut self, index: LogIndex, on_deleted: &mut impl FnMut(&Change<V>)) {
+        while let Some((change, change_bytes)) = self.changes.pop_front_if(|(change, _)| change.at <= index) {
+            self.bytes -= change_bytes;
+            on_deleted(&change);
         }
         self.kept = index;
     }
 
-    /// Returns the index of the last command, if its changes alone have more than `bytes` bytes.
-    pub(crate) fn oversized_last_command(&self, bytes: usize) -> Option<LogIndex> {
-        let (last, _) = self.changes.back()?;
-        let last_changes = self.changes.iter().rev().take_while(|(change, _)| change.at == last.at);
-        let last_bytes: usize = last_changes.map(|(_, length)| length).sum();
-        (last_bytes > bytes).then_some(last.at)
+    /// Returns the index of the last command, if its changes alone have more than `bytes_max` bytes.
+    pub(crate) fn oversized_last_command(&self, bytes_max: usize) -> Option<LogIndex> {
+        let (last_change, _) = self.changes.back()?;
+        let last_changes = self.changes.iter().rev().take_while(|(change, _)| change.at == last_change.at);
+        let last_bytes: usize = last_changes.map(|(_, change_bytes)| change_bytes).sum();
+        (last_bytes > bytes_max).then_some(last_change.at)
     }
 
     /// Returns the size of the changes in bytes.
@@ -253,8 +253,8 @@ impl<V> History<V> {
     /// Some may be at [`kept`](Self::kept) itself: one log entry can end several sessions and then apply a command, and the
     /// history is trimmed after each of these steps.
     pub(crate) fn retained_after(&self, index: LogIndex) -> impl Iterator<Item = &Change<V>> {
-        let first = self.changes.partition_point(|(change, _)| change.at <= index);
-        self.changes.range(first..).map(|(change, _)| &**change)
+        let first_position = self.changes.partition_point(|(change, _)| change.at <= index);
+        self.changes.range(first_position..).map(|(change, _)| &**change)
     }
 
     /// Returns the keys that changed after `index`, or `None` if any of those changes have been compacted.

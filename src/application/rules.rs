@@ -95,8 +95,8 @@ impl Rules {
     }
 
     /// Checks that this binary can replay a command of the version that was active. `None` stands for version 1.
-    pub(crate) fn check_replay(&self, in_force: Option<&RulesInForce>) -> Result<(), OtherRules> {
-        let version = in_force.map_or(1, |in_force| in_force.version);
+    pub(crate) fn check_replay(&self, active: Option<&RulesInForce>) -> Result<(), OtherRules> {
+        let version = active.map_or(1, |active| active.version);
         if self.versions().contains(&version) {
             return Ok(());
         }
@@ -104,9 +104,9 @@ impl Rules {
     }
 
     /// Returns whether this binary has a later version or a new name to activate.
-    pub(crate) fn is_ahead_of(&self, in_force: Option<&RulesInForce>) -> bool {
-        let is_ahead = |in_force: &RulesInForce| in_force.name != self.name || in_force.version < self.latest;
-        !self.name.is_empty() && in_force.is_none_or(is_ahead)
+    pub(crate) fn is_ahead_of(&self, active: Option<&RulesInForce>) -> bool {
+        let is_ahead = |active: &RulesInForce| active.name != self.name || active.version < self.latest;
+        !self.name.is_empty() && active.is_none_or(is_ahead)
     }
 
     /// Returns whether `next` has the current name of this binary and a version that it supports.
@@ -114,23 +114,24 @@ impl Rules {
         self.name == next.name && self.check(next).is_ok()
     }
 
-    /// Returns the version that a leader with this binary activates next, and whether all members support it. `is_new`
+    /// Returns the version that a leader with this binary activates next, and whether all members support it. `is_new_cluster`
     /// means that the cluster has not applied any command yet.
     pub(crate) fn next(
         &self,
-        in_force: Option<&RulesInForce>,
+        active: Option<&RulesInForce>,
         members: &[Option<&Rules>],
-        is_new: bool,
+        is_new_cluster: bool,
     ) -> Next {
-        if !self.is_ahead_of(in_force) {
+        if !self.is_ahead_of(active) {
             return Next::None;
         }
-        let oldest = members.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
-        let version = match in_force {
-            None if is_new => oldest,
+        let oldest_common_version =
+            members.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
+        let version = match active {
+            None if is_new_cluster => oldest_common_version,
             None => 1,
-            Some(in_force) if in_force.name != self.name => in_force.version,
-            Some(in_force) => in_force.version + 1,
+            Some(active) if active.name != self.name => active.version,
+            Some(active) => active.version + 1,
         };
         let next = RulesInForce::new(&*self.name, version);
         let is_ready = members.iter().all(|rules| rules.is_some_and(|rules| rules.leads_to(&next)));
@@ -211,8 +212,8 @@ pub enum OtherRules {
 
 impl OtherRules {
     /// Creates the error for a binary whose state machine differs from the cluster's.
-    pub(crate) fn between(cluster: &Rules, program: &Rules) -> OtherRules {
-        OtherRules::Name { cluster: cluster.name.clone(), own: program.name.clone() }
+    pub(crate) fn between(cluster: &Rules, binary: &Rules) -> OtherRules {
+        OtherRules::Name { cluster: cluster.name.clone(), own: binary.name.clone() }
     }
 }
 
@@ -234,10 +235,10 @@ mod tests {
 
     #[test]
     fn binary_accepts_only_supported_versions_of_its_own_state_machine() {
-        let program = Rules::new("store", 2..=3);
-        assert_eq!([2, 3].map(|version| program.check(&store(version))), [Ok(()), Ok(())]);
+        let binary = Rules::new("store", 2..=3);
+        assert_eq!([2, 3].map(|version| binary.check(&store(version))), [Ok(()), Ok(())]);
         let errors =
-            [store(1), store(4), RulesInForce::new("shop", 2)].map(|in_force| program.check(&in_force));
+            [store(1), store(4), RulesInForce::new("shop", 2)].map(|in_force| binary.check(&in_force));
         let reasons = errors.map(|error| error.unwrap_err().to_string());
         assert!(reasons[0].contains("version 1 of \"store\", but this binary supports versions 2 to 3"));
         assert!(reasons[1].contains("version 4 of \"store\""));
@@ -263,7 +264,7 @@ mod tests {
     fn new_cluster_starts_at_the_oldest_version_that_all_members_support() {
         let early = Rules::new("store", 1..=3);
         let late = Rules::new("store", 2..=3);
-        let next = |members: &[Option<&Rules>], is_new| early.next(None, members, is_new);
+        let next = |members: &[Option<&Rules>], is_new_cluster| early.next(None, members, is_new_cluster);
         assert_eq!(next(&[Some(&early), Some(&late)], true), Next::Ready(store(2)));
         let other = Rules::new("store", 1..=1);
         assert_eq!(next(&[Some(&other), Some(&late)], true), Next::Waits(store(2)));

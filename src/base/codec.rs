@@ -67,18 +67,18 @@ pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError>
 
 /// Returns whether a value is encoded as these bytes.
 pub(crate) fn is_encoding_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
-    let mut expected = Expected { rest: bytes };
-    bincode::serde::encode_into_writer(value, &mut expected, FORMAT).is_ok() && expected.rest.is_empty()
+    let mut writer = ComparingWriter { expected: bytes };
+    bincode::serde::encode_into_writer(value, &mut writer, FORMAT).is_ok() && writer.expected.is_empty()
 }
 
 /// A writer that fails unless it gets these bytes.
-struct Expected<'a> {
-    rest: &'a [u8],
+struct ComparingWriter<'a> {
+    expected: &'a [u8],
 }
 
-impl bincode::enc::write::Writer for Expected<'_> {
+impl bincode::enc::write::Writer for ComparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.rest = self.rest.strip_prefix(bytes).ok_or(EncodeError::UnexpectedEnd)?;
+        self.expected = self.expected.strip_prefix(bytes).ok_or(EncodeError::UnexpectedEnd)?;
         Ok(())
     }
 }
@@ -111,28 +111,29 @@ pub(crate) fn encode_exactly<T: Serialize>(value: &T) -> Bytes {
 ///
 /// As [`encode`].
 pub fn encoded_length<T: Serialize>(value: &T) -> usize {
-    let mut measured = SizeWriter::default();
-    bincode::serde::encode_into_writer(value, &mut measured, FORMAT)
+    let mut size_writer = SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size_writer, FORMAT)
         .expect("the types of this crate can be encoded");
-    measured.bytes_written
+    size_writer.bytes_written
 }
 
-/// Returns whether an encoded value is longer than `bytes`, without measuring further. `None` if it cannot be encoded.
-pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes: usize) -> Option<bool> {
-    match bincode::serde::encode_into_writer(value, Budget { remaining: bytes }, FORMAT) {
+/// Returns whether an encoded value is longer than `bytes_max`, without measuring further. `None` if it cannot be encoded.
+pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes_max: usize) -> Option<bool> {
+    match bincode::serde::encode_into_writer(value, BoundedWriter { remaining_bytes: bytes_max }, FORMAT) {
         Ok(()) => Some(false),
         Err(error) => matches!(error, EncodeError::UnexpectedEnd).then_some(true),
     }
 }
 
 /// Discards what is written, and fails after this many bytes.
-struct Budget {
-    remaining: usize,
+struct BoundedWriter {
+    remaining_bytes: usize,
 }
 
-impl bincode::enc::write::Writer for Budget {
+impl bincode::enc::write::Writer for BoundedWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.remaining = self.remaining.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
+        self.remaining_bytes =
+            self.remaining_bytes.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
         Ok(())
     }
 }
@@ -193,8 +194,12 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Co
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, used) = decode_borrowed_prefix(bytes)?;
-    if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
+    let (value, decoded_bytes) = decode_borrowed_prefix(bytes)?;
+    if decoded_bytes == bytes.len() {
+        Ok(value)
+    } else {
+        Err(CodecError::Trailing(bytes.len() - decoded_bytes))
+    }
 }
 
 /// Like [`decode_state`], for a value at the start of `bytes`. Also returns its encoded length.
@@ -212,16 +217,16 @@ fn decode_within<'a, T: Deserialize<'a>>(
 ) -> Result<(T, usize), CodecError> {
     let format = FORMAT.with_limit::<STATE_BYTES_MAX>();
     let decoded = bincode::borrow_decode_from_slice_with_context(bytes, format, bytes_max);
-    decoded.map(|(Limited(value), used)| (value, used)).map_err(malformed)
+    decoded.map(|(SizeLimited(value), decoded_bytes)| (value, decoded_bytes)).map_err(malformed)
 }
 
-struct Limited<T>(T);
+struct SizeLimited<T>(T);
 
-impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for Limited<T> {
+impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for SizeLimited<T> {
     fn borrow_decode<D: BorrowDecoder<'a, Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let unavailable = STATE_BYTES_MAX - *decoder.context();
-        decoder.claim_bytes_read(unavailable)?;
-        BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| Limited(value))
+        let excess_allowance = STATE_BYTES_MAX - *decoder.context();
+        decoder.claim_bytes_read(excess_allowance)?;
+        BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| SizeLimited(value))
     }
 }
 
@@ -231,8 +236,12 @@ impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for Limited<T> {
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, used) = decode_within(bytes, VALUE_BYTES_MAX)?;
-    if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
+    let (value, decoded_bytes) = decode_within(bytes, VALUE_BYTES_MAX)?;
+    if decoded_bytes == bytes.len() {
+        Ok(value)
+    } else {
+        Err(CodecError::Trailing(bytes.len() - decoded_bytes))
+    }
 }
 
 fn malformed(error: impl ToString) -> CodecError {

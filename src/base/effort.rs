@@ -15,19 +15,19 @@ use core::time::Duration;
 pub const UNIT: Duration = Duration::from_nanos(100);
 
 thread_local! {
-    static SPENT: Cell<u64> = const { Cell::new(0) };
+    static SPENT_UNITS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Adds units to the work of the current step.
 #[inline]
 pub(crate) fn spend(units: u64) {
-    SPENT.set(SPENT.get().saturating_add(units));
+    SPENT_UNITS.set(SPENT_UNITS.get().saturating_add(units));
 }
 
 /// Returns the units spent on this thread since the last call.
 #[must_use]
 pub fn take() -> u64 {
-    SPENT.take()
+    SPENT_UNITS.take()
 }
 
 #[cfg(test)]

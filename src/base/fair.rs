@@ -18,7 +18,7 @@ use crate::base::sorted_map::SortedMap;
 /// Bytes by which a quiet flow may be ahead, and bytes of its item that delay it in full. Small items of all flows thus leave before it.
 const QUIET_BYTES: u64 = 16 * 1024;
 /// Factor by which its other bytes delay it less.
-const QUIET_FACTOR: u64 = 1024;
+const QUIET_DELAY_DIVISOR: u64 = 1024;
 
 /// The position of an item in its queue.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -78,12 +78,12 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     /// Like [`FairQueue::push`], if the caller may know that the flow has a backlog. On a long link, such a flow can look quiet.
     pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> Turn {
         self.serial += 1;
-        let end = self.extend(flow, to_u64(bytes));
+        let end = self.advance_flow_end(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
         let is_quiet = may_be_quiet && start <= self.time + QUIET_BYTES && !self.waiting.contains_key(&flow);
-        let finish_time =
-            if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
-        let turn = Turn { time: finish_time, serial: self.serial };
+        let departure_time =
+            if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_DELAY_DIVISOR) } else { end };
+        let turn = Turn { time: departure_time, serial: self.serial };
         *self.waiting.entry(flow).or_default() += 1;
         self.starts.insert((start, self.serial));
         self.items.insert(turn, Queued { flow, span: start..end, item });
@@ -97,12 +97,12 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Takes the next item, if it satisfies a condition.
     pub(crate) fn pop_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-        let (&turn, first) = self.items.first_key_value()?;
-        if !is_wanted(&first.item) {
+        let (&turn, next_item) = self.items.first_key_value()?;
+        if !is_wanted(&next_item.item) {
             return None;
         }
-        let end = first.span.end;
-        let (_, item) = self.take(turn)?;
+        let end = next_item.span.end;
+        let (_, item) = self.remove_item(turn)?;
         self.time = self.time.max(self.starts.first().map_or(end, |(start, _)| end.min(*start)));
         // Each item adds at most one flow, so forgetting two keeps up.
         for _ in 0..2 {
@@ -119,7 +119,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     /// Takes an item before its turn. A flow without other items then owes nothing.
     #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
-        let (flow, item) = self.take(turn)?;
+        let (flow, item) = self.remove_item(turn)?;
         if !self.waiting.contains_key(&flow)
             && let Some(end) = self.ends.remove(&flow)
         {
@@ -133,7 +133,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.items.get_mut(&turn).map(|queued| &mut queued.item)
     }
 
-    fn take(&mut self, turn: Turn) -> Option<(F, T)> {
+    fn remove_item(&mut self, turn: Turn) -> Option<(F, T)> {
         let Queued { flow, span, item } = self.items.remove(&turn)?;
         self.starts.remove(&(span.start, turn.serial));
         if let Some(count) = self.waiting.remove(&flow).filter(|count| *count > 1) {
@@ -145,7 +145,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     /// Counts bytes that a flow has got beyond those of its items. They are free while the queue is empty.
     pub(crate) fn charge(&mut self, flow: F, bytes: usize) {
         if !self.is_empty() && bytes > 0 {
-            self.extend(flow, to_u64(bytes));
+            self.advance_flow_end(flow, to_u64(bytes));
         }
     }
 
@@ -162,10 +162,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     /// Postpones the end of a flow, and returns it.
-    fn extend(&mut self, flow: F, bytes: u64) -> u64 {
-        let before = self.ends.get(&flow).copied().unwrap_or_default();
-        let end = before.max(self.time).saturating_add(bytes);
-        self.by_end.remove(&(before, flow));
+    fn advance_flow_end(&mut self, flow: F, bytes: u64) -> u64 {
+        let previous_end = self.ends.get(&flow).copied().unwrap_or_default();
+        let end = previous_end.max(self.time).saturating_add(bytes);
+        self.by_end.remove(&(previous_end, flow));
         self.by_end.insert((end, flow));
         self.ends.insert(flow, end);
         end

@@ -59,11 +59,12 @@ impl Window {
         let period =
             self.round_trip.map_or(PERIOD_MAX, |round_trip| PERIOD_MAX.min(round_trip + QUEUEING_DELAY));
         if elapsed >= period {
-            let rate = u128::try_from(self.current).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
+            let bytes_per_period =
+                u128::try_from(self.current).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
             *self = Window {
                 period_start: now,
                 current: 0,
-                previous: usize::try_from(rate).unwrap_or(usize::MAX),
+                previous: usize::try_from(bytes_per_period).unwrap_or(usize::MAX),
                 ..*self
             };
         }
@@ -98,12 +99,12 @@ mod tests {
     use super::*;
 
     /// Returns the window after ten seconds on a link with this many bytes per second and a round trip of 200 ms.
-    fn settled_on(rate: usize) -> Window {
+    fn settled_on(bytes_per_period: usize) -> Window {
         let mut window = Window::default();
         for round in 1..=50 {
             window.acknowledge(
                 Instant::ORIGIN + Duration::from_millis(200) * round,
-                window.limit().min(rate / 5),
+                window.limit().min(bytes_per_period / 5),
             );
         }
         window

@@ -46,7 +46,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-macro_rules! number {
+macro_rules! counter_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
@@ -87,60 +87,60 @@ macro_rules! number {
     };
 }
 
-number! {
+counter_type! {
     /// A Raft term (Raft §5.1): a logical clock in which each value has at most one leader.
     Term
 }
-number! {
+counter_type! {
     /// Index of an entry in the Raft log.
     ///
     /// Index 1 represents the bootstrap of the cluster, so the first entry that a leader appends has index 2.
     LogIndex
 }
-number! {
+counter_type! {
     /// Sequence number of a write batch. Batches become durable in this order.
     WriteId
 }
-number! {
+counter_type! {
     /// ID of a client request, unique until the node restarts.
     RequestId
 }
-number! {
+counter_type! {
     /// Number of times that a node has started from its data directory. It is durable before the node sends anything.
     BootId
 }
 
-number! {
+counter_type! {
     /// ID of an idempotent producer, chosen at random when it starts. A leader uses it to deduplicate retried batches.
     ProducerId
 }
-number! {
+counter_type! {
     /// Random ID of a cluster. It gets one at feature level 6, or at level 5 with partitioning. Only an independent restore changes it.
     ClusterId
 }
-number! {
+counter_type! {
     /// ID of a disk read, unique until the node restarts.
     ReadId
 }
-number! {
+counter_type! {
     /// ID of a topic: the index of the entry that created it. A topic that is deleted and recreated gets a new ID.
     TopicId
 }
 
-number! {
+counter_type! {
     /// Epoch of a node's registration: the index of the entry that registered it.
     NodeEpoch
 }
-number! {
+counter_type! {
     /// Epoch of a partition's leader. It increases with each leader change.
     LeaderEpoch
 }
-number! {
+counter_type! {
     /// Version of a partition's metadata. It increases with each change.
     PartitionEpoch
 }
 
-number! {
+counter_type! {
     /// Zero-based offset of a record in a partition. The *end* of a log is the offset of the next record to be
     /// appended.
     Offset
@@ -154,7 +154,7 @@ impl Offset {
     }
 }
 
-number! {
+counter_type! {
     /// Random ID of a node's disk, by which the cluster detects a member that has lost its data.
     ///
     /// A node generates and stores it before it joins. It is unrelated to join tokens and fencing tokens. Founding
@@ -173,18 +173,18 @@ pub struct PartitionId {
 
 impl PartitionId {
     /// Bit of the number that sets tombstone logs apart. No topic has that many partitions.
-    const TOMBSTONES: u32 = 1 << 31;
+    const TOMBSTONE_LOG_BIT: u32 = 1 << 31;
 
     /// Returns the ID under which a store keeps the tombstone log of this partition.
     pub(crate) fn tombstones(self) -> PartitionId {
-        PartitionId { number: self.number | PartitionId::TOMBSTONES, ..self }
+        PartitionId { number: self.number | PartitionId::TOMBSTONE_LOG_BIT, ..self }
     }
 
     /// Returns the partition to which this ID belongs, if it is that of a [tombstone log](crate::partition::log#tombstones).
     #[doc(hidden)]
     #[must_use]
     pub fn tombstones_of(self) -> Option<PartitionId> {
-        let number = self.number.checked_sub(PartitionId::TOMBSTONES)?;
+        let number = self.number.checked_sub(PartitionId::TOMBSTONE_LOG_BIT)?;
         Some(PartitionId { number, ..self })
     }
 }
@@ -212,11 +212,11 @@ impl FromStr for ClusterName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<ClusterName, NameError> {
-        let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
 
         let has_valid_length = (1..=DNS_LABEL_MAX).contains(&text.len());
         let has_outer_hyphen = text.starts_with('-') || text.ends_with('-');
-        if !has_valid_length || has_outer_hyphen || !text.bytes().all(allowed) {
+        if !has_valid_length || has_outer_hyphen || !text.bytes().all(is_allowed) {
             return Err(NameError::Cluster(redact(text)));
         }
         Ok(ClusterName(text.to_owned()))
@@ -268,9 +268,10 @@ impl FromStr for PeerName {
         let invalid = || NameError::Peer(redact(text));
         let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
         let port: u16 = port.parse().map_err(|_| invalid())?;
-        let bracketed = host.starts_with('[') && host.ends_with(']');
-        let host_fits = host.len() <= DNS_NAME_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
-        if port == 0 || !host_fits || (host.contains(':') && !bracketed) {
+        let is_bracketed = host.starts_with('[') && host.ends_with(']');
+        let is_valid_host =
+            host.len() <= DNS_NAME_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
+        if port == 0 || !is_valid_host || (host.contains(':') && !is_bracketed) {
             return Err(invalid());
         }
         Ok(PeerName(text.into()))
@@ -289,7 +290,7 @@ pub enum NameError {
     Peer(String),
 }
 
-macro_rules! text {
+macro_rules! impl_text_conversions {
     ($name:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -313,8 +314,8 @@ macro_rules! text {
     };
 }
 
-text!(ClusterName);
-text!(PeerName);
+impl_text_conversions!(ClusterName);
+impl_text_conversions!(PeerName);
 
 #[cfg(test)]
 mod tests {

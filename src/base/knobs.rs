@@ -109,10 +109,10 @@ mod lowered {
     pub struct Scope(Knobs, PhantomData<*const ()>);
 
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
-        let found = CURRENT.with_borrow(|current| {
-            current.0.iter().map_while(|set| *set).find(|(lowered, _)| *lowered == knob)
+        let lowered_knob = CURRENT.with_borrow(|current| {
+            current.0.iter().map_while(|slot| *slot).find(|(candidate, _)| *candidate == knob)
         });
-        found.map(|(_, value)| value.get().into())
+        lowered_knob.map(|(_, value)| value.get().into())
     }
 
     impl Knobs {

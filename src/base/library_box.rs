@@ -14,18 +14,18 @@ pub(crate) struct LibraryBox<T> {
     /// `None` only after the drop.
     value: ManuallyDrop<Option<Box<T>>>,
     /// It is compiled where the box is created.
-    drop: fn(&mut Option<Box<T>>),
+    drop_value: fn(&mut Option<Box<T>>),
 }
 
 impl<T> LibraryBox<T> {
     pub(crate) fn new(value: T) -> LibraryBox<T> {
-        LibraryBox { value: ManuallyDrop::new(Some(Box::new(value))), drop: |value| *value = None }
+        LibraryBox { value: ManuallyDrop::new(Some(Box::new(value))), drop_value: |value| *value = None }
     }
 }
 
 impl<T> Drop for LibraryBox<T> {
     fn drop(&mut self) {
-        (self.drop)(&mut self.value);
+        (self.drop_value)(&mut self.value);
     }
 }
 

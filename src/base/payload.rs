@@ -76,11 +76,11 @@ pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T 
 fn write<S: Serializer>(
     bytes: &[u8],
     serializer: S,
-    disguise: impl FnOnce(&dyn Disguise, &[u8]) -> Cover,
+    redact: impl FnOnce(&dyn Disguise, &[u8]) -> Cover,
 ) -> Result<S::Ok, S::Error> {
     ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
         None => serializer.serialize_bytes(bytes),
-        Some(active_disguise) => serializer.serialize_bytes(disguise(&**active_disguise, bytes).as_ref()),
+        Some(active_disguise) => serializer.serialize_bytes(redact(&**active_disguise, bytes).as_ref()),
     })
 }
 
@@ -111,10 +111,10 @@ pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Re
 
 /// Writes the checksum of a snapshot.
 pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    let written = ACTIVE_DISGUISE.with_borrow(|active_disguise| {
+    let redacted_checksum = ACTIVE_DISGUISE.with_borrow(|active_disguise| {
         active_disguise.as_ref().map_or(*checksum, |active_disguise| active_disguise.checksum(*checksum))
     });
-    written.serialize(serializer)
+    redacted_checksum.serialize(serializer)
 }
 
 /// Returns a message of a state machine, or its replacement while a disguise is active.

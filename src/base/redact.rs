@@ -34,39 +34,40 @@ pub(crate) fn redact_path(path: &Path) -> PathBuf {
 
 /// Returns the part of `text` that looks like a key in PEM, base64, hexadecimal or DER.
 pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
-    let mut matches = Vec::new();
+    let mut key_ranges = Vec::new();
     for marker in PEM_MARKERS {
-        matches.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
+        key_ranges.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
     }
     let mut key_end = None;
-    for word in words(text) {
-        let letters = &text[word.clone()];
-        let is_next_line = key_end.is_some_and(|end| is_line_break(&text[end..word.start]));
-        if looks_like_key(letters) {
-            key_end = Some(word.end);
-            matches.push(word);
-        } else if is_next_line && !letters.bytes().all(|byte| byte.is_ascii_lowercase()) {
+    for word_range in words(text) {
+        let word_text = &text[word_range.clone()];
+        let follows_key_line = key_end.is_some_and(|end| is_line_break(&text[end..word_range.start]));
+        if looks_like_key(word_text) {
+            key_end = Some(word_range.end);
+            key_ranges.push(word_range);
+        } else if follows_key_line && !word_text.bytes().all(|byte| byte.is_ascii_lowercase()) {
             // The last line of a key can be too short to be recognized by itself.
-            matches.push(word);
+            key_ranges.push(word_range);
         }
     }
-    let binary = text.match_indices(is_binary);
-    if binary.clone().count() >= BINARY_MIN {
-        matches.extend(binary.map(|(start, found)| start..start + found.len()));
+    let binary_characters = text.match_indices(is_binary);
+    if binary_characters.clone().count() >= BINARY_CHARACTERS_MIN {
+        key_ranges.extend(binary_characters.map(|(start, found)| start..start + found.len()));
     }
-    let start = matches.iter().map(|found| found.start).min()?;
-    let end = matches.iter().map(|found| found.end).max()?;
+    let start = key_ranges.iter().map(|found| found.start).min()?;
+    let end = key_ranges.iter().map(|found| found.end).max()?;
     Some(start..end)
 }
 
 /// Returns whether a character occurs in base64, including its variant and its escapes for URLs.
-pub(crate) fn is_base64(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "+/=-_%".contains(letter)
+pub(crate) fn is_base64(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "+/=-_%".contains(character)
 }
 
 /// Returns whether a character stands for a byte that text does not contain.
-pub(crate) fn is_binary(letter: char) -> bool {
-    letter == char::REPLACEMENT_CHARACTER || (letter.is_ascii_control() && !letter.is_ascii_whitespace())
+pub(crate) fn is_binary(character: char) -> bool {
+    character == char::REPLACEMENT_CHARACTER
+        || (character.is_ascii_control() && !character.is_ascii_whitespace())
 }
 
 /// Returns the positions of the runs of base64 characters.
@@ -83,13 +84,13 @@ fn words(text: &str) -> Vec<Range<usize>> {
 
 /// Returns whether `gap` can be what is left of a line break after it was escaped, quoted or indented.
 fn is_line_break(gap: &str) -> bool {
-    gap.chars().all(|letter| letter.is_whitespace() || "\\rn\"',".contains(letter))
+    gap.chars().all(|character| character.is_whitespace() || "\\rn\"',".contains(character))
 }
 
 fn looks_like_key(word: &str) -> bool {
     let is_hexadecimal = |part: &[u8]| part.iter().all(u8::is_ascii_hexdigit);
-    let is_path =
-        word.matches('/').count() >= SLASHES_MIN && word.split('/').all(|name| name.len() <= NAME_LENGTH_MAX);
+    let is_path = word.matches('/').count() >= PATH_SLASHES_MIN
+        && word.split('/').all(|name| name.len() <= PATH_COMPONENT_LENGTH_MAX);
     word.contains(ED25519_PREFIX)
         || (!is_path && word.as_bytes().windows(BASE64_WINDOW).any(looks_random))
         || word.as_bytes().windows(HEXADECIMAL_WINDOW).any(is_hexadecimal)
@@ -97,22 +98,23 @@ fn looks_like_key(word: &str) -> bool {
 
 /// Returns whether both cases and digits alternate as they do in base64, and far more often than in a path or a name.
 fn looks_random(window: &[u8]) -> bool {
-    let is_change = |pair: &&[u8]| {
-        let has_same_case = pair[0].is_ascii_uppercase() == pair[1].is_ascii_uppercase()
+    let is_class_change = |pair: &&[u8]| {
+        let has_same_class = pair[0].is_ascii_uppercase() == pair[1].is_ascii_uppercase()
             && pair[0].is_ascii_lowercase() == pair[1].is_ascii_lowercase();
-        pair.iter().all(u8::is_ascii_alphanumeric) && !has_same_case
+        pair.iter().all(u8::is_ascii_alphanumeric) && !has_same_class
     };
-    let count = |is_of_case: fn(&u8) -> bool| window.iter().filter(|byte| is_of_case(byte)).count();
-    window.windows(2).filter(is_change).count() >= CHANGES_MIN
-        && count(u8::is_ascii_uppercase) >= EACH_CASE_MIN
-        && count(u8::is_ascii_lowercase) >= EACH_CASE_MIN
+    let count_of_case = |is_of_case: fn(&u8) -> bool| window.iter().filter(|byte| is_of_case(byte)).count();
+    window.windows(2).filter(is_class_change).count() >= CLASS_CHANGES_MIN
+        && count_of_case(u8::is_ascii_uppercase) >= LETTERS_PER_CASE_MIN
+        && count_of_case(u8::is_ascii_lowercase) >= LETTERS_PER_CASE_MIN
 }
 
 fn redact_tokens(text: &str) -> String {
     let mut parts = text.split(TOKEN_PREFIX);
     let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let rest = part.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '-');
+        let rest =
+            part.trim_start_matches(|character: char| character.is_ascii_alphanumeric() || character == '-');
         if part.len() - rest.len() > TOKEN_LENGTH_MIN {
             redacted.extend(["<token>", rest]);
         } else {
@@ -128,17 +130,17 @@ const ED25519_PREFIX: &str = "MC4CAQAw";
 /// Number of characters that are checked together. The shortest key has 43 in base64.
 const BASE64_WINDOW: usize = 32;
 /// Number of slashes from which a word may be a path. A line of base64 has one on average.
-const SLASHES_MIN: usize = 3;
+const PATH_SLASHES_MIN: usize = 3;
 /// Length up to which the names in a path may look random. Every key in DER begins with a longer run without a slash.
-const NAME_LENGTH_MAX: usize = 20;
+const PATH_COMPONENT_LENGTH_MAX: usize = 20;
 /// Changes between upper case, lower case and digits in a window. Base64 has 19 on average, and camel case about 9.
-const CHANGES_MIN: usize = 12;
+const CLASS_CHANGES_MIN: usize = 12;
 /// Letters of each case in a window. Base64 has 13 on average, and a hash or a UUID has only one case.
-const EACH_CASE_MIN: usize = 6;
+const LETTERS_PER_CASE_MIN: usize = 6;
 /// Length of the shortest key in hexadecimal DER. A SHA-256 hash, as in the path of a container's volume, is shorter.
 const HEXADECIMAL_WINDOW: usize = 96;
 /// Number of binary characters from which a text counts as DER. The header of a key alone has more.
-const BINARY_MIN: usize = 5;
+const BINARY_CHARACTERS_MIN: usize = 5;
 const TOKEN_PREFIX: &str = "rivven1-";
 /// Length after the prefix. A name such as `rivven1-a` is far shorter than a token.
 const TOKEN_LENGTH_MIN: usize = 40;

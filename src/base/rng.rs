@@ -135,7 +135,7 @@ impl Stream {
 
     /// Draws 64 random bits.
     pub fn draw(&mut self) -> u64 {
-        self.tape_word(u64::MAX).unwrap_or_else(|| self.seeded.next_u64())
+        self.read_tape(u64::MAX).unwrap_or_else(|| self.seeded.next_u64())
     }
 
     /// Draws uniformly from `0..bound` by Lemire's method, without bias.
@@ -145,7 +145,7 @@ impl Stream {
     /// Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "cannot draw from an empty range: the bound is 0");
-        if let Some(word) = self.tape_word(bound) {
+        if let Some(word) = self.read_tape(bound) {
             return word % bound;
         }
         loop {
@@ -190,21 +190,21 @@ impl Stream {
     }
 
     /// Reads the next decision among `bound` choices from the tape, unless the tape has ended.
-    fn tape_word(&mut self, bound: u64) -> Option<u64> {
+    fn read_tape(&mut self, bound: u64) -> Option<u64> {
         let tape = self.tape.as_mut()?;
         let remaining = &tape.bytes[tape.read..];
-        let width = if bound <= 1 << 8 {
+        let width_bytes = if bound <= 1 << 8 {
             1
         } else if bound <= 1 << 16 {
             2
         } else {
             8
         };
-        let taken = remaining.len().min(width);
+        let consumed_bytes = remaining.len().min(width_bytes);
         let mut word = [0; 8];
-        word[..taken].copy_from_slice(&remaining[..taken]);
-        tape.read += taken;
-        (taken > 0).then(|| u64::from_le_bytes(word))
+        word[..consumed_bytes].copy_from_slice(&remaining[..consumed_bytes]);
+        tape.read += consumed_bytes;
+        (consumed_bytes > 0).then(|| u64::from_le_bytes(word))
     }
 }
 
@@ -219,9 +219,9 @@ struct Tape {
 fn wide_product(a: u64, b: u64) -> (u64, u64) {
     let bytes = (u128::from(a) * u128::from(b)).to_le_bytes();
     let half = |start: usize| {
-        let mut eight = [0; 8];
-        eight.copy_from_slice(&bytes[start..start + 8]);
-        u64::from_le_bytes(eight)
+        let mut half_bytes = [0; 8];
+        half_bytes.copy_from_slice(&bytes[start..start + 8]);
+        u64::from_le_bytes(half_bytes)
     };
     (half(0), half(8))
 }

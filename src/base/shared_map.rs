@@ -22,9 +22,9 @@ use crate::base::knobs::Knob;
 use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of entries in a chunk. A longer one is split.
-const CHUNK_MAX: usize = 256;
+const CHUNK_ENTRIES_MAX: usize = 256;
 /// Number of entries below which a chunk is merged with the one before it, if both fit into one.
-const CHUNK_MIN: usize = 32;
+const CHUNK_ENTRIES_MIN: usize = 32;
 
 /// Chunks by a lower bound of their keys.
 type Chunks<K, V> = SortedMap<K, Arc<SortedMap<K, V>>>;
@@ -72,32 +72,32 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (_, chunk) = chunk_with(&mut self.chunks, key)?;
+        let (_, chunk) = chunk_for_update(&mut self.chunks, key)?;
         chunk.get_mut(key)
     }
 
     /// Sets the value of a key, and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let chunk = chunk_for(&mut self.chunks, &key);
-        let earlier = chunk.insert(key, value);
-        if earlier.is_none() {
+        let chunk = chunk_for_insert(&mut self.chunks, &key);
+        let previous_value = chunk.insert(key, value);
+        if previous_value.is_none() {
             self.length += 1;
-            if let Some((middle, upper)) = split(chunk) {
-                self.chunks.insert(middle, upper);
+            if let Some((middle_key, upper_half)) = split_if_too_long(chunk) {
+                self.chunks.insert(middle_key, upper_half);
             }
         }
-        earlier
+        previous_value
     }
 
     /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make` returns.
     pub(crate) fn change_or_insert(&mut self, key: K, change: impl FnOnce(&mut V), make: impl FnOnce() -> V) {
-        let chunk = chunk_for(&mut self.chunks, &key);
-        let before = chunk.len();
+        let chunk = chunk_for_insert(&mut self.chunks, &key);
+        let previous_length = chunk.len();
         chunk.entry(key).and_modify(change).or_insert_with(make);
-        if chunk.len() > before {
+        if chunk.len() > previous_length {
             self.length += 1;
-            if let Some((middle, upper)) = split(chunk) {
-                self.chunks.insert(middle, upper);
+            if let Some((middle_key, upper_half)) = split_if_too_long(chunk) {
+                self.chunks.insert(middle_key, upper_half);
             }
         }
     }
@@ -107,10 +107,10 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (bound, chunk) = chunk_with(&mut self.chunks, key)?;
+        let (bound, chunk) = chunk_for_update(&mut self.chunks, key)?;
         let removed = chunk.remove(key)?;
         self.length -= 1;
-        if chunk.len() < CHUNK_MIN {
+        if chunk.len() < CHUNK_ENTRIES_MIN {
             let bound = bound.clone();
             self.merge(&bound);
         }
@@ -125,18 +125,18 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let first = match start {
+        let first_bound = match start {
             Bound::Included(key) | Bound::Excluded(key) => self.bound_of(key),
             Bound::Unbounded => self.chunks.keys().next(),
         };
-        let chunks = first.into_iter().flat_map(|first| self.chunks.range::<K, _>(first..));
+        let chunks = first_bound.into_iter().flat_map(|first_bound| self.chunks.range::<K, _>(first_bound..));
         chunks.flat_map(move |(_, chunk)| chunk.range::<Q, _>((start, Bound::Unbounded)))
     }
 
     /// Iterates in key order, starting at the key `start` (inclusive).
     pub fn iter_from(&self, start: K) -> impl Iterator<Item = (&K, &V)> {
-        let first = self.bound_of(&start).cloned();
-        let chunks = first.into_iter().flat_map(|first| self.chunks.range(first..));
+        let first_bound = self.bound_of(&start).cloned();
+        let chunks = first_bound.into_iter().flat_map(|first_bound| self.chunks.range(first_bound..));
         chunks.flat_map(move |(_, chunk)| chunk.range(start.clone()..))
     }
 
@@ -146,16 +146,17 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let below = |end: Bound<&Q>| {
+        let count_up_to = |end: Bound<&Q>| {
             let key = match end {
                 Bound::Included(key) | Bound::Excluded(key) => key,
                 Bound::Unbounded => return self.length,
             };
-            let Some((last, chunk)) = self.chunk_of(key) else { return 0 };
-            let whole: usize = self.chunks.range::<K, _>(..last).map(|(_, chunk)| chunk.len()).sum();
-            whole + chunk.range::<Q, _>((Bound::Unbounded, end)).count()
+            let Some((last_bound, chunk)) = self.chunk_of(key) else { return 0 };
+            let entries_in_earlier_chunks: usize =
+                self.chunks.range::<K, _>(..last_bound).map(|(_, chunk)| chunk.len()).sum();
+            entries_in_earlier_chunks + chunk.range::<Q, _>((Bound::Unbounded, end)).count()
         };
-        below(end).saturating_sub(below(Bound::Excluded(start)))
+        count_up_to(end).saturating_sub(count_up_to(Bound::Excluded(start)))
     }
 
     /// Iterates over all entries in key order.
@@ -168,8 +169,8 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let before = self.chunks.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        before.or_else(|| self.chunks.first_key_value())
+        let floor_chunk = self.chunks.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        floor_chunk.or_else(|| self.chunks.first_key_value())
     }
 
     fn bound_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&K>
@@ -183,8 +184,9 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     fn merge(&mut self, bound: &K) {
         let chunk = &self.chunks[bound];
         let before = self.chunks.range::<K, _>(..bound).next_back();
-        let fits =
-            before.is_some_and(|(_, before)| before.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) / 2);
+        let fits = before.is_some_and(|(_, before)| {
+            before.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) / 2
+        });
         if !fits && !chunk.is_empty() {
             return;
         }
@@ -197,7 +199,10 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 }
 
 /// Returns the chunk that a key belongs to, to change it.
-fn chunk_for<'a, K: Clone + Ord, V: Clone>(chunks: &'a mut Chunks<K, V>, key: &K) -> &'a mut SortedMap<K, V> {
+fn chunk_for_insert<'a, K: Clone + Ord, V: Clone>(
+    chunks: &'a mut Chunks<K, V>,
+    key: &K,
+) -> &'a mut SortedMap<K, V> {
     if chunks.first_key_value().is_none_or(|(first, _)| key < first) {
         // The first chunk gets a lower bound.
         let first = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
@@ -208,18 +213,21 @@ fn chunk_for<'a, K: Clone + Ord, V: Clone>(chunks: &'a mut Chunks<K, V>, key: &K
 }
 
 /// Removes the upper half of a chunk that is too long, and returns it with its lower bound.
-fn split<K: Clone + Ord, V>(chunk: &mut SortedMap<K, V>) -> Option<(K, Arc<SortedMap<K, V>>)> {
-    if chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) {
+fn split_if_too_long<K: Clone + Ord, V>(chunk: &mut SortedMap<K, V>) -> Option<(K, Arc<SortedMap<K, V>>)> {
+    if chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) {
         return None;
     }
-    let middle = chunk.keys().nth(chunk.len() / 2).cloned()?;
-    let upper = chunk.split_off(&middle);
-    Some((middle, Arc::new(upper)))
+    let middle_key = chunk.keys().nth(chunk.len() / 2).cloned()?;
+    let upper_half = chunk.split_off(&middle_key);
+    Some((middle_key, Arc::new(upper_half)))
 }
 
 /// Returns the chunk that may have a key, to change it, and the lower bound of the chunk. A chunk that other maps share
 /// is copied only if it has the key.
-fn chunk_with<'a, K, V, Q>(chunks: &'a mut Chunks<K, V>, key: &Q) -> Option<(&'a K, &'a mut SortedMap<K, V>)>
+fn chunk_for_update<'a, K, V, Q>(
+    chunks: &'a mut Chunks<K, V>,
+    key: &Q,
+) -> Option<(&'a K, &'a mut SortedMap<K, V>)>
 where
     K: Borrow<Q> + Clone + Ord,
     V: Clone,
@@ -317,7 +325,7 @@ mod tests {
                 assert!(shared.iter_from(from).eq(plain.range(from..)));
                 let counted = shared.count(&from, Bound::Excluded(&2000));
                 assert_eq!(counted, plain.range(from..2000.max(from)).count());
-                assert!(shared.chunks.values().all(|chunk| (1..=CHUNK_MAX).contains(&chunk.len())));
+                assert!(shared.chunks.values().all(|chunk| (1..=CHUNK_ENTRIES_MAX).contains(&chunk.len())));
             }
         }
         for (shared, plain) in copies {

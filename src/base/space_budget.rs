@@ -18,9 +18,9 @@ impl SpaceBudget {
     /// It falls from 1 MiB to 1 KiB within the first fifth of the space, and then halves ten more times. Inserts have to stop
     /// early, because a follower that lags reports its limit late.
     pub(crate) fn command_limit(self) -> u64 {
-        let permille = self.left.saturating_mul(1000) / self.left.saturating_add(self.used).max(1);
+        let left_permille = self.left.saturating_mul(1000) / self.left.saturating_add(self.used).max(1);
         // Eight steps lie between two powers of two, so that commands of similar lengths stop one after the other.
-        let steps = permille.min(800) / 10 + permille.saturating_sub(800) * 2 / 5;
+        let steps = left_permille.min(800) / 10 + left_permille.saturating_sub(800) * 2 / 5;
         let doublings = steps / 8;
         let eighths = 8 + steps % 8;
         ((eighths << doublings) / 8).min(self.left / 2)

@@ -45,7 +45,7 @@ impl Instant {
     /// Periods are up to an eighth shorter until the runs fall on multiples of the interval. Different kinds of work then share
     /// their wake-ups and their packets.
     pub(crate) fn next_period(self, interval: Duration) -> Instant {
-        let phase = Duration::from_nanos(self.0.checked_rem(nanos(interval)).unwrap_or_default());
+        let phase = Duration::from_nanos(self.0.checked_rem(saturating_nanos(interval)).unwrap_or_default());
         self + interval.saturating_sub(phase.min(interval / 8))
     }
 }
@@ -54,7 +54,7 @@ impl Add<Duration> for Instant {
     type Output = Instant;
 
     fn add(self, duration: Duration) -> Instant {
-        Instant(self.0.saturating_add(nanos(duration)))
+        Instant(self.0.saturating_add(saturating_nanos(duration)))
     }
 }
 
@@ -62,13 +62,13 @@ impl Sub<Duration> for Instant {
     type Output = Instant;
 
     fn sub(self, duration: Duration) -> Instant {
-        Instant(self.0.saturating_sub(nanos(duration)))
+        Instant(self.0.saturating_sub(saturating_nanos(duration)))
     }
 }
 
 /// Converts a duration to nanoseconds and saturates. It avoids 128-bit arithmetic, since each step of a machine adds
 /// several durations.
-fn nanos(duration: Duration) -> u64 {
+fn saturating_nanos(duration: Duration) -> u64 {
     let seconds = duration.as_secs().saturating_mul(1_000_000_000);
     seconds.saturating_add(duration.subsec_nanos().into())
 }

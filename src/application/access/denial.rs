@@ -8,11 +8,11 @@ use core::fmt;
 use crate::base::id::NodeId;
 
 /// What follows the name or the certificate in the text of a revocation, in all releases.
-const REVOKED: &str = " is revoked; ";
+const REVOKED_MARKER: &str = " is revoked; ";
 /// What follows the ID of a removed node, in all releases.
-const REMOVED: &str = " was removed from the cluster; ";
+const REMOVED_MARKER: &str = " was removed from the cluster; ";
 /// Beginning of the text for a certificate that did not pass the transport.
-const REFUSED: &str = "the connection was refused: ";
+const REFUSED_PREFIX: &str = "the connection was refused: ";
 /// What follows a certificate that has expired, in all releases.
 const CERTIFICATE_EXPIRED: &str = "has expired";
 /// What follows the CAs if all of them have expired, in all releases.
@@ -33,22 +33,22 @@ impl Denial {
     }
 
     pub(super) fn revoked(subject: impl fmt::Display, advice: &str) -> Denial {
-        Denial(format!("{subject}{REVOKED}{advice}"))
+        Denial(format!("{subject}{REVOKED_MARKER}{advice}"))
     }
 
     pub(crate) fn removed(node: NodeId) -> Denial {
-        Denial(format!("node {node}{REMOVED}use a client's or an operator's certificate"))
+        Denial(format!("node {node}{REMOVED_MARKER}use a client's or an operator's certificate"))
     }
 
     /// Creates the denial for a connection that has failed because of its certificates.
     pub(crate) fn refused(reason: &str) -> Denial {
-        Denial(format!("{REFUSED}{reason}"))
+        Denial(format!("{REFUSED_PREFIX}{reason}"))
     }
 
-    /// Returns the reason for a [refusal](Self::refused) of an expired certificate. `whose` is `our` or `its`.
+    /// Returns the reason for a [refusal](Self::refused) of an expired certificate. `possessive` is `our` or `its`.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn expired_certificate_reason(whose: &str, tls_error: &str) -> String {
-        format!("{whose} certificate {CERTIFICATE_EXPIRED}, or is not valid yet ({tls_error})")
+    pub(crate) fn expired_certificate_reason(possessive: &str, tls_error: &str) -> String {
+        format!("{possessive} certificate {CERTIFICATE_EXPIRED}, or is not valid yet ({tls_error})")
     }
 
     /// Returns the reason for a [refusal](Self::refused) by an endpoint whose CAs have all expired.
@@ -76,14 +76,14 @@ impl DenialKind {
     /// Returns the kind of the denial with this text.
     pub(crate) fn of(text: &str) -> DenialKind {
         // Keys and other names of the user are quoted.
-        let own_words = text.split('"').next().unwrap_or_default();
-        if own_words.contains(REVOKED) || own_words.contains(REMOVED) {
+        let unquoted_text = text.split('"').next().unwrap_or_default();
+        if unquoted_text.contains(REVOKED_MARKER) || unquoted_text.contains(REMOVED_MARKER) {
             DenialKind::Revoked
-        } else if !own_words.starts_with(REFUSED) {
+        } else if !unquoted_text.starts_with(REFUSED_PREFIX) {
             DenialKind::Permission
         } else if [CERTIFICATE_EXPIRED, AUTHORITIES_EXPIRED, RUSTLS_EXPIRED]
             .iter()
-            .any(|it| own_words.contains(it))
+            .any(|marker| unquoted_text.contains(marker))
         {
             DenialKind::Expired
         } else {

@@ -139,7 +139,7 @@ impl Grant {
     }
 
     /// Returns whether these grants leave nothing out.
-    pub(super) fn cover_everything(grants: &[Grant]) -> bool {
+    pub(super) fn cover_all_resources(grants: &[Grant]) -> bool {
         Grant::all(Access::Write, "").iter().all(|needed| grants.contains(needed))
     }
 }

@@ -32,22 +32,26 @@ impl<'a> Permissions<'a> {
     /// Creates permissions with no session and version 1, for example to test an authorizer.
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
-        let first_later = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
-        let (grants, later_grants) = grants.split_at(first_later);
+        let base_level_count = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
+        let (grants, later_grants) = grants.split_at(base_level_count);
         Permissions { caller, grants, later_grants, session: None, version: 1 }
     }
 
     /// Iterates over the prefixes to which the client has at least this access.
     pub fn prefixes(&self, access: Access, resource: Resource) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.granted(access, resource).filter(|grant| !grant.is_exact).map(|grant| grant.prefix.as_str())
+        self.matching_grants(access, resource)
+            .filter(|grant| !grant.is_exact)
+            .map(|grant| grant.prefix.as_str())
     }
 
     /// Iterates over the names for which the client has an [exact grant](Grant::exact) with at least this access.
     pub fn names(&self, access: Access, resource: Resource) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.granted(access, resource).filter(|grant| grant.is_exact).map(|grant| grant.prefix.as_str())
+        self.matching_grants(access, resource)
+            .filter(|grant| grant.is_exact)
+            .map(|grant| grant.prefix.as_str())
     }
 
-    pub(crate) fn granted(
+    pub(crate) fn matching_grants(
         &self,
         access: Access,
         resource: Resource,
@@ -67,7 +71,7 @@ impl<'a> Permissions<'a> {
         resource: Resource,
         name: impl AsRef<[u8]>,
     ) -> Result<(), Denial> {
-        if self.names(access, resource).any(|granted| granted.as_bytes() == name.as_ref()) {
+        if self.names(access, resource).any(|granted_name| granted_name.as_bytes() == name.as_ref()) {
             return Ok(());
         }
         self.require(access, resource, name)
@@ -100,8 +104,8 @@ impl<'a> Permissions<'a> {
 
 /// Quotes the beginning of a name, with control characters escaped.
 pub(crate) fn quoted(name: &[u8]) -> String {
-    let more = if name.len() > QUOTED_BYTES_MAX { "…" } else { "" };
-    format!("{:?}{more}", String::from_utf8_lossy(&name[..name.len().min(QUOTED_BYTES_MAX)]))
+    let ellipsis = if name.len() > QUOTED_BYTES_MAX { "…" } else { "" };
+    format!("{:?}{ellipsis}", String::from_utf8_lossy(&name[..name.len().min(QUOTED_BYTES_MAX)]))
 }
 
 type Check = dyn Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync;
@@ -123,8 +127,8 @@ type Check = dyn Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync
 /// ```
 #[derive(Clone)]
 pub struct Authorizer {
-    commands: Arc<Check>,
-    queries: Arc<Check>,
+    check_command: Arc<Check>,
+    check_query: Arc<Check>,
 }
 
 impl Authorizer {
@@ -134,7 +138,7 @@ impl Authorizer {
         commands: impl Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync + 'static,
         queries: impl Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync + 'static,
     ) -> Authorizer {
-        Authorizer { commands: Arc::new(commands), queries: Arc::new(queries) }
+        Authorizer { check_command: Arc::new(commands), check_query: Arc::new(queries) }
     }
 
     /// Checks a command.
@@ -143,7 +147,7 @@ impl Authorizer {
     ///
     /// Returns the reason why the client may not send it.
     pub fn command(&self, permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
-        (self.commands)(permissions, command)
+        (self.check_command)(permissions, command)
     }
 
     /// Checks a query.
@@ -152,7 +156,7 @@ impl Authorizer {
     ///
     /// Returns the reason why the client may not send it.
     pub fn query(&self, permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
-        (self.queries)(permissions, query)
+        (self.check_query)(permissions, query)
     }
 }
 

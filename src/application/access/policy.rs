@@ -77,10 +77,11 @@ pub enum Change {
 impl Change {
     /// Returns the feature level that this change needs.
     pub(crate) fn level(&self) -> u16 {
-        let highest = |grants: &[Grant], minimum| grants.iter().map(Grant::level).fold(minimum, u16::max);
+        let highest_level =
+            |grants: &[Grant], minimum| grants.iter().map(Grant::level).fold(minimum, u16::max);
         match self {
-            Change::Restrict(_, grants) => highest(grants, ACCESS_CONTROL),
-            Change::Grant(_, grants) | Change::Withdraw(_, grants) => highest(grants, ACCESS_CHANGES),
+            Change::Restrict(_, grants) => highest_level(grants, ACCESS_CONTROL),
+            Change::Grant(_, grants) | Change::Withdraw(_, grants) => highest_level(grants, ACCESS_CHANGES),
             Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => ACCESS_CONTROL,
         }
     }
@@ -88,11 +89,16 @@ impl Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let listed = |grants: &[Grant]| Vec::from_iter(grants.iter().map(ToString::to_string)).join(", ");
+        let comma_separated =
+            |grants: &[Grant]| Vec::from_iter(grants.iter().map(ToString::to_string)).join(", ");
         match self {
-            Change::Restrict(client, grants) => write!(f, "restrict {client} to [{}]", listed(grants)),
-            Change::Grant(client, grants) => write!(f, "grant [{}] to {client}", listed(grants)),
-            Change::Withdraw(client, grants) => write!(f, "withdraw [{}] from {client}", listed(grants)),
+            Change::Restrict(client, grants) => {
+                write!(f, "restrict {client} to [{}]", comma_separated(grants))
+            }
+            Change::Grant(client, grants) => write!(f, "grant [{}] to {client}", comma_separated(grants)),
+            Change::Withdraw(client, grants) => {
+                write!(f, "withdraw [{}] from {client}", comma_separated(grants))
+            }
             Change::Unrestrict(client) => write!(f, "unrestrict {client}"),
             Change::Revoke(revocation) => write!(f, "revoke {revocation}"),
             Change::Reinstate(revocation) => write!(f, "reinstate {revocation}"),
@@ -150,7 +156,7 @@ impl PolicyError {
 impl Policy {
     /// Iterates over the clients that have grants of their own.
     pub fn clients(&self) -> impl Iterator<Item = (&Principal, &[Grant])> {
-        self.clients.iter().map(|(client, entry)| (client, &entry.grants[..]))
+        self.clients.iter().map(|(client, client_grants)| (client, &client_grants.grants[..]))
     }
 
     /// Iterates over the revocations.
@@ -164,17 +170,17 @@ impl Policy {
         if self.clients.is_empty() || caller.role() != Caller::Client {
             return None;
         }
-        let entry = self.entry_of(caller)?;
-        (!entry.is_unrestricted).then_some(&entry.grants[..])
+        let client_grants = self.own_or_inherited_grants(caller)?;
+        (!client_grants.is_unrestricted).then_some(&client_grants.grants[..])
     }
 
-    fn entry_of(&self, client: &Principal) -> Option<&Arc<ClientGrants>> {
+    fn own_or_inherited_grants(&self, client: &Principal) -> Option<&Arc<ClientGrants>> {
         self.clients.get(client).or_else(|| self.clients.get(&Caller::Client.into()))
     }
 
     /// Returns the grants that a client has or inherits, with some removed and others added.
-    fn edited(&self, client: &Principal, added: &[Grant], removed: &[Grant]) -> Option<Vec<Grant>> {
-        let mut grants = self.entry_of(client)?.grants.clone();
+    fn edited_grants(&self, client: &Principal, added: &[Grant], removed: &[Grant]) -> Option<Vec<Grant>> {
+        let mut grants = self.own_or_inherited_grants(client)?.grants.clone();
         grants.retain(|grant| !removed.contains(grant));
         for grant in added {
             if !grants.contains(grant) {
@@ -196,11 +202,12 @@ impl Policy {
     }
 
     /// Checks that the certificate of a sender is not revoked, and optionally its name.
-    pub(crate) fn check_certificate(&self, sender: &Sender, with_name: bool) -> Result<(), Denial> {
+    pub(crate) fn check_certificate(&self, sender: &Sender, should_check_name: bool) -> Result<(), Denial> {
         if self.revoked.is_empty() || *sender == Caller::Operator.into() {
             return Ok(());
         }
-        let is_checked = |revocation: &Revocation| with_name || !matches!(revocation, Revocation::Name(_));
+        let is_checked =
+            |revocation: &Revocation| should_check_name || !matches!(revocation, Revocation::Name(_));
         let mut candidates = revocations_of(sender).filter(is_checked);
         let Some(revocation) = candidates.find(|revocation| self.revoked.get(revocation).is_some()) else {
             return Ok(());
@@ -234,10 +241,13 @@ impl Policy {
             Change::Grant(client, grants) | Change::Withdraw(client, grants) => {
                 self.check_grants(client, grants)?;
                 let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { &[] };
-                let edited = self.edited(client, added, &[]).ok_or(PolicyError::Unrestricted)?;
-                self.check_grants(client, &edited)
+                let resulting_grants =
+                    self.edited_grants(client, added, &[]).ok_or(PolicyError::Unrestricted)?;
+                self.check_grants(client, &resulting_grants)
             }
-            Change::Revoke(revocation) if revocations_of(operator).any(|own| own == *revocation) => {
+            Change::Revoke(revocation)
+                if revocations_of(operator).any(|own_revocation| own_revocation == *revocation) =>
+            {
                 Err(PolicyError::OwnAccess)
             }
             Change::Revoke(Revocation::Name(name))
@@ -277,7 +287,7 @@ impl Policy {
     }
 
     fn edit(&mut self, client: &Principal, added: &[Grant], removed: &[Grant]) {
-        if let Some(grants) = self.edited(client, added, removed) {
+        if let Some(grants) = self.edited_grants(client, added, removed) {
             self.restrict(client, grants);
         }
     }
@@ -285,7 +295,7 @@ impl Policy {
     fn restrict(&mut self, client: &Principal, mut grants: Vec<Grant>) {
         // `Permissions` and `split_off` cut the grants where a later feature level begins.
         grants.sort_by_key(Grant::level);
-        let is_unrestricted = Grant::cover_everything(&grants);
+        let is_unrestricted = Grant::cover_all_resources(&grants);
         self.clients.insert(*client, Arc::new(ClientGrants { grants, is_unrestricted }));
     }
 
@@ -293,10 +303,11 @@ impl Policy {
     pub(crate) fn split_off(&mut self, level: u16) -> Vec<Change> {
         let mut changes = Vec::new();
         for (client, grants) in self.clone().clients() {
-            let (earlier, later) = grants.split_at(grants.partition_point(|grant| grant.level() < level));
-            if !later.is_empty() {
-                self.restrict(client, earlier.to_vec());
-                changes.push(Change::Grant(*client, later.to_vec()));
+            let (lower_level_grants, higher_level_grants) =
+                grants.split_at(grants.partition_point(|grant| grant.level() < level));
+            if !higher_level_grants.is_empty() {
+                self.restrict(client, lower_level_grants.to_vec());
+                changes.push(Change::Grant(*client, higher_level_grants.to_vec()));
             }
         }
         changes
@@ -305,10 +316,10 @@ impl Policy {
     /// Reverses [`split_off`](Self::split_off). Unlike [`apply`](Self::apply), it keeps duplicate grants.
     pub(crate) fn join(&mut self, changes: &[Change]) {
         for change in changes {
-            if let Change::Grant(client, later) = change
-                && let Some(entry) = self.clients.get(client)
+            if let Change::Grant(client, higher_level_grants) = change
+                && let Some(client_grants) = self.clients.get(client)
             {
-                let grants = [entry.grants.as_slice(), later.as_slice()].concat();
+                let grants = [client_grants.grants.as_slice(), higher_level_grants.as_slice()].concat();
                 self.restrict(client, grants);
             }
         }

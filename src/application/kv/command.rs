@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::codec;
 
 /// Encoding of [`Answer::Stored`]. It is the answer to almost every command, so it is not allocated each time.
-const STORED: &[u8] = &[0];
+const STORED_ENCODING: &[u8] = &[0];
 
 /// Variant index of [`Answer::Value`] in the encoding of an [`Answer`].
-const VALUE: u32 = 1;
+const VALUE_VARIANT_INDEX: u32 = 1;
 
 /// A command on a single key. Its result is an [`Answer`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -39,7 +39,7 @@ pub enum Command {
 
 /// A [`Command`] that borrows its bytes from the log entry.
 #[derive(Deserialize)]
-pub(super) enum ReceivedCommand<'a> {
+pub(super) enum BorrowedCommand<'a> {
     Put {
         key: &'a [u8],
         value: &'a [u8],
@@ -89,7 +89,7 @@ impl Answer {
 
     pub(super) fn encode(&self) -> Bytes {
         match self {
-            Answer::Stored => Bytes::from_static(STORED),
+            Answer::Stored => Bytes::from_static(STORED_ENCODING),
             Answer::Value(_) | Answer::Conflict(_) | Answer::Malformed => codec::encode_exactly(self),
         }
     }
@@ -97,5 +97,5 @@ impl Answer {
 
 /// Encodes an [`Answer::Value`] without copying the value first.
 pub(super) fn encode_value(value: Option<&Bytes>) -> Bytes {
-    codec::encode_exactly(&(VALUE, value))
+    codec::encode_exactly(&(VALUE_VARIANT_INDEX, value))
 }

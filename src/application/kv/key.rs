@@ -29,9 +29,9 @@ impl Key {
     pub(super) fn short(bytes: &[u8]) -> Option<Key> {
         let length = u8::try_from(bytes.len()).ok()?;
         let mut short = [0; SHORT_BYTES_MAX + 1];
-        let (last, prefix) = short.split_last_mut()?;
-        prefix.get_mut(..bytes.len())?.copy_from_slice(bytes);
-        *last = length;
+        let (length_byte, key_bytes) = short.split_last_mut()?;
+        key_bytes.get_mut(..bytes.len())?.copy_from_slice(bytes);
+        *length_byte = length;
         Some(Key::Short(short))
     }
 
@@ -49,9 +49,9 @@ impl Key {
 }
 
 /// Converts a short key to integers that sort in the same order and compare faster than bytes.
-fn in_words(short: &[u8; SHORT_BYTES_MAX + 1]) -> [u64; 3] {
+fn to_words(short: &[u8; SHORT_BYTES_MAX + 1]) -> [u64; 3] {
     let (words, _) = short.as_chunks();
-    core::array::from_fn(|word| words.get(word).map_or(0, |bytes| u64::from_be_bytes(*bytes)))
+    core::array::from_fn(|index| words.get(index).map_or(0, |bytes| u64::from_be_bytes(*bytes)))
 }
 
 impl From<Bytes> for Key {
@@ -88,7 +88,7 @@ impl Ord for Key {
     #[inline(always)]
     fn cmp(&self, other: &Key) -> Ordering {
         match (self, other) {
-            (Key::Short(bytes), Key::Short(others)) => in_words(bytes).cmp(&in_words(others)),
+            (Key::Short(bytes), Key::Short(other_bytes)) => to_words(bytes).cmp(&to_words(other_bytes)),
             _ => self[..].cmp(&other[..]),
         }
     }

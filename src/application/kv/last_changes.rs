@@ -9,7 +9,7 @@
 //! # The idea
 //!
 //! When changes are compacted, the store remembers the last index for each *group* of keys with a common prefix. While
-//! there are few groups, the prefix has [`DEPTH_MAX`] bytes, which is often the whole key. When there are too many,
+//! there are few groups, the prefix has [`PREFIX_BYTES_MAX`] bytes, which is often the whole key. When there are too many,
 //! they are merged under shorter prefixes. Memory is therefore bounded, and the only errors are false positives: a
 //! change near a range may be attributed to it.
 
@@ -24,7 +24,7 @@ use crate::base::shared_map::SharedMap;
 /// Maximum number of groups.
 const GROUPS_MAX: usize = 4096;
 /// Maximum number of bytes that the keys of a group have in common.
-const DEPTH_MAX: usize = 16;
+const PREFIX_BYTES_MAX: usize = 16;
 /// Number of log entries for which groups are kept. No client that is connected falls so far behind.
 const RETAINED_ENTRIES: u64 = 1 << 20;
 
@@ -33,55 +33,55 @@ const RETAINED_ENTRIES: u64 = 1 << 20;
 pub(super) struct LastChanges {
     groups: SharedMap<Bytes, LogIndex>,
     /// Number of bytes that the keys of a new group have in common.
-    depth: usize,
+    prefix_bytes: usize,
     /// Index at which the depth last changed.
-    depth_changed_at: LogIndex,
+    prefix_change_index: LogIndex,
     /// Index up to which the changes of all keys are unknown.
     unknown_until: LogIndex,
 }
 
 impl LastChanges {
     /// Creates a summary that knows nothing about changes up to `index`.
-    pub(super) fn begin(index: LogIndex) -> LastChanges {
+    pub(super) fn starting_after(index: LogIndex) -> LastChanges {
         LastChanges {
             groups: SharedMap::default(),
-            depth: DEPTH_MAX,
-            depth_changed_at: index,
+            prefix_bytes: PREFIX_BYTES_MAX,
+            prefix_change_index: index,
             unknown_until: index,
         }
     }
 
     /// Records a change. Indexes must not decrease.
-    pub(super) fn record(&mut self, key: &Bytes, at: LogIndex) {
-        if self.depth < DEPTH_MAX && is_old(self.depth_changed_at, at) {
-            self.depth = DEPTH_MAX;
-            self.depth_changed_at = at;
+    pub(super) fn record(&mut self, key: &Bytes, change_index: LogIndex) {
+        if self.prefix_bytes < PREFIX_BYTES_MAX && is_old(self.prefix_change_index, change_index) {
+            self.prefix_bytes = PREFIX_BYTES_MAX;
+            self.prefix_change_index = change_index;
         }
-        let group = &key[..key.len().min(self.depth)];
-        self.groups.insert(Bytes::copy_from_slice(group), at);
+        let prefix = &key[..key.len().min(self.prefix_bytes)];
+        self.groups.insert(Bytes::copy_from_slice(prefix), change_index);
         if self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) {
-            self.shrink(at);
+            self.shrink(change_index);
         }
     }
 
     /// Drops old groups, and merges the others until half of the capacity is free.
-    fn shrink(&mut self, now: LogIndex) {
+    fn shrink(&mut self, current_index: LogIndex) {
         let groups = core::mem::take(&mut self.groups);
-        for (group, at) in groups.iter() {
-            if is_old(*at, now) {
-                self.unknown_until = self.unknown_until.max(*at);
+        for (prefix, change_index) in groups.iter() {
+            if is_old(*change_index, current_index) {
+                self.unknown_until = self.unknown_until.max(*change_index);
             } else {
-                self.groups.insert(group.clone(), *at);
+                self.groups.insert(prefix.clone(), *change_index);
             }
         }
         while self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) / 2 {
-            self.depth = self.depth * 3 / 4;
-            self.depth_changed_at = now;
+            self.prefix_bytes = self.prefix_bytes * 3 / 4;
+            self.prefix_change_index = current_index;
             let groups = core::mem::take(&mut self.groups);
-            for (group, at) in groups.iter() {
-                let merged = group.slice(..group.len().min(self.depth));
-                let last = self.groups.get(&merged).copied().unwrap_or_default();
-                self.groups.insert(merged, last.max(*at));
+            for (prefix, change_index) in groups.iter() {
+                let merged_prefix = prefix.slice(..prefix.len().min(self.prefix_bytes));
+                let merged_index = self.groups.get(&merged_prefix).copied().unwrap_or_default();
+                self.groups.insert(merged_prefix, merged_index.max(*change_index));
             }
         }
     }
@@ -89,28 +89,29 @@ impl LastChanges {
     /// Checks that no key of a range has changed after an index, apart from the changes in the history.
     pub(super) fn is_unchanged_after(&self, range: &Range, index: LogIndex) -> bool {
         let start = range.start();
-        let is_before = |at: &LogIndex| *at <= index;
+        let is_at_or_before_index = |change_index: &LogIndex| *change_index <= index;
         let shorter_prefixes =
-            (0..start.len().min(DEPTH_MAX)).filter_map(|length| self.groups.get(&start[..length]));
-        let within = self.groups.iter_from(start.clone()).take_while(|(group, _)| range.contains(group));
+            (0..start.len().min(PREFIX_BYTES_MAX)).filter_map(|length| self.groups.get(&start[..length]));
+        let groups_in_range =
+            self.groups.iter_from(start.clone()).take_while(|(prefix, _)| range.contains(prefix));
         // A group of long keys can begin before the first key of the range.
-        let first = self.groups.get(&start[..start.len().min(DEPTH_MAX)]);
+        let group_of_start = self.groups.get(&start[..start.len().min(PREFIX_BYTES_MAX)]);
         self.unknown_until <= index
-            && shorter_prefixes.chain(first).all(is_before)
-            && within.map(|(_, at)| at).all(is_before)
+            && shorter_prefixes.chain(group_of_start).all(is_at_or_before_index)
+            && groups_in_range.map(|(_, change_index)| change_index).all(is_at_or_before_index)
     }
 }
 
-fn is_old(at: LogIndex, now: LogIndex) -> bool {
-    now.value().saturating_sub(at.value()) > RETAINED_ENTRIES
+fn is_old(change_index: LogIndex, current_index: LogIndex) -> bool {
+    current_index.value().saturating_sub(change_index.value()) > RETAINED_ENTRIES
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn index(at: u64) -> LogIndex {
-        LogIndex::new(at)
+    fn index(change_index: u64) -> LogIndex {
+        LogIndex::new(change_index)
     }
 
     fn key(text: &str) -> Bytes {
@@ -119,10 +120,10 @@ mod tests {
 
     #[test]
     fn change_affects_the_ranges_that_contain_its_key() {
-        let mut last = LastChanges::begin(index(10));
-        last.record(&key("config/limit"), index(20));
-        last.record(&key("a key that is longer than its group"), index(30));
-        let changed = |range: &Range, after| !last.is_unchanged_after(range, index(after));
+        let mut merged_index = LastChanges::starting_after(index(10));
+        merged_index.record(&key("config/limit"), index(20));
+        merged_index.record(&key("a key that is longer than its group"), index(30));
+        let changed = |range: &Range, after| !merged_index.is_unchanged_after(range, index(after));
         for range in [Range::all(), Range::prefix("config/"), Range::key("config/limit")] {
             assert!(changed(&range, 19), "{range:?}");
         }
@@ -137,23 +138,31 @@ mod tests {
 
     #[test]
     fn many_unrelated_keys_use_bounded_memory_and_hide_no_change() {
-        let mut last = LastChanges::begin(index(0));
-        last.record(&key("config/limit"), index(1));
-        for at in 2..50_000_u64 {
-            let key = format!("load/{:016x}", at.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            last.record(&Bytes::from(key), index(at));
-            assert!(last.groups.len() <= GROUPS_MAX);
+        let mut merged_index = LastChanges::starting_after(index(0));
+        merged_index.record(&key("config/limit"), index(1));
+        for change_index in 2..50_000_u64 {
+            let key = format!("load/{:016x}", change_index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            merged_index.record(&Bytes::from(key), index(change_index));
+            assert!(merged_index.groups.len() <= GROUPS_MAX);
         }
-        assert!(last.is_unchanged_after(&Range::prefix("config/"), index(1)));
-        assert!(last.is_unchanged_after(&Range::key("config/limit"), index(1)));
-        assert!(!last.is_unchanged_after(&Range::key("config/limit"), index(0)));
-        assert!(!last.is_unchanged_after(&Range::prefix("load/"), index(49_998)));
-        last.record(&key("another"), index(50_000 + RETAINED_ENTRIES));
-        assert_eq!(last.depth, DEPTH_MAX, "the load may be over");
-        for at in 0..5000 {
-            last.record(&Bytes::from(format!("{at:04}")), index(50_001 + RETAINED_ENTRIES + at));
+        assert!(merged_index.is_unchanged_after(&Range::prefix("config/"), index(1)));
+        assert!(merged_index.is_unchanged_after(&Range::key("config/limit"), index(1)));
+        assert!(!merged_index.is_unchanged_after(&Range::key("config/limit"), index(0)));
+        assert!(!merged_index.is_unchanged_after(&Range::prefix("load/"), index(49_998)));
+        merged_index.record(&key("another"), index(50_000 + RETAINED_ENTRIES));
+        assert_eq!(merged_index.prefix_bytes, PREFIX_BYTES_MAX, "the load may be over");
+        for change_index in 0..5000 {
+            merged_index.record(
+                &Bytes::from(format!("{change_index:04}")),
+                index(50_001 + RETAINED_ENTRIES + change_index),
+            );
         }
-        assert!(!last.is_unchanged_after(&Range::key("config/limit"), index(1)), "it is too old to be known");
-        assert!(last.is_unchanged_after(&Range::key("config/limit"), index(50_000 + RETAINED_ENTRIES)));
+        assert!(
+            !merged_index.is_unchanged_after(&Range::key("config/limit"), index(1)),
+            "it is too old to be known"
+        );
+        assert!(
+            merged_index.is_unchanged_after(&Range::key("config/limit"), index(50_000 + RETAINED_ENTRIES))
+        );
     }
 }

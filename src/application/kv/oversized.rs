@@ -9,24 +9,24 @@ use crate::base::id::LogIndex;
 
 /// The history as it was before its last command made it drop everything. It is not part of the replicated state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Oversized(Option<UntrimmedHistory>);
+pub(super) struct OversizedCommand(Option<UntrimmedHistory>);
 
 #[derive(Clone, Debug)]
 struct UntrimmedHistory {
     history: History<Entry>,
     /// Index of its last command, which is the oversized one.
-    last: LogIndex,
+    last_index: LogIndex,
 }
 
-impl PartialEq for Oversized {
-    fn eq(&self, _: &Oversized) -> bool {
+impl PartialEq for OversizedCommand {
+    fn eq(&self, _: &OversizedCommand) -> bool {
         true
     }
 }
 
-impl Eq for Oversized {}
+impl Eq for OversizedCommand {}
 
-impl Oversized {
+impl OversizedCommand {
     /// Trims a history with `trim`, and keeps a copy if its last command has more than `bytes_max` bytes.
     pub(super) fn trim(
         &mut self,
@@ -34,14 +34,14 @@ impl Oversized {
         bytes_max: usize,
         trim: impl FnOnce(&mut History<Entry>),
     ) {
-        let copy = history
+        let untrimmed = history
             .oversized_last_command(bytes_max)
-            .map(|last| UntrimmedHistory { history: history.clone(), last });
-        let before = history.len();
+            .map(|last_index| UntrimmedHistory { history: history.clone(), last_index });
+        let untrimmed_count = history.len();
         trim(history);
         // Any dropped change leaves a gap behind an earlier copy, even a change of the same log entry.
-        if history.len() < before {
-            self.0 = copy;
+        if history.len() < untrimmed_count {
+            self.0 = untrimmed;
         }
     }
 
@@ -51,7 +51,7 @@ impl Oversized {
         history: &'a History<Entry>,
         index: LogIndex,
     ) -> Option<impl Iterator<Item = &'a Change<Entry>>> {
-        let copy = self.0.as_ref().filter(|copy| index < copy.last)?;
-        Some(copy.history.after(index).ok()?.chain(history.retained_after(index)))
+        let untrimmed = self.0.as_ref().filter(|untrimmed| index < untrimmed.last_index)?;
+        Some(untrimmed.history.after(index).ok()?.chain(history.retained_after(index)))
     }
 }

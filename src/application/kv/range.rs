@@ -38,9 +38,9 @@ impl Range {
         let start = prefix.into();
         // The first key after all of these has a greater last byte. A byte of 255 has no successor.
         let last_below_max = start.iter().rposition(|byte| *byte < u8::MAX);
-        let end = last_below_max.map_or(End::Open, |last| {
-            let mut end = start[..=last].to_vec();
-            end[last] += 1;
+        let end = last_below_max.map_or(End::Open, |position| {
+            let mut end = start[..=position].to_vec();
+            end[position] += 1;
             End::Before(end.into())
         });
         Range { start, end }
@@ -69,13 +69,13 @@ impl Range {
     /// Returns the range with `prefix` prepended to each of its keys.
     #[must_use]
     pub fn within(self, prefix: &[u8]) -> Range {
-        let key = |key: &[u8]| Bytes::from([prefix, key].concat());
+        let prefixed = |prefixed: &[u8]| Bytes::from([prefix, prefixed].concat());
         let end = match self.end {
             End::Alone => End::Alone,
-            End::Before(end) => End::Before(key(&end)),
-            End::Open => Range::prefix(key(b"")).end,
+            End::Before(end) => End::Before(prefixed(&end)),
+            End::Open => Range::prefix(prefixed(b"")).end,
         };
-        Range { start: key(&self.start), end }
+        Range { start: prefixed(&self.start), end }
     }
 
     /// Returns whether `key` is within the bounds of the range.
@@ -100,8 +100,8 @@ impl Range {
                 End::Alone => true,
                 End::Before(end) if end.starts_with(prefix) || *end <= self.start => true,
                 End::Before(_) | End::Open => {
-                    let limit = Range::prefix(prefix.to_vec()).end;
-                    limit == End::Open || limit == self.end
+                    let prefix_end = Range::prefix(prefix.to_vec()).end;
+                    prefix_end == End::Open || prefix_end == self.end
                 }
             }
     }

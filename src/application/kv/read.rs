@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::key::Key;
 use super::last_changes::LastChanges;
 use super::range::Range;
-use super::store::{ENTRY_BYTES, KeyValue};
+use super::store::{ENTRY_OVERHEAD_BYTES, KeyValue};
 use super::system::SYSTEM_PREFIX;
 use super::transaction::{
     Changes, Entry, Page, Query, Refusal, SCANNED_BYTES_MAX, SCANNED_MAX, Scan, encode_answer,
@@ -19,10 +19,10 @@ use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
 /// Lowest key that sorts after all system keys.
-const SYSTEM_END: &[u8] = b"rivven0";
+const SYSTEM_KEYS_END: &[u8] = b"rivven0";
 
 impl KeyValue {
-    pub(super) fn answer(&self, query: &Query, seen: LogIndex) -> Bytes {
+    pub(super) fn answer(&self, query: &Query, unchanged_until: LogIndex) -> Bytes {
         match query {
             Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
             Query::Count(range) => {
@@ -30,56 +30,63 @@ impl KeyValue {
                 encode_answer(&Ok(to_u64(count)))
             }
             Query::Version(key) => encode_answer(&Ok(self.version(key))),
-            Query::Held { sessions, from } => encode_answer(&Ok(self.held(sessions, from))),
-            Query::Watch { range, after } => encode_answer(&self.changes(range, seen.max(*after))),
+            Query::Held { sessions, from } => encode_answer(&Ok(self.ephemeral_keys(sessions, from))),
+            Query::Watch { range, after } => encode_answer(&self.changes(range, unchanged_until.max(*after))),
         }
     }
 
     pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
-        let at = scan.at.unwrap_or_else(|| self.last());
+        let read_index = scan.at.unwrap_or_else(|| self.last_index());
         let mut earlier = SortedMap::new();
-        if at < self.last() {
-            for change in self.changes_after(&scan.range, at)? {
+        if read_index < self.last_index() {
+            for change in self.changes_after(&scan.range, read_index)? {
                 earlier.entry(&change.key[..]).or_insert(&change.before);
             }
         }
-        let current = self.entries(&scan.range).map(|(key, entry)| (&key[..], entry));
-        let mut unchanged = current.filter(|(key, _)| !earlier.contains_key(key)).peekable();
+        let current_entries = self.entries(&scan.range).map(|(key, entry)| (&key[..], entry));
+        let mut unchanged_entries = current_entries.filter(|(key, _)| !earlier.contains_key(key)).peekable();
         let mut earlier = earlier.iter().filter_map(|(key, entry)| Some((*key, entry.as_ref()?))).peekable();
-        let merged = core::iter::from_fn(|| match (unchanged.peek(), earlier.peek()) {
-            (Some((key, _)), Some((other, _))) if other < key => earlier.next(),
-            (Some(_), _) => unchanged.next(),
-            (None, _) => earlier.next(),
-        });
+        let entries_at_read_index =
+            core::iter::from_fn(|| match (unchanged_entries.peek(), earlier.peek()) {
+                (Some((key, _)), Some((earlier_key, _))) if earlier_key < key => earlier.next(),
+                (Some(_), _) => unchanged_entries.next(),
+                (None, _) => earlier.next(),
+            });
         let limit = scan.limit.clamp(1, Knob::ScanKeys.or(SCANNED_MAX));
-        let mut page = Page { entries: Vec::new(), at, next: None };
-        for (key, entry) in merged {
+        let mut page = Page { entries: Vec::new(), at: read_index, next: None };
+        for (key, entry) in entries_at_read_index {
             if page.entries.len() == limit || *bytes_left == 0 {
                 page.next = Some(Bytes::copy_from_slice(key));
                 break;
             }
-            *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_BYTES);
+            *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES);
             page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
         }
         // Before the first transaction no key is deleted, so a page has not changed since its last write. Clients read
         // a single key to find out whether there was a transaction, and rely on index 0 if there was none.
         if !self.has_history() && limit > 1 {
-            page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(at, LogIndex::max);
+            page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(read_index, LogIndex::max);
         }
         Ok(page)
     }
 
-    fn held(&self, sessions: &RangeInclusive<LogIndex>, from: &Bytes) -> Vec<&(LogIndex, Bytes)> {
-        let Some(tracked) = &self.tracked else { return Vec::new() };
+    fn ephemeral_keys(
+        &self,
+        sessions: &RangeInclusive<LogIndex>,
+        first_key: &Bytes,
+    ) -> Vec<&(LogIndex, Bytes)> {
+        let Some(state) = &self.transaction_state else { return Vec::new() };
         let mut page = Vec::new();
-        let mut bytes = 0;
-        for (held @ (session, key), ()) in tracked.held.iter_from((*sessions.start(), from.clone())) {
-            let is_full = page.len() == Knob::ScanKeys.or(SCANNED_MAX) || bytes >= SCANNED_BYTES_MAX;
+        let mut page_bytes = 0;
+        for (session_and_key @ (session, key), ()) in
+            state.ephemeral_keys.iter_from((*sessions.start(), first_key.clone()))
+        {
+            let is_full = page.len() == Knob::ScanKeys.or(SCANNED_MAX) || page_bytes >= SCANNED_BYTES_MAX;
             if is_full || !sessions.contains(session) {
                 break;
             }
-            bytes += key.len();
-            page.push(held);
+            page_bytes += key.len();
+            page.push(session_and_key);
         }
         page
     }
@@ -87,40 +94,44 @@ impl KeyValue {
     fn count(&self, range: &Range) -> usize {
         let start = &range.start()[..];
         let end = range.end();
-        if !self.skips_system(range) {
+        if !self.excludes_system_keys(range) {
             return self.keys.count(start, end);
         }
-        let system = SYSTEM_PREFIX.as_bytes();
-        let is_before = match end {
-            Bound::Included(end) | Bound::Excluded(end) => end <= system,
+        let system_start = SYSTEM_PREFIX.as_bytes();
+        let ends_before_system_keys = match end {
+            Bound::Included(end) | Bound::Excluded(end) => end <= system_start,
             Bound::Unbounded => false,
         };
-        let before = self.keys.count(start, if is_before { end } else { Bound::Excluded(system) });
-        before + self.keys.count(start.max(SYSTEM_END), end)
+        let before =
+            self.keys.count(start, if ends_before_system_keys { end } else { Bound::Excluded(system_start) });
+        before + self.keys.count(start.max(SYSTEM_KEYS_END), end)
     }
 
     fn changes(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
-        let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
+        let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
-        let mut bytes = 0;
+        let mut answer_bytes = 0;
         let matching: Box<dyn Iterator<Item = &Change<Entry>>> =
-            match self.oversized.after(self.history()?, after) {
-                Some(all) => Box::new(all.filter(|change| self.includes(range, &change.key))),
+            match self.oversized_command.after(self.history()?, after) {
+                Some(all_changes) => Box::new(all_changes.filter(|change| self.includes(range, &change.key))),
                 None => Box::new(self.changes_after(range, after)?),
             };
         for change in matching {
             let mut change = change.clone();
-            if bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
+            if answer_bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
                 // All changes of a command are in one answer, but the earlier values may not fit into it.
                 match changes.last() {
                     Some(last) if last.at < change.at => return Ok(Changes { until: last.at, changes }),
                     Some(_) | None => change.before = None,
                 }
             }
-            bytes += ENTRY_BYTES + change.key.len() + length(&change.before) + length(&change.after);
+            answer_bytes += ENTRY_OVERHEAD_BYTES
+                + change.key.len()
+                + value_bytes(&change.before)
+                + value_bytes(&change.after);
             changes.push(change);
         }
-        Ok(Changes { changes, until: after.max(self.last()) })
+        Ok(Changes { changes, until: after.max(self.last_index()) })
     }
 
     /// Returns the changes of a range after an index, in order.
@@ -131,8 +142,9 @@ impl KeyValue {
     ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
         let history = self.history()?;
         // Compacted changes do not matter if they were all outside the range.
-        let are_elsewhere = |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after);
-        let is_complete = after >= history.kept() || self.last_changes.as_ref().is_some_and(are_elsewhere);
+        let is_range_unchanged = |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after);
+        let is_complete =
+            after >= history.kept() || self.last_changes.as_ref().is_some_and(is_range_unchanged);
         if !is_complete {
             return Err(Compacted { after, kept: history.kept() }.into());
         }
@@ -141,25 +153,26 @@ impl KeyValue {
 
     /// Returns the current entries of a range, in order.
     pub(super) fn entries<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
-        let skips_system = self.skips_system(range);
-        let is_before = move |key: &Key| !skips_system || key[..] < *SYSTEM_PREFIX.as_bytes();
+        let excludes_system_keys = self.excludes_system_keys(range);
+        let is_in_first_part = move |key: &Key| !excludes_system_keys || key[..] < *SYSTEM_PREFIX.as_bytes();
         let from_start = self.keys.from(Bound::Included(&range.start()[..]));
-        let before_system = from_start.take_while(move |(key, _)| is_before(key));
-        let after_system = if skips_system {
-            Some(self.keys.from(Bound::Included(SYSTEM_END.max(range.start()))))
+        let before_system = from_start.take_while(move |(key, _)| is_in_first_part(key));
+        let after_system = if excludes_system_keys {
+            Some(self.keys.from(Bound::Included(SYSTEM_KEYS_END.max(range.start()))))
         } else {
             None
         };
         let entries = before_system.chain(after_system.into_iter().flatten());
-        entries.take_while(|(key, _)| range.contains(key)).map(|(key, stored)| (key, &stored.entry))
+        entries.take_while(|(key, _)| range.contains(key)).map(|(key, versioned)| (key, &versioned.entry))
     }
 
     /// Returns whether a range includes a key. It includes system keys only if its start has their prefix.
     fn includes(&self, range: &Range, key: &[u8]) -> bool {
-        range.contains(key) && !(self.skips_system(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
+        range.contains(key)
+            && !(self.excludes_system_keys(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
 
-    fn skips_system(&self, range: &Range) -> bool {
+    fn excludes_system_keys(&self, range: &Range) -> bool {
         self.has_versions() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
     }
 }

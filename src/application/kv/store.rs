@@ -4,10 +4,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::authorizer;
-use super::command::{Answer, ReceivedCommand, encode_value};
+use super::command::{Answer, BorrowedCommand, encode_value};
 use super::key::Key;
 use super::last_changes::LastChanges;
-use super::oversized::Oversized;
+use super::oversized::OversizedCommand;
 use super::transaction::{Entry, Operation, Query, Refusal, Transacted, Transaction, encode_answer};
 use crate::application::access::Authorizer;
 use crate::application::history::History;
@@ -58,12 +58,12 @@ use crate::base::shared_map::SharedMap;
 pub struct KeyValue {
     pub(super) keys: SharedMap<Key, VersionedEntry>,
     /// `None` before the first transaction.
-    pub(super) tracked: Option<Tracked>,
+    pub(super) transaction_state: Option<TransactionState>,
     /// `None` before the first command at feature level [`SYSTEM_KEYS`].
     pub(super) last_changes: Option<LastChanges>,
     /// Size of all keys and values.
     pub(super) bytes: usize,
-    pub(super) oversized: Oversized,
+    pub(super) oversized_command: OversizedCommand,
 }
 
 /// A value in the store.
@@ -82,19 +82,19 @@ impl From<Entry> for VersionedEntry {
 
 /// State that only transactions and watches need.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Tracked {
+pub(super) struct TransactionState {
     /// Index of the last command.
-    pub(super) last: LogIndex,
+    pub(super) last_index: LogIndex,
     pub(super) history: History<Entry>,
     /// Ephemeral keys, ordered by session.
-    pub(super) held: SharedMap<(LogIndex, Bytes), ()>,
+    pub(super) ephemeral_keys: SharedMap<(LogIndex, Bytes), ()>,
 }
 
-impl Tracked {
-    pub(super) fn held_by(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
+impl TransactionState {
+    pub(super) fn ephemeral_keys_of(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
         // The tuple is the lowest one of its session.
-        let held = self.held.iter_from((session, Bytes::new()));
-        held.take_while(move |((holder, _), ())| *holder == session).map(|((_, key), ())| key)
+        let ephemeral_keys = self.ephemeral_keys.iter_from((session, Bytes::new()));
+        ephemeral_keys.take_while(move |((holder, _), ())| *holder == session).map(|((_, key), ())| key)
     }
 }
 
@@ -104,7 +104,7 @@ impl KeyValue {
 
     /// Returns whether a transaction has started the history, which needs feature level [`TRANSACTIONS`].
     pub(super) fn has_history(&self) -> bool {
-        self.tracked.is_some()
+        self.transaction_state.is_some()
     }
 
     /// Returns whether the store follows feature level [`SYSTEM_KEYS`]: it counts versions, and hides system keys.
@@ -113,16 +113,16 @@ impl KeyValue {
     }
 
     pub(super) fn entry(&self, key: &[u8]) -> Option<&Entry> {
-        self.stored(key).map(|stored| &stored.entry)
+        self.versioned_entry(key).map(|versioned| &versioned.entry)
     }
 
-    pub(super) fn stored(&self, key: &[u8]) -> Option<&VersionedEntry> {
+    pub(super) fn versioned_entry(&self, key: &[u8]) -> Option<&VersionedEntry> {
         Key::find(&self.keys, key)
     }
 
     /// Returns the number of times that a key was set since it was created; 0 if it does not exist.
     pub(super) fn version(&self, key: &[u8]) -> u64 {
-        self.stored(key).map_or(0, |stored| stored.version)
+        self.versioned_entry(key).map_or(0, |versioned| versioned.version)
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Bytes> {
@@ -130,17 +130,17 @@ impl KeyValue {
     }
 
     /// Returns the index of the last command; 0 before the first transaction.
-    pub(super) fn last(&self) -> LogIndex {
-        self.tracked.as_ref().map_or(LogIndex::default(), |tracked| tracked.last)
+    pub(super) fn last_index(&self) -> LogIndex {
+        self.transaction_state.as_ref().map_or(LogIndex::default(), |state| state.last_index)
     }
 
     pub(super) fn history(&self) -> Result<&History<Entry>, Refusal> {
-        self.tracked.as_ref().map(|tracked| &tracked.history).ok_or(Refusal::NoHistory)
+        self.transaction_state.as_ref().map(|state| &state.history).ok_or(Refusal::NoHistory)
     }
 }
 
 /// Returns an entry whose indexes are 0, for a store that does not record them yet.
-pub(super) fn untracked(value: Bytes) -> Entry {
+pub(super) fn entry_without_indexes(value: Bytes) -> Entry {
     let zero = LogIndex::default();
     Entry { value, created: zero, modified: zero, session: None }
 }
@@ -148,7 +148,7 @@ pub(super) fn untracked(value: Bytes) -> Entry {
 /// Longest command, in bytes, whose ephemeral keys do not count as growing the state.
 pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
 /// Approximate size of an entry in an answer, without its key and value, in bytes.
-pub(super) const ENTRY_BYTES: usize = 24;
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 24;
 
 impl StateMachine for KeyValue {
     fn rules(&self) -> Rules {
@@ -161,14 +161,14 @@ impl StateMachine for KeyValue {
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         if self.has_history() {
-            self.track(context.index);
+            self.record_command_index(context.index);
         }
         if context.feature_level >= SYSTEM_KEYS {
-            self.begin_versions();
+            self.enable_versions();
         }
         let answer = match Transaction::decode(command) {
             None => {
-                let command = codec::decode_borrowed::<ReceivedCommand<'_>>(command);
+                let command = codec::decode_borrowed::<BorrowedCommand<'_>>(command);
                 command.map_or(Answer::Malformed, |command| self.execute(context, &command)).encode()
             }
             Some(_) if context.feature_level < TRANSACTIONS => {
@@ -190,33 +190,34 @@ impl StateMachine for KeyValue {
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        let Some(tracked) = &mut self.tracked else { return };
-        tracked.last = context.index;
-        let held: Vec<Bytes> = tracked.held_by(session).cloned().collect();
-        for key in held {
+        let Some(state) = &mut self.transaction_state else { return };
+        state.last_index = context.index;
+        let ephemeral_keys: Vec<Bytes> = state.ephemeral_keys_of(session).cloned().collect();
+        for key in ephemeral_keys {
             drop(self.set(key, None));
         }
         self.trim_history();
     }
 
     fn recovered(&mut self, context: &Context) {
-        let Some(tracked) = &mut self.tracked else { return };
-        tracked.last = context.index;
-        tracked.history = History::begin(context.index);
-        self.oversized = Oversized::default();
+        let Some(state) = &mut self.transaction_state else { return };
+        state.last_index = context.index;
+        state.history = History::begin(context.index);
+        self.oversized_command = OversizedCommand::default();
         if self.has_versions() {
-            self.last_changes = Some(LastChanges::begin(context.index));
+            self.last_changes = Some(LastChanges::starting_after(context.index));
         }
     }
 
     /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
     fn grows(&self, command: &[u8]) -> bool {
         let is_long = command.len() > EPHEMERAL_COMMAND_BYTES_MAX;
-        let puts = |operation: &Operation| matches!(operation, Operation::Put { is_held, .. } if is_long || !is_held);
+        let is_growing_put = |operation: &Operation| matches!(operation, Operation::Put { is_held, .. } if is_long || !is_held);
         match Transaction::decode(command) {
-            Some(transaction) => transaction
-                .is_ok_and(|transaction| transaction.then.iter().chain(&transaction.otherwise).any(puts)),
-            None => !matches!(codec::decode_borrowed(command), Ok(ReceivedCommand::Get { .. })),
+            Some(transaction) => transaction.is_ok_and(|transaction| {
+                transaction.then.iter().chain(&transaction.otherwise).any(is_growing_put)
+            }),
+            None => !matches!(codec::decode_borrowed(command), Ok(BorrowedCommand::Get { .. })),
         }
     }
 
@@ -265,8 +266,8 @@ impl StateMachine for KeyValue {
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        let mut map = KeyValue::default();
-        Some(Decoder::new(|_, snapshot| map.restore(snapshot).map(|()| map)))
+        let mut store = KeyValue::default();
+        Some(Decoder::new(|_, snapshot| store.restore(snapshot).map(|()| store)))
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {

@@ -16,7 +16,7 @@ const QUEUE_KINDS: [&str; 6] = ["lock", "election", "semaphore", "barrier", "ope
 /// Kinds of keys that belong to a consumer group.
 pub(super) const GROUP_KINDS: [&str; 2] = ["group", "position"];
 /// Prefix of the descriptions of all sessions.
-pub(super) const DESCRIPTIONS: &str = "rivven/program/";
+pub(super) const DESCRIPTIONS_PREFIX: &str = "rivven/program/";
 
 /// Returns the prefix of the keys of a queue.
 pub(crate) fn queue(kind: &str, name: &str) -> String {
@@ -27,9 +27,9 @@ pub(crate) fn queue(kind: &str, name: &str) -> String {
 pub(crate) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
     let mut parts = key.strip_prefix(SYSTEM_PREFIX.as_bytes())?.splitn(3, |byte| *byte == b'/');
     let kind = str::from_utf8(parts.next()?).ok()?;
-    let length: usize = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+    let name_length: usize = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
     let rest = parts.next()?;
-    let name = rest.get(..length)?;
+    let name = rest.get(..name_length)?;
     let is_queue = QUEUE_KINDS.contains(&kind) && rest.get(name.len()) == Some(&b'/');
     is_queue.then_some((name, key.len() - rest.len() + name.len() + 1))
 }
@@ -45,8 +45,8 @@ pub(crate) fn unescape(name: &str) -> String {
 
 /// Returns the prefix of one kind of keys of all groups that a grant matches.
 pub(crate) fn groups(kind: &str, grant: &Grant) -> String {
-    let end = if grant.is_exact { "/" } else { "" };
-    format!("{SYSTEM_PREFIX}{kind}/{}{end}", escape(&grant.prefix))
+    let terminator = if grant.is_exact { "/" } else { "" };
+    format!("{SYSTEM_PREFIX}{kind}/{}{terminator}", escape(&grant.prefix))
 }
 
 /// Returns the name of the group to which a key belongs.
@@ -61,5 +61,5 @@ pub(super) fn group_of(key: &[u8]) -> Option<String> {
 
 /// Returns the key that holds the description of a session.
 pub(crate) fn description(session: LogIndex) -> String {
-    format!("{DESCRIPTIONS}{:016x}", session.value())
+    format!("{DESCRIPTIONS_PREFIX}{:016x}", session.value())
 }

@@ -65,8 +65,8 @@ impl Log {
     fn refused(&mut self, session: Option<u64>, transaction: &Transaction) -> Refusal {
         let mut expected = self.map.clone();
         let refusal = self.transact_in(session, transaction).unwrap_err();
-        if expected.tracked.is_some() {
-            expected.track(LogIndex::new(self.last));
+        if expected.transaction_state.is_some() {
+            expected.record_command_index(LogIndex::new(self.last));
         }
         assert!(self.map == expected, "refused, but with an effect: {refusal}");
         refusal
@@ -118,9 +118,9 @@ fn set_if(expected: Option<&'static str>, value: &'static str) -> Command {
 #[test]
 fn deleting_a_missing_key_records_no_change() {
     let mut map = KeyValue::default();
-    map.track(LogIndex::new(1));
+    map.record_command_index(LogIndex::new(1));
     assert_eq!(map.set(Bytes::from_static(b"missing"), None), None);
-    assert_eq!(map.tracked.as_ref().unwrap().history.len(), 0);
+    assert_eq!(map.transaction_state.as_ref().unwrap().history.len(), 0);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
-use super::own::{OWN_COMMAND, OWN_QUERY, own_query, strip_own_command, strip_own_query};
+use super::own::{OWN_COMMAND_PREFIX, OWN_QUERY_PREFIX, own_query, strip_own_command, strip_own_query};
 use super::store::KeyValue;
 use crate::application::access::Authorizer;
 use crate::application::state_machine::{
@@ -14,9 +14,9 @@ use crate::base::id::LogIndex;
 use crate::base::primitives::{to_u64, to_usize};
 
 /// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
-const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND];
+const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
 /// Size of the field after that prefix, which holds the length of the store's part.
-const LENGTH_BYTES: usize = 8;
+const LENGTH_PREFIX_BYTES: usize = 8;
 /// Index of the last change of a state machine that was restored. It counts as recent.
 const UNKNOWN_INDEX: LogIndex = LogIndex::new(u64::MAX);
 
@@ -34,7 +34,7 @@ const UNKNOWN_INDEX: LogIndex = LogIndex::new(u64::MAX);
 /// [`map_since`](WithMap::map_since) or [`machine_since`](WithMap::machine_since).
 #[derive(Clone, Debug, Default)]
 pub struct WithMap<S> {
-    map: KeyValue,
+    store: KeyValue,
     machine: S,
     /// First version that includes the store.
     map_since: u16,
@@ -49,23 +49,28 @@ pub struct WithMap<S> {
 /// The first version that has each of the two parts.
 #[derive(Clone, Copy)]
 struct FirstVersions {
-    map: u16,
+    store: u16,
     machine: u16,
 }
 
 /// Part that a command or a query is for.
 enum Destination<'a> {
-    Map(&'a [u8]),
+    Store(&'a [u8]),
     Machine(&'a [u8]),
 }
 
 impl<'a> Destination<'a> {
-    /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
-    fn of(since: FirstVersions, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
-        match own {
-            _ if version < since.map => Destination::Machine(bytes),
-            Some(own) if version >= since.machine => Destination::Machine(own),
-            Some(_) | None => Destination::Map(bytes),
+    /// Routes a command or a query. `unprefixed` is what follows the prefix, if the bytes have it.
+    fn of(
+        first_versions: FirstVersions,
+        version: u16,
+        bytes: &'a [u8],
+        unprefixed: Option<&'a [u8]>,
+    ) -> Destination<'a> {
+        match unprefixed {
+            _ if version < first_versions.store => Destination::Machine(bytes),
+            Some(unprefixed) if version >= first_versions.machine => Destination::Machine(unprefixed),
+            Some(_) | None => Destination::Store(bytes),
         }
     }
 }
@@ -75,7 +80,7 @@ impl<S: StateMachine> WithMap<S> {
     #[must_use]
     pub fn new(machine: S) -> WithMap<S> {
         WithMap {
-            map: KeyValue::default(),
+            store: KeyValue::default(),
             machine,
             map_since: 1,
             machine_since: 1,
@@ -112,14 +117,14 @@ impl<S: StateMachine> WithMap<S> {
     /// Returns the key-value store.
     #[must_use]
     pub fn map(&self) -> &KeyValue {
-        &self.map
+        &self.store
     }
 
     fn first_versions(&self) -> FirstVersions {
-        FirstVersions { map: self.map_since, machine: self.machine_since }
+        FirstVersions { store: self.map_since, machine: self.machine_since }
     }
 
-    fn has_map(&self, version: u16) -> bool {
+    fn has_store(&self, version: u16) -> bool {
         version >= self.map_since
     }
 
@@ -133,8 +138,8 @@ impl<S: StateMachine> WithMap<S> {
         self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
     }
 
-    fn route<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
-        Destination::of(self.first_versions(), version, bytes, own)
+    fn route<'a>(&self, version: u16, bytes: &'a [u8], unprefixed: Option<&'a [u8]>) -> Destination<'a> {
+        Destination::of(self.first_versions(), version, bytes, unprefixed)
     }
 
     fn route_query<'a>(&self, query: &'a [u8]) -> Destination<'a> {
@@ -145,19 +150,19 @@ impl<S: StateMachine> WithMap<S> {
     fn for_active_parts(
         &mut self,
         context: &Context,
-        map: impl FnOnce(&mut KeyValue),
+        store: impl FnOnce(&mut KeyValue),
         machine: impl FnOnce(&mut S),
     ) {
-        if self.has_map(context.version) {
-            map(&mut self.map);
+        if self.has_store(context.version) {
+            store(&mut self.store);
         }
         if self.has_machine(context.version) {
             machine(&mut self.machine);
         }
     }
 
-    fn has_both(&self, version: u16) -> bool {
-        self.has_map(version) && self.has_machine(version)
+    fn has_both_parts(&self, version: u16) -> bool {
+        self.has_store(version) && self.has_machine(version)
     }
 }
 
@@ -178,7 +183,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         match self.route(context.version, command, strip_own_command(command)) {
-            Destination::Map(command) => self.map.apply_in(context, command),
+            Destination::Store(command) => self.store.apply_in(context, command),
             Destination::Machine(command) => {
                 self.last_machine_change = context.index;
                 self.machine.apply_in(context, command)
@@ -188,7 +193,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         match self.route(context.version, command, strip_own_command(command)) {
-            Destination::Map(command) => self.map.try_apply(context, command),
+            Destination::Store(command) => self.store.try_apply(context, command),
             Destination::Machine(command) => {
                 self.last_machine_change = context.index;
                 self.machine.try_apply(context, command)
@@ -197,29 +202,29 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn authorizer(&self) -> Authorizer {
-        let since = self.first_versions();
-        let map = self.map.authorizer();
+        let first_versions = self.first_versions();
+        let store = self.store.authorizer();
         let machine = self.machine.authorizer();
-        let map_queries = map.clone();
-        let machine_queries = machine.clone();
+        let store_for_queries = store.clone();
+        let machine_for_queries = machine.clone();
         Authorizer::new(
             move |permissions, bytes| match Destination::of(
-                since,
+                first_versions,
                 permissions.version,
                 bytes,
                 strip_own_command(bytes),
             ) {
-                Destination::Map(command) => map.command(permissions, command),
+                Destination::Store(command) => store.command(permissions, command),
                 Destination::Machine(command) => machine.command(permissions, command),
             },
             move |permissions, bytes| match Destination::of(
-                since,
+                first_versions,
                 permissions.version,
                 bytes,
                 strip_own_query(bytes),
             ) {
-                Destination::Map(query) => map_queries.query(permissions, query),
-                Destination::Machine(query) => machine_queries.query(permissions, query),
+                Destination::Store(query) => store_for_queries.query(permissions, query),
+                Destination::Machine(query) => machine_for_queries.query(permissions, query),
             },
         )
     }
@@ -256,14 +261,14 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn grows(&self, command: &[u8]) -> bool {
         match self.route(self.version, command, strip_own_command(command)) {
-            Destination::Map(command) => self.map.grows(command),
+            Destination::Store(command) => self.store.grows(command),
             Destination::Machine(command) => self.machine.grows(command),
         }
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         match self.route_query(query) {
-            Destination::Map(query) => self.map.waits_for(query),
+            Destination::Store(query) => self.store.waits_for(query),
             Destination::Machine(query) => {
                 let prefix = self.machine.waits_for(query)?;
                 Some(own_query(if self.reports_keys() { &prefix } else { &[] }))
@@ -272,12 +277,12 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        let mut keys = self.map.changed_keys(after)?;
+        let mut keys = self.store.changed_keys(after)?;
         if self.last_machine_change > after {
             match self.machine.changed_keys(after) {
-                Some(own) => keys.extend(own.iter().map(|key| own_query(key))),
+                Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| own_query(key))),
                 None if self.reports_keys() => return None,
-                None => keys.push(Bytes::from_static(OWN_QUERY)),
+                None => keys.push(Bytes::from_static(OWN_QUERY_PREFIX)),
             }
         }
         Some(keys)
@@ -285,28 +290,28 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
         match self.route_query(query) {
-            Destination::Map(query) => self.map.query_in(context, query),
+            Destination::Store(query) => self.store.query_in(context, query),
             Destination::Machine(query) => self.machine.query_in(context, query),
         }
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
         match self.route_query(query) {
-            Destination::Map(_) => None,
+            Destination::Store(_) => None,
             Destination::Machine(query) => self.machine.freeze_query(context, query),
         }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
         match self.route_query(query) {
-            Destination::Map(query) => self.map.query(query),
+            Destination::Store(query) => self.store.query(query),
             Destination::Machine(query) => self.machine.query(query),
         }
     }
 
     fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
         match self.route_query(query) {
-            Destination::Map(query) => self.map.query_again(query, seen),
+            Destination::Store(query) => self.store.query_again(query, seen),
             Destination::Machine(query) => self.machine.query_again(query, seen),
         }
     }
@@ -316,23 +321,30 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        let Some(rest) = bytes.checked_sub(self.map.snapshot_bytes_min()) else { return Some(true) };
-        if self.has_machine(self.version) { self.machine.is_larger_than(rest) } else { Some(false) }
+        let Some(machine_bytes_max) = bytes.checked_sub(self.store.snapshot_bytes_min()) else {
+            return Some(true);
+        };
+        if self.has_machine(self.version) {
+            self.machine.is_larger_than(machine_bytes_max)
+        } else {
+            Some(false)
+        }
     }
 
     fn freeze(&self) -> Frozen {
-        if !self.has_both(self.version) {
-            return if self.has_map(self.version) { self.map.freeze() } else { self.machine.freeze() };
+        if !self.has_both_parts(self.version) {
+            return if self.has_store(self.version) { self.store.freeze() } else { self.machine.freeze() };
         }
-        let map = self.map.freeze();
+        let store = self.store.freeze();
         let machine = self.machine.freeze();
         Frozen::appending(move |bytes| {
             bytes.extend_from_slice(&COMBINED_PREFIX);
-            let length_at = bytes.len();
-            bytes.put_bytes(0, LENGTH_BYTES);
-            map.append_to(bytes);
-            let length = to_u64(bytes.len() - length_at - LENGTH_BYTES);
-            bytes[length_at..length_at + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+            let length_offset = bytes.len();
+            bytes.put_bytes(0, LENGTH_PREFIX_BYTES);
+            store.append_to(bytes);
+            let store_bytes = to_u64(bytes.len() - length_offset - LENGTH_PREFIX_BYTES);
+            bytes[length_offset..length_offset + LENGTH_PREFIX_BYTES]
+                .copy_from_slice(&store_bytes.to_le_bytes());
             machine.append_to(bytes);
         })
     }
@@ -342,12 +354,12 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let (map, machine) = split(snapshot, self.has_map(version), self.has_machine(version))?;
+        let (store, machine) = split_snapshot(snapshot, self.has_store(version), self.has_machine(version))?;
         if let Some(machine) = machine {
             self.machine.restore_as(version, machine)?;
         }
-        if let Some(map) = map {
-            self.map = map;
+        if let Some(store) = store {
+            self.store = store;
         }
         self.version = version;
         self.last_machine_change = UNKNOWN_INDEX;
@@ -359,12 +371,12 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         let map_since = self.map_since;
         let machine_since = self.machine_since;
         Some(Decoder::new(move |version, snapshot| {
-            let (map, machine) = split(snapshot, version >= map_since, version >= machine_since)?;
+            let (store, machine) = split_snapshot(snapshot, version >= map_since, version >= machine_since)?;
             let machine = match machine {
                 Some(machine) => Some(decoder.decode(version, machine)?),
                 None => None,
             };
-            Ok(DecodedParts { version, map, machine })
+            Ok(DecodedParts { version, store, machine })
         }))
     }
 
@@ -373,23 +385,23 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if !self.has_machine(self.version) {
             return None;
         }
-        let has_map = self.has_map(self.version);
+        let has_store = self.has_store(self.version);
         Some(Decoder::new(move |version, snapshot| {
-            let machine = if has_map { split_combined(snapshot)?.machine } else { snapshot };
+            let machine = if has_store { split_combined(snapshot)?.machine } else { snapshot };
             verifier.decode(version, machine)
         }))
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        let Some(DecodedParts { version, map, machine }) = decoded.value() else { return false };
+        let Some(DecodedParts { version, store, machine }) = decoded.value() else { return false };
         if let Some(machine) = machine {
             let is_exchanged = self.machine.exchange(machine);
             if !is_exchanged {
                 return false;
             }
         }
-        if let Some(map) = map {
-            core::mem::swap(&mut self.map, map);
+        if let Some(store) = store {
+            core::mem::swap(&mut self.store, store);
         }
         self.version = *version;
         self.last_machine_change = UNKNOWN_INDEX;
@@ -400,28 +412,28 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 /// The parts that exist in the version of a snapshot.
 struct DecodedParts {
     version: u16,
-    map: Option<KeyValue>,
+    store: Option<KeyValue>,
     machine: Option<Decoded>,
 }
 
 /// Splits a snapshot into the decoded store and the bytes of the user's state machine.
-fn split(
+fn split_snapshot(
     snapshot: &[u8],
-    has_map: bool,
+    has_store: bool,
     has_machine: bool,
 ) -> Result<(Option<KeyValue>, Option<&[u8]>), RestoreError> {
-    if !has_map {
+    if !has_store {
         return Ok((None, Some(snapshot)));
     }
-    let (map, machine) = if has_machine {
+    let (store, machine) = if has_machine {
         let parts = split_combined(snapshot)?;
-        (parts.map, Some(parts.machine))
+        (parts.store, Some(parts.machine))
     } else {
         (snapshot, None)
     };
-    let mut restored = KeyValue::default();
-    restored.restore(map)?;
-    Ok((Some(restored), machine))
+    let mut restored_store = KeyValue::default();
+    restored_store.restore(store)?;
+    Ok((Some(restored_store), machine))
 }
 
 /// Returns whether a snapshot refers to a state on disk, of a [`Stored`] alone or inside a [`WithMap`].
@@ -431,17 +443,17 @@ pub(crate) fn refers_to_database(snapshot: &[u8]) -> bool {
 
 /// The bytes of the store and those of the user's state machine in a combined snapshot.
 struct EncodedParts<'a> {
-    map: &'a [u8],
+    store: &'a [u8],
     machine: &'a [u8],
 }
 
 fn split_combined(snapshot: &[u8]) -> Result<EncodedParts<'_>, RestoreError> {
     let malformed = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
     let rest = snapshot.strip_prefix(&COMBINED_PREFIX).ok_or_else(malformed)?;
-    let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(malformed)?;
-    let length = to_usize(u64::from_le_bytes(*length));
-    let (map, machine) = rest.split_at_checked(length).ok_or_else(malformed)?;
-    Ok(EncodedParts { map, machine })
+    let (store_bytes, rest) = rest.split_first_chunk::<LENGTH_PREFIX_BYTES>().ok_or_else(malformed)?;
+    let store_bytes = to_usize(u64::from_le_bytes(*store_bytes));
+    let (store, machine) = rest.split_at_checked(store_bytes).ok_or_else(malformed)?;
+    Ok(EncodedParts { store, machine })
 }
 
 #[cfg(test)]

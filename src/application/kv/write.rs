@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::command::{Answer, ReceivedCommand};
+use super::command::{Answer, BorrowedCommand};
 use super::key::Key;
 use super::last_changes::LastChanges;
-use super::store::{KeyValue, Tracked, VersionedEntry, untracked};
+use super::store::{KeyValue, TransactionState, VersionedEntry, entry_without_indexes};
 use super::system::SYSTEM_PREFIX;
 use super::transaction::{
     DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
@@ -26,20 +26,20 @@ const HISTORY_BYTES_MIN: usize = 1024 * 1024;
 /// faster than freeing one buffer and allocating another.
 fn overwrite(slot: &mut Bytes, value: &[u8]) {
     *slot = match core::mem::take(slot).try_into_mut() {
-        Ok(mut old) if old.len() == value.len() => {
-            old.copy_from_slice(value);
-            old.freeze()
+        Ok(mut buffer) if buffer.len() == value.len() => {
+            buffer.copy_from_slice(value);
+            buffer.freeze()
         }
         Ok(_) | Err(_) => Bytes::copy_from_slice(value),
     };
 }
 
 impl KeyValue {
-    pub(super) fn execute(&mut self, context: &Context, command: &ReceivedCommand<'_>) -> Answer {
+    pub(super) fn execute(&mut self, context: &Context, command: &BorrowedCommand<'_>) -> Answer {
         match *command {
-            ReceivedCommand::Put { key, value } => self.put(context, key, value),
-            ReceivedCommand::Get { key } => return Answer::Value(self.value(key)),
-            ReceivedCommand::CompareAndSet { key, expected, value } => {
+            BorrowedCommand::Put { key, value } => self.put(context, key, value),
+            BorrowedCommand::Get { key } => return Answer::Value(self.value(key)),
+            BorrowedCommand::CompareAndSet { key, expected, value } => {
                 let current = self.entry(key).map(|entry| &entry.value[..]);
                 if current != expected {
                     return Answer::Conflict(self.value(key));
@@ -55,16 +55,16 @@ impl KeyValue {
         context: &Context,
         transaction: Transaction,
     ) -> Result<Transacted, Refusal> {
-        let is_met = transaction.conditions.iter().all(|(key, test)| self.meets(key, test));
+        let is_met = transaction.conditions.iter().all(|(key, test)| self.condition_holds(key, test));
         let Transaction { conditions, then, otherwise } = transaction;
-        let longest = conditions.len().max(then.len()).max(otherwise.len());
+        let longest_list_length = conditions.len().max(then.len()).max(otherwise.len());
         let operations = if is_met { then } else { otherwise };
-        if longest > OPERATIONS_MAX {
+        if longest_list_length > OPERATIONS_MAX {
             return Err(Refusal::TooManyOperations);
         }
         // Nothing may fail after the first change.
         self.check(context, &operations)?;
-        self.track(context.index);
+        self.record_command_index(context.index);
         let mut bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
         let mut outcomes = Vec::new();
         for operation in operations {
@@ -76,47 +76,54 @@ impl KeyValue {
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
-                    let count = to_u64(keys.len());
+                    let deleted_count = to_u64(keys.len());
                     for key in keys {
                         drop(self.set(key, None));
                     }
-                    Outcome::Deleted(count)
+                    Outcome::Deleted(deleted_count)
                 }
-                Operation::Scan(scan) => Outcome::Scanned(self.scan_in(context, scan, &mut bytes_left)?),
+                Operation::Scan(scan) => {
+                    Outcome::Scanned(self.scan_in_transaction(context, scan, &mut bytes_left)?)
+                }
             });
         }
         Ok(Transacted { is_met, at: context.index, outcomes })
     }
 
     /// Runs a scan of a transaction that has passed [`check`](Self::check).
-    fn scan_in(&self, context: &Context, scan: Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
-        let at = match scan.at {
-            Some(at) if context.feature_level < EXACT_SCANS => at,
+    fn scan_in_transaction(
+        &self,
+        context: &Context,
+        scan: Scan,
+        bytes_left: &mut usize,
+    ) -> Result<Page, Refusal> {
+        let read_index = match scan.at {
+            Some(read_index) if context.feature_level < EXACT_SCANS => read_index,
             Some(_) | None => return self.scan(&scan, bytes_left),
         };
         // Releases before 0.1.4 undo only the changes after the compacted index, and all replicas must agree.
-        let scan = Scan { at: Some(at.max(self.history()?.kept())), ..scan };
-        Ok(Page { at, ..self.scan(&scan, bytes_left)? })
+        let scan = Scan { at: Some(read_index.max(self.history()?.kept())), ..scan };
+        Ok(Page { at: read_index, ..self.scan(&scan, bytes_left)? })
     }
 
-    fn meets(&self, key: &[u8], test: &Test) -> bool {
+    fn condition_holds(&self, key: &[u8], test: &Test) -> bool {
         let entry = self.entry(key);
         match test {
             Test::Absent => entry.is_none(),
             Test::Present => entry.is_some(),
             Test::Value(value) => entry.is_some_and(|entry| entry.value == *value),
-            Test::CreatedAt(at) => entry.is_some_and(|entry| entry.created == *at),
-            Test::ModifiedAt(at) => entry.is_some_and(|entry| entry.modified == *at),
-            Test::UnchangedAfter(at) => entry.is_none_or(|entry| entry.modified <= *at),
+            Test::CreatedAt(index) => entry.is_some_and(|entry| entry.created == *index),
+            Test::ModifiedAt(index) => entry.is_some_and(|entry| entry.modified == *index),
+            Test::UnchangedAfter(index) => entry.is_none_or(|entry| entry.modified <= *index),
             Test::Version(version) => self.version(key) == *version,
         }
     }
 
     /// Checks that all operations will succeed.
     fn check(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
-        let mut held = 0;
-        let mut deleted = 0;
-        let is_held_already = |key: &Bytes| {
+        let mut new_ephemeral_count = 0;
+        let mut deleted_count = 0;
+        let is_owned_by_session = |key: &Bytes| {
             let session = self.entry(key).and_then(|entry| entry.session);
             session.is_some() && session == context.session
         };
@@ -124,29 +131,34 @@ impl KeyValue {
             match operation {
                 Operation::Put { key, is_held: true, .. } => {
                     context.session.ok_or(Refusal::NoSession)?;
-                    if !is_held_already(key) {
-                        held += 1;
+                    if !is_owned_by_session(key) {
+                        new_ephemeral_count += 1;
                     }
                 }
                 Operation::Put { .. } => {}
                 Operation::Delete(range) => {
-                    deleted += self.entries(range).take(DELETED_MAX + 1).count();
-                    if deleted > Knob::DeletedKeys.or(DELETED_MAX) {
+                    deleted_count += self.entries(range).take(DELETED_MAX + 1).count();
+                    if deleted_count > Knob::DeletedKeys.or(DELETED_MAX) {
                         return Err(Refusal::TooManyKeys);
                     }
                 }
-                Operation::Scan(Scan { range, at: Some(at), .. }) => {
-                    drop(self.changes_after(range, *at)?);
+                Operation::Scan(Scan { range, at: Some(read_index), .. }) => {
+                    drop(self.changes_after(range, *read_index)?);
                 }
                 Operation::Scan(_) => {}
             }
         }
-        if held == 0 {
+        if new_ephemeral_count == 0 {
             return Ok(());
         }
         let Some(session) = context.session else { return Ok(()) };
-        let before = self.tracked.iter().flat_map(|tracked| tracked.held_by(session)).count();
-        if before + held > Knob::SessionKeys.or(HELD_MAX) { Err(Refusal::SessionFull) } else { Ok(()) }
+        let owned_count =
+            self.transaction_state.iter().flat_map(|state| state.ephemeral_keys_of(session)).count();
+        if owned_count + new_ephemeral_count > Knob::SessionKeys.or(HELD_MAX) {
+            Err(Refusal::SessionFull)
+        } else {
+            Ok(())
+        }
     }
 
     /// Sets a key outside of a transaction.
@@ -156,19 +168,25 @@ impl KeyValue {
             self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), session)));
         } else {
             let has_versions = self.has_versions();
-            let at = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
+            let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
             let mut previous_length = None;
-            let overwrite = |stored: &mut VersionedEntry| {
-                previous_length = Some(stored.entry.value.len());
-                overwrite(&mut stored.entry.value, value);
-                stored.entry.modified = at;
+            let overwrite = |versioned: &mut VersionedEntry| {
+                previous_length = Some(versioned.entry.value.len());
+                overwrite(&mut versioned.entry.value, value);
+                versioned.entry.modified = index;
                 if has_versions {
-                    stored.version += 1;
+                    versioned.version += 1;
                 }
             };
-            let make =
-                || Entry { created: at, modified: at, ..untracked(Bytes::copy_from_slice(value)) }.into();
-            self.keys.change_or_insert(key.into(), overwrite, make);
+            let new_entry = || {
+                Entry {
+                    created: index,
+                    modified: index,
+                    ..entry_without_indexes(Bytes::copy_from_slice(value))
+                }
+                .into()
+            };
+            self.keys.change_or_insert(key.into(), overwrite, new_entry);
             self.bytes += value.len();
             match previous_length {
                 Some(length) => self.bytes -= length,
@@ -181,11 +199,11 @@ impl KeyValue {
     /// have started.
     pub(super) fn set(&mut self, key: Bytes, value: Option<(Bytes, Option<LogIndex>)>) -> Option<Entry> {
         let has_versions = self.has_versions();
-        let tracked = self.tracked.as_mut().expect("the first transaction begins to keep changes");
-        let at = tracked.last;
-        let (created, version) =
-            Key::find(&self.keys, &key).map_or((at, 0), |stored| (stored.entry.created, stored.version));
-        let after = value.map(|(value, session)| Entry { value, created, modified: at, session });
+        let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
+        let index = state.last_index;
+        let (created, version) = Key::find(&self.keys, &key)
+            .map_or((index, 0), |versioned| (versioned.entry.created, versioned.version));
+        let after = value.map(|(value, session)| Entry { value, created, modified: index, session });
         let before = match after.clone() {
             Some(entry) => {
                 // Releases before 0.1.2 have no version counter, and all replicas must agree.
@@ -194,13 +212,13 @@ impl KeyValue {
             }
             None => self.keys.remove(&key[..]),
         };
-        let before = before.map(|stored| stored.entry);
+        let before = before.map(|versioned| versioned.entry);
         let session = |entry: &Option<Entry>| entry.as_ref().and_then(|entry| entry.session);
         if let Some(session) = session(&before) {
-            tracked.held.remove(&(session, key.clone()));
+            state.ephemeral_keys.remove(&(session, key.clone()));
         }
         if let Some(session) = session(&after) {
-            tracked.held.insert((session, key.clone()), ());
+            state.ephemeral_keys.insert((session, key.clone()), ());
         }
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let with_key =
@@ -208,7 +226,7 @@ impl KeyValue {
         self.bytes = self.bytes + with_key(&after) - with_key(&before);
         let length = length(&before) + length(&after);
         if before.is_some() || after.is_some() {
-            tracked.history.record(Change { at, key, before: before.clone(), after }, length);
+            state.history.record(Change { at: index, key, before: before.clone(), after }, length);
         }
         before
     }
@@ -224,13 +242,17 @@ impl KeyValue {
     }
 
     /// Records the index of a command, and starts the history on the first call.
-    pub(super) fn track(&mut self, index: LogIndex) {
-        let before = LogIndex::new(index.value().saturating_sub(1));
+    pub(super) fn record_command_index(&mut self, index: LogIndex) {
+        let previous_index = LogIndex::new(index.value().saturating_sub(1));
         if !self.has_history() && self.has_versions() {
-            self.last_changes = Some(LastChanges::begin(before));
+            self.last_changes = Some(LastChanges::starting_after(previous_index));
         }
-        let begin = || Tracked { last: index, history: History::begin(before), held: SharedMap::default() };
-        self.tracked.get_or_insert_with(begin).last = index;
+        let initial_state = || TransactionState {
+            last_index: index,
+            history: History::begin(previous_index),
+            ephemeral_keys: SharedMap::default(),
+        };
+        self.transaction_state.get_or_insert_with(initial_state).last_index = index;
     }
 
     /// Compacts the history. Must not be called during a transaction, which may still read it.
@@ -238,23 +260,23 @@ impl KeyValue {
     /// The history retains deleted values. Its limit follows the size of the live data, so that deleting keys makes the
     /// snapshot fit on a full disk.
     pub(super) fn trim_history(&mut self) {
-        let Some(tracked) = &mut self.tracked else { return };
+        let Some(state) = &mut self.transaction_state else { return };
         match &mut self.last_changes {
             Some(last_changes) => {
                 let bytes_max = self.bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
-                self.oversized.trim(&mut tracked.history, bytes_max, |history| {
+                self.oversized_command.trim(&mut state.history, bytes_max, |history| {
                     history.trim_to(bytes_max, |change| last_changes.record(&change.key, change.at));
                 });
             }
-            None => tracked.history.trim(),
+            None => state.history.trim(),
         }
     }
 
     /// Switches to the semantics of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
-    pub(super) fn begin_versions(&mut self) {
+    pub(super) fn enable_versions(&mut self) {
         if !self.has_versions() {
-            let kept = self.tracked.as_ref().map(|tracked| tracked.history.kept());
-            self.last_changes = Some(LastChanges::begin(kept.unwrap_or_default()));
+            let compacted_index = self.transaction_state.as_ref().map(|state| state.history.kept());
+            self.last_changes = Some(LastChanges::starting_after(compacted_index.unwrap_or_default()));
         }
     }
 }

@@ -10,9 +10,9 @@ use super::restore_error::RestoreError;
 ///
 /// Returned by [`StateMachine::decoder`](super::StateMachine::decoder) and
 /// [`StateMachine::verifier`](super::StateMachine::verifier).
-pub struct Decoder(Box<Decode>);
+pub struct Decoder(Box<DecodeFn>);
 
-type Decode = dyn FnOnce(u16, &[u8]) -> Result<Decoded, RestoreError> + Send;
+type DecodeFn = dyn FnOnce(u16, &[u8]) -> Result<Decoded, RestoreError> + Send;
 
 impl Decoder {
     /// Wraps a function that takes the state machine version of a snapshot and its bytes.

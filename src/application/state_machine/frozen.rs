@@ -11,19 +11,19 @@ use super::panics::CallError;
 pub struct Frozen(Writer);
 
 enum Writer {
-    Whole(Box<dyn FnOnce() -> Bytes + Send>),
-    Appending(Box<AppendTo>),
+    Returning(Box<dyn FnOnce() -> Bytes + Send>),
+    Appending(Box<AppendFn>),
     Fallible(Box<dyn FnOnce() -> Result<Bytes, CallError> + Send>),
 }
 
-type AppendTo = dyn FnOnce(&mut Vec<u8>) + Send;
+type AppendFn = dyn FnOnce(&mut Vec<u8>) + Send;
 
 impl Frozen {
     /// Wraps a function that returns the same bytes as [`StateMachine::snapshot`](super::StateMachine::snapshot) or the
     /// query would.
     #[must_use]
     pub fn new(write: impl FnOnce() -> Bytes + Send + 'static) -> Frozen {
-        Frozen(Writer::Whole(Box::new(write)))
+        Frozen(Writer::Returning(Box::new(write)))
     }
 
     /// Wraps a function that appends the encoded state to a buffer, which saves one copy over [`Frozen::new`].
@@ -51,7 +51,7 @@ impl Frozen {
 
     pub(crate) fn try_write(self) -> Result<Bytes, CallError> {
         match self.0 {
-            Writer::Whole(write) => Ok(write()),
+            Writer::Returning(write) => Ok(write()),
             Writer::Fallible(write) => write(),
             Writer::Appending(write) => {
                 let mut bytes = Vec::new();
@@ -65,7 +65,7 @@ impl Frozen {
     pub(crate) fn append_to(self, bytes: &mut Vec<u8>) {
         match self.0 {
             Writer::Appending(write) => write(bytes),
-            Writer::Whole(_) | Writer::Fallible(_) => bytes.extend_from_slice(&self.write()),
+            Writer::Returning(_) | Writer::Fallible(_) => bytes.extend_from_slice(&self.write()),
         }
     }
 }

@@ -100,14 +100,14 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        let Ok((needed_version, used)) = codec::decode_prefix::<u16>(command) else {
+        let Ok((needed_version, version_bytes)) = codec::decode_prefix::<u16>(command) else {
             return Ok(encode(&CommandResult::<()>::Malformed));
         };
         // Check the version first, because an older binary may be unable to decode the command.
         if needed_version > context.version {
             return Ok(encode(&CommandResult::<()>::TooEarly(context.version)));
         }
-        let command = &command[used..];
+        let command = &command[version_bytes..];
         match encoding::decode_exactly(command, T::max_depth(context.version)) {
             Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
                 // An earlier release may have applied this command, so it must have the same result.
@@ -126,10 +126,10 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn decode_query(&self, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
-        Self::decode_query_of(self.version, query)
+        Self::decode_query_for_version(self.version, query)
     }
 
-    fn decode_query_of(version: u16, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
+    fn decode_query_for_version(version: u16, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
         encoding::decode_query(query, T::max_depth(version))
     }
 
@@ -144,7 +144,8 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
-        let (query, _) = Self::decode_query_of(permissions.version, query).ok_or_else(undecodable)?;
+        let (query, _) =
+            Self::decode_query_for_version(permissions.version, query).ok_or_else(undecodable)?;
         T::authorize_query(permissions, &query)
     }
 }
@@ -237,10 +238,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
         if !T::is_long_query(&decoded) {
             return None;
         }
-        let copy = self.clone();
+        let snapshot_copy = self.clone();
         let context = *context;
         let query = query.to_vec();
-        Some(Frozen::new(move || copy.query_in(&context, &query)))
+        Some(Frozen::new(move || snapshot_copy.query_in(&context, &query)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {

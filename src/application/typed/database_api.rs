@@ -84,10 +84,10 @@ pub trait DatabaseApi: Sized {
         command: &[u8],
         apply: impl FnOnce(Self::Command) -> DatabaseResult<Self::Answer>,
     ) -> DatabaseResult<Bytes> {
-        let is_early = encoding::split_command(command)
+        let needs_later_version = encoding::split_command(command)
             .is_some_and(|(needed_version, _)| needed_version > context.version);
         let result = match Self::decode_command(command) {
-            _ if is_early => CommandResult::TooEarly(context.version),
+            _ if needs_later_version => CommandResult::TooEarly(context.version),
             Some(command) => CommandResult::Answer(apply(command)?),
             None => CommandResult::Malformed,
         };

@@ -14,38 +14,39 @@ use serde::de::{
 use crate::base::codec::{self, CodecError};
 
 /// Part of the message of a value that is nested too deeply.
-const TOO_DEEP: &str = "the value is nested more deeply than `Replicated::max_depth` allows";
+const TOO_DEEP_MESSAGE: &str = "the value is nested more deeply than `Replicated::max_depth` allows";
 
-/// Decodes a value of at most `depth` levels from the start of `bytes`. Also returns the rest.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<(T, &[u8]), CodecError> {
-    let (value, used) = codec::decode_seed(Limited { inner: PhantomData, levels_left: depth }, bytes)?;
-    Ok((value, &bytes[used..]))
+/// Decodes a value of at most `depth_max` levels from the start of `bytes`. Also returns the rest.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, &[u8]), CodecError> {
+    let (value, decoded_bytes) =
+        codec::decode_seed(DepthLimited { inner: PhantomData, levels_left: depth_max }, bytes)?;
+    Ok((value, &bytes[decoded_bytes..]))
 }
 
 pub(super) fn is_too_deep(error: &CodecError) -> bool {
-    matches!(error, CodecError::Malformed(reason) if reason.contains(TOO_DEEP))
+    matches!(error, CodecError::Malformed(reason) if reason.contains(TOO_DEEP_MESSAGE))
 }
 
 /// Any of serde's decoding roles, with the number of levels that may still be entered.
 ///
 /// It supports what bincode does: only the methods for containers recurse.
-struct Limited<T> {
+struct DepthLimited<T> {
     inner: T,
     levels_left: usize,
 }
 
-impl<T> Limited<T> {
-    fn enter<V, E: Error>(&self, visitor: V) -> Result<Limited<V>, E> {
-        let levels_left = self.levels_left.checked_sub(1).ok_or_else(|| E::custom(TOO_DEEP))?;
-        Ok(Limited { inner: visitor, levels_left })
+impl<T> DepthLimited<T> {
+    fn enter_level<V, E: Error>(&self, visitor: V) -> Result<DepthLimited<V>, E> {
+        let levels_left = self.levels_left.checked_sub(1).ok_or_else(|| E::custom(TOO_DEEP_MESSAGE))?;
+        Ok(DepthLimited { inner: visitor, levels_left })
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for DepthLimited<S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        self.inner.deserialize(Limited { inner: deserializer, levels_left: self.levels_left })
+        self.inner.deserialize(DepthLimited { inner: deserializer, levels_left: self.levels_left })
     }
 }
 
@@ -55,13 +56,13 @@ macro_rules! forward {
             self.inner.$leaf(visitor)
         })*
         $(fn $container<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, D::Error> {
-            let visitor = self.enter(visitor)?;
+            let visitor = self.enter_level(visitor)?;
             self.inner.$container($($argument,)* visitor)
         })*
     };
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for DepthLimited<D> {
     type Error = D::Error;
 
     forward! {
@@ -81,7 +82,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
     }
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for DepthLimited<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,31 +98,31 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_some(Limited { inner: deserializer, levels_left: self.levels_left })
+        self.inner.visit_some(DepthLimited { inner: deserializer, levels_left: self.levels_left })
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_newtype_struct(Limited { inner: deserializer, levels_left: self.levels_left })
+        self.inner.visit_newtype_struct(DepthLimited { inner: deserializer, levels_left: self.levels_left })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_seq(Limited { inner: access, levels_left: self.levels_left })
+        self.inner.visit_seq(DepthLimited { inner: access, levels_left: self.levels_left })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_map(Limited { inner: access, levels_left: self.levels_left })
+        self.inner.visit_map(DepthLimited { inner: access, levels_left: self.levels_left })
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_enum(Limited { inner: access, levels_left: self.levels_left })
+        self.inner.visit_enum(DepthLimited { inner: access, levels_left: self.levels_left })
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for DepthLimited<A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.inner.next_element_seed(Limited { inner: seed, levels_left: self.levels_left })
+        self.inner.next_element_seed(DepthLimited { inner: seed, levels_left: self.levels_left })
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -129,15 +130,15 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for DepthLimited<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.inner.next_key_seed(Limited { inner: seed, levels_left: self.levels_left })
+        self.inner.next_key_seed(DepthLimited { inner: seed, levels_left: self.levels_left })
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.next_value_seed(Limited { inner: seed, levels_left: self.levels_left })
+        self.inner.next_value_seed(DepthLimited { inner: seed, levels_left: self.levels_left })
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -145,18 +146,18 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
     }
 }
 
-impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<A> {
+impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for DepthLimited<A> {
     type Error = A::Error;
-    type Variant = Limited<A::Variant>;
+    type Variant = DepthLimited<A::Variant>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
         self.inner
             .variant_seed(seed)
-            .map(|(tag, variant)| (tag, Limited { inner: variant, levels_left: self.levels_left }))
+            .map(|(tag, variant)| (tag, DepthLimited { inner: variant, levels_left: self.levels_left }))
     }
 }
 
-impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for DepthLimited<A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
@@ -164,11 +165,11 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.newtype_variant_seed(Limited { inner: seed, levels_left: self.levels_left })
+        self.inner.newtype_variant_seed(DepthLimited { inner: seed, levels_left: self.levels_left })
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, A::Error> {
-        self.inner.tuple_variant(length, Limited { inner: visitor, levels_left: self.levels_left })
+        self.inner.tuple_variant(length, DepthLimited { inner: visitor, levels_left: self.levels_left })
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -176,7 +177,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.inner.struct_variant(fields, Limited { inner: visitor, levels_left: self.levels_left })
+        self.inner.struct_variant(fields, DepthLimited { inner: visitor, levels_left: self.levels_left })
     }
 }
 

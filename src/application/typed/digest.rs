@@ -9,33 +9,34 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::base::sorted_map::SortedMap;
 
 /// The hashes of the names of a struct's fields, with those of their values.
-pub(super) type Fields = SortedMap<Digest, Digest>;
+pub(super) type FieldDigests = SortedMap<Digest, Digest>;
 
 /// Hashes each field of a struct. A value without named fields counts as one field, and one that CBOR cannot describe as none.
-pub(super) fn of_fields(value: &impl Serialize) -> Fields {
+pub(super) fn hash_fields(value: &impl Serialize) -> FieldDigests {
     let mut cbor = Vec::new();
     if ciborium::into_writer(value, &mut cbor).is_err() {
-        return Fields::new();
+        return FieldDigests::new();
     }
-    of_cbor(&cbor)
+    hash_cbor_fields(&cbor)
 }
 
-fn of_cbor(cbor: &[u8]) -> Fields {
-    let as_one_field = |_| ciborium::from_reader(cbor).map(|all| Fields::from([(Digest(0), all)]));
+fn hash_cbor_fields(cbor: &[u8]) -> FieldDigests {
+    let as_one_field =
+        |_| ciborium::from_reader(cbor).map(|value_digest| FieldDigests::from([(Digest(0), value_digest)]));
     ciborium::from_reader(cbor).or_else(as_one_field).unwrap_or_default()
 }
 
 /// Hashes all fields of a value together.
-pub(super) fn of_value(value: &impl Serialize) -> u64 {
-    of_fields(value).values().fold(0, |hash, field| xxh3_64_with_seed(&field.0.to_le_bytes(), hash))
+pub(super) fn hash_value(value: &impl Serialize) -> u64 {
+    hash_fields(value).values().fold(0, |hash, field| xxh3_64_with_seed(&field.0.to_le_bytes(), hash))
 }
 
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Digest(u64);
 
 impl<'de> Deserialize<'de> for Digest {
-    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Digest, D::Error> {
-        value.deserialize_any(DigestVisitor).map(Digest)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Digest, D::Error> {
+        deserializer.deserialize_any(DigestVisitor).map(Digest)
     }
 }
 

@@ -57,8 +57,9 @@ pub(crate) enum CommandResult<A> {
 
 impl<A: Serialize> CommandResult<A> {
     pub(super) fn encode(&self) -> Bytes {
-        let failure = |error: CodecError| codec::encode(&CommandResult::<()>::Unencodable(error.to_string()));
-        codec::try_encode(self).unwrap_or_else(failure).into()
+        let encode_failure =
+            |error: CodecError| codec::encode(&CommandResult::<()>::Unencodable(error.to_string()));
+        codec::try_encode(self).unwrap_or_else(encode_failure).into()
     }
 }
 
@@ -88,8 +89,9 @@ pub(crate) enum QueryResult<R> {
 
 impl<R: Serialize> QueryResult<R> {
     pub(super) fn encode(&self) -> Bytes {
-        let failure = |error: CodecError| codec::encode(&QueryResult::<()>::Unencodable(error.to_string()));
-        codec::try_encode(self).unwrap_or_else(failure).into()
+        let encode_failure =
+            |error: CodecError| codec::encode(&QueryResult::<()>::Unencodable(error.to_string()));
+        codec::try_encode(self).unwrap_or_else(encode_failure).into()
     }
 }
 
@@ -110,20 +112,20 @@ pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<Mode>) -> Result
 /// Returns the version that a typed command needs, and its encoded value. `WithMap` may have removed its prefix.
 pub(super) fn split_command(bytes: &[u8]) -> Option<(u16, &[u8])> {
     let command = strip_own_command(bytes).unwrap_or(bytes).strip_prefix(&[TYPED_PREFIX])?;
-    let (needed_version, used) = codec::decode_prefix(command).ok()?;
-    Some((needed_version, &command[used..]))
+    let (needed_version, version_bytes) = codec::decode_prefix(command).ok()?;
+    Some((needed_version, &command[version_bytes..]))
 }
 
 /// Decodes a query, with or without its prefix.
-pub(super) fn decode_query<Q: DeserializeOwned>(bytes: &[u8], depth: usize) -> Option<(Q, Option<Mode>)> {
-    let (query, rest) = depth::decode(strip_own_query(bytes).unwrap_or(bytes), depth).ok()?;
+pub(super) fn decode_query<Q: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Option<(Q, Option<Mode>)> {
+    let (query, rest) = depth::decode(strip_own_query(bytes).unwrap_or(bytes), depth_max).ok()?;
     let mode = if rest.is_empty() { None } else { Some(codec::decode(rest).ok()?) };
     Some((query, mode))
 }
 
-/// Decodes a value of at most `depth` levels that uses all of `bytes`.
-pub(super) fn decode_exactly<V: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<V, CodecError> {
-    let (value, rest) = depth::decode(bytes, depth)?;
+/// Decodes a value of at most `depth_max` levels that uses all of `bytes`.
+pub(super) fn decode_exactly<V: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<V, CodecError> {
+    let (value, rest) = depth::decode(bytes, depth_max)?;
     if rest.is_empty() { Ok(value) } else { Err(CodecError::Trailing(rest.len())) }
 }
 
@@ -131,9 +133,9 @@ pub(super) fn decode_exactly<V: DeserializeOwned>(bytes: &[u8], depth: usize) ->
 #[cfg(feature = "quic-base")]
 pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
     value: &V,
-    depth: usize,
+    depth_max: usize,
 ) -> Result<(), CodecError> {
-    decode_exactly::<V>(&codec::try_encode(value)?, depth).map(drop)
+    decode_exactly::<V>(&codec::try_encode(value)?, depth_max).map(drop)
 }
 
 /// Decodes the answer to a typed command.

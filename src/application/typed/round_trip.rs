@@ -7,14 +7,14 @@
 //! - Its encoding has the same bytes in another order, and loads to the same fields. A `HashMap` reorders the bytes, and so
 //!   does a `load` that confuses two fields. Only the latter changes the value again in a second round trip.
 
-use super::digest::{self, Fields};
+use super::digest::{self, FieldDigests};
 use super::format::is_cbor_of;
 use super::replicated::Replicated;
 use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
 use crate::base::codec;
 
 /// Number of further loads or saves that must agree before a reordering counts as a change of the value.
-const CONTROL_SAMPLES: usize = 32;
+const REPEAT_COUNT: usize = 32;
 
 /// Describes a snapshot that survives a round trip. `original` is the state that it was made from.
 pub(super) fn check<T: Replicated>(
@@ -34,13 +34,14 @@ pub(super) fn check<T: Replicated>(
     } else {
         Encoding::Custom
     };
-    let content = (encoding == Encoding::Custom).then(|| digest::of_value(&decoded));
-    let verified = Verified { encoding, content, ..Verified::default() };
+    let content_hash = (encoding == Encoding::Custom).then(|| digest::hash_value(&decoded));
+    let verified = Verified { encoding, content: content_hash, ..Verified::default() };
     if reencoded == snapshot {
         return Ok(verified);
     }
-    let original =
-        original.filter(|original| content.is_some_and(|content| content == digest::of_value(original)));
+    let original = original.filter(|original| {
+        content_hash.is_some_and(|content_hash| content_hash == digest::hash_value(original))
+    });
     let has_same_fields = original.is_some();
     if let Some(original) = original
         && bytes_may_differ(version, original, &decoded, snapshot, &reencoded)?
@@ -56,9 +57,9 @@ pub(super) fn check<T: Replicated>(
     if has_same_fields && has_varying_encoding(version, &T::load(version, snapshot)?) {
         return Ok(verified);
     }
-    let offset = reencoded.iter().zip(snapshot).take_while(|(new, old)| new == old).count();
+    let first_difference = reencoded.iter().zip(snapshot).take_while(|(new, old)| new == old).count();
     Err(RestoreError(format!(
-        "it decodes to a different value, whose encoding differs from byte {offset} on, and has {} bytes instead of {}; \
+        "it decodes to a different value, whose encoding differs from byte {first_difference} on, and has {} bytes instead of {}; \
          look for floats that the format does not restore exactly (serde_json needs its feature `float_roundtrip`), an \
          `untagged` enum whose earlier variant matches a later one, a field that `load` skips or misreads, or one that \
          `save` omits and that lacks `#[serde(skip)]`",
@@ -83,18 +84,18 @@ fn bytes_may_differ<T: Replicated>(
     let has_same_order =
         codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(decoded, &bytes));
     drop(original);
-    let control = T::load(version, snapshot)?.save(version);
-    Ok(if control == reencoded {
+    let reencoded_again = T::load(version, snapshot)?.save(version);
+    Ok(if reencoded_again == reencoded {
         !has_same_order
     } else {
-        hash_of_histogram(&control) != hash_of_histogram(reencoded)
+        hash_of_histogram(&reencoded_again) != hash_of_histogram(reencoded)
     })
 }
 
 /// Returns whether `save` varies from call to call. Two calls can agree by chance, if each builds a small `HashMap`.
 fn has_varying_encoding<T: Replicated>(version: u16, state: &T) -> bool {
-    let first = state.save(version);
-    (0..CONTROL_SAMPLES).any(|_| state.save(version) != first)
+    let first_encoding = state.save(version);
+    (0..REPEAT_COUNT).any(|_| state.save(version) != first_encoding)
 }
 
 /// Returns whether two snapshots load to the same fields, apart from the order within collections.
@@ -102,16 +103,17 @@ fn has_varying_encoding<T: Replicated>(version: u16, state: &T) -> bool {
 /// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
 /// from a clock.
 fn load_to_same_fields<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
-    let load = |snapshot| T::load(version, snapshot).map(|state| digest::of_fields(&state));
+    let load = |snapshot| T::load(version, snapshot).map(|state| digest::hash_fields(&state));
     let loaded = [load(snapshots[0])?, load(snapshots[1])?];
-    let fields = loaded.iter().flat_map(Fields::keys);
-    let mut different: Vec<_> = fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
-    for (snapshot, earlier) in snapshots.into_iter().zip(&loaded).cycle().take(CONTROL_SAMPLES) {
-        if different.is_empty() {
+    let fields = loaded.iter().flat_map(FieldDigests::keys);
+    let mut differing_fields: Vec<_> =
+        fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
+    for (snapshot, first_load) in snapshots.into_iter().zip(&loaded).cycle().take(REPEAT_COUNT) {
+        if differing_fields.is_empty() {
             break;
         }
-        let control = load(snapshot)?;
-        different.retain(|field| control.get(field) == earlier.get(field));
+        let reloaded = load(snapshot)?;
+        differing_fields.retain(|field| reloaded.get(field) == first_load.get(field));
     }
-    Ok(different.is_empty())
+    Ok(differing_fields.is_empty())
 }

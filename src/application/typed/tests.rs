@@ -376,6 +376,6 @@ fn output_of_a_failed_serialization_is_neither_hashed_nor_taken_for_cbor() {
         }
     }
 
-    assert!(digest::of_fields(&FailsAtTheEnd).is_empty());
+    assert!(digest::hash_fields(&FailsAtTheEnd).is_empty());
     assert!(!format::is_cbor_of(&FailsAtTheEnd, &SnapshotFormat::Cbor.encode(&7_u8)));
 }

@@ -7,21 +7,21 @@ pub struct Entry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     key: K,
     /// The position of the key, or that at which it belongs, as in [`slice::binary_search`].
-    found: Result<Position, Position>,
+    search_result: Result<Position, Position>,
 }
 
 impl<K: Ord, V> SortedMap<K, V> {
     /// Returns the entry of a key.
     pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
-        Entry { found: self.search(&key), map: self, key }
+        Entry { search_result: self.search(&key), map: self, key }
     }
 }
 
 impl<'a, K, V> Entry<'a, K, V> {
     /// Changes the value, if there is one.
     pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Entry<'a, K, V> {
-        if let Ok(at) = self.found {
-            let (_, value) = self.map.at_mut(at);
+        if let Ok(position) = self.search_result {
+            let (_, value) = self.map.entry_at_mut(position);
             change(value);
         }
         self
@@ -29,11 +29,11 @@ impl<'a, K, V> Entry<'a, K, V> {
 
     /// Returns the value, which is the result of `make` if there was none.
     pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
-        let at = match self.found {
-            Ok(at) => at,
-            Err(at) => self.map.insert_at(at, self.key, make()),
+        let position = match self.search_result {
+            Ok(position) => position,
+            Err(position) => self.map.insert_at(position, self.key, make()),
         };
-        let (_, value) = self.map.at_mut(at);
+        let (_, value) = self.map.entry_at_mut(position);
         value
     }
 

@@ -12,22 +12,26 @@ use super::map::{Chunk, Position, SortedMap};
 impl<K, V> SortedMap<K, V> {
     /// Iterates over the entries.
     pub fn iter(&self) -> Iter<'_, K, V> {
-        Iter { entries: self.all(), remaining: self.length }
+        Iter { entries: self.full_range(), remaining: self.length }
     }
 
     /// Iterates over the keys.
     pub fn keys(&self) -> Keys<'_, K, V> {
-        Keys { entries: self.all(), remaining: self.length }
+        Keys { entries: self.full_range(), remaining: self.length }
     }
 
     /// Iterates over the values.
     pub fn values(&self) -> Values<'_, K, V> {
-        Values { entries: self.all(), remaining: self.length }
+        Values { entries: self.full_range(), remaining: self.length }
     }
 
     /// Iterates over the entries, with mutable values.
     pub fn iter_mut(&mut self) -> IterMut<'_, K, V> {
-        IterMut { front: &mut [], middle: self.earlier.as_mut_slice(), back: self.last.as_mut_slice() }
+        IterMut {
+            front: &mut [],
+            middle: self.leading_chunks.as_mut_slice(),
+            back: self.last_chunk.as_mut_slice(),
+        }
     }
 
     /// Iterates over mutable references to the values.
@@ -50,24 +54,24 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let start = self.start_at(range.start_bound());
-        self.between(start, self.end_at(range.end_bound()).max(start))
+        let start = self.start_position(range.start_bound());
+        self.between(start, self.end_position(range.end_bound()).max(start))
     }
 
     fn between(&self, start: Position, end: Position) -> Range<'_, K, V> {
-        let first = self.chunk(start.chunk);
+        let first_chunk = self.chunk(start.chunk);
         if start.chunk == end.chunk {
-            return Range { front: &first[start.index..end.index], middle: &[], back: &[] };
+            return Range { front: &first_chunk[start.index..end.index], middle: &[], back: &[] };
         }
         Range {
-            front: &first[start.index..first.len()],
-            middle: &self.earlier[start.chunk + 1..end.chunk],
+            front: &first_chunk[start.index..first_chunk.len()],
+            middle: &self.leading_chunks[start.chunk + 1..end.chunk],
             back: &self.chunk(end.chunk)[0..end.index],
         }
     }
 
-    fn all(&self) -> Range<'_, K, V> {
-        Range { front: &[], middle: self.earlier.as_slice(), back: self.last.as_slice() }
+    fn full_range(&self) -> Range<'_, K, V> {
+        Range { front: &[], middle: self.leading_chunks.as_slice(), back: self.last_chunk.as_slice() }
     }
 }
 
@@ -237,8 +241,8 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
     fn into_iter(self) -> IntoIter<K, V> {
         IntoIter {
             front: vec::IntoIter::default(),
-            middle: self.earlier.into_iter(),
-            back: self.last,
+            middle: self.leading_chunks.into_iter(),
+            back: self.last_chunk,
             remaining: self.length,
         }
     }

@@ -6,7 +6,7 @@ use core::mem;
 use core::ops::{Bound, RangeBounds};
 
 /// Number of entries up to which no chunk is split.
-const SMALL_CHUNK: usize = 32;
+const CHUNK_CAPACITY_MIN: usize = 32;
 
 pub(super) type Chunk<K, V> = Vec<(K, V)>;
 
@@ -14,9 +14,9 @@ pub(super) type Chunk<K, V> = Vec<(K, V)>;
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
     /// The chunks before the last one. None is empty.
-    pub(super) earlier: Vec<Chunk<K, V>>,
+    pub(super) leading_chunks: Vec<Chunk<K, V>>,
     /// It is separate, so that a small map needs only one allocation. It may be empty.
-    pub(super) last: Chunk<K, V>,
+    pub(super) last_chunk: Chunk<K, V>,
     pub(super) length: usize,
 }
 
@@ -27,13 +27,13 @@ pub(super) struct Position {
     pub(super) index: usize,
 }
 
-const FIRST: Position = Position { chunk: 0, index: 0 };
+const FIRST_POSITION: Position = Position { chunk: 0, index: 0 };
 
 impl<K, V> SortedMap<K, V> {
     /// Creates an empty map, without allocating.
     #[must_use]
     pub const fn new() -> SortedMap<K, V> {
-        SortedMap { earlier: Vec::new(), last: Vec::new(), length: 0 }
+        SortedMap { leading_chunks: Vec::new(), last_chunk: Vec::new(), length: 0 }
     }
 
     /// Returns the number of entries.
@@ -59,8 +59,8 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Ok(at) = self.search(key) else { return None };
-        let (_, value) = &self.chunk(at.chunk)[at.index];
+        let Ok(position) = self.search(key) else { return None };
+        let (_, value) = &self.chunk(position.chunk)[position.index];
         Some(value)
     }
 
@@ -69,8 +69,8 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Ok(at) = self.search(key) else { return None };
-        let (_, value) = self.at_mut(at);
+        let Ok(position) = self.search(key) else { return None };
+        let (_, value) = self.entry_at_mut(position);
         Some(value)
     }
 
@@ -101,8 +101,8 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let at = self.before(self.end_at(Bound::Included(key)))?;
-        let (key, value) = self.at_mut(at);
+        let position = self.position_before(self.end_position(Bound::Included(key)))?;
+        let (key, value) = self.entry_at_mut(position);
         Some((key, value))
     }
 
@@ -112,17 +112,17 @@ impl<K, V> SortedMap<K, V> {
         K: Ord,
     {
         // Most keys are ids that ascend.
-        let found = match self.last.as_slice() {
-            [.., (last, _)] if last.cmp(&key).is_lt() => Err(self.end()),
+        let search_result = match self.last_chunk.as_slice() {
+            [.., (last_key, _)] if last_key.cmp(&key).is_lt() => Err(self.end()),
             _ => self.search(&key),
         };
-        match found {
-            Ok(at) => {
-                let (_, stored) = self.at_mut(at);
-                Some(mem::replace(stored, value))
+        match search_result {
+            Ok(position) => {
+                let (_, stored_value) = self.entry_at_mut(position);
+                Some(mem::replace(stored_value, value))
             }
-            Err(at) => {
-                self.insert_at(at, key, value);
+            Err(position) => {
+                self.insert_at(position, key, value);
                 None
             }
         }
@@ -133,15 +133,15 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Ok(mut at) = self.search(key) else { return None };
-        let (_, value) = self.remove_at(&mut at);
+        let Ok(mut position) = self.search(key) else { return None };
+        let (_, value) = self.remove_at(&mut position);
         Some(value)
     }
 
     /// Removes the entry with the least key.
     pub fn pop_first(&mut self) -> Option<(K, V)> {
-        let mut at = FIRST;
-        if self.length == 0 { None } else { Some(self.remove_at(&mut at)) }
+        let mut position = FIRST_POSITION;
+        if self.length == 0 { None } else { Some(self.remove_at(&mut position)) }
     }
 
     /// Removes the entry with the least key, if it meets a condition.
@@ -152,8 +152,8 @@ impl<K, V> SortedMap<K, V> {
 
     /// Removes the entry with the greatest key.
     pub fn pop_last(&mut self) -> Option<(K, V)> {
-        let mut at = self.before(self.end())?;
-        Some(self.remove_at(&mut at))
+        let mut position = self.position_before(self.end())?;
+        Some(self.remove_at(&mut position))
     }
 
     /// Keeps only the entries that meet a condition, which sees them in order.
@@ -170,20 +170,20 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Ord,
     {
-        let mut at = self.start_at(range.start_bound());
+        let mut position = self.start_position(range.start_bound());
         core::iter::from_fn(move || {
-            while at < self.end() {
-                let Some((key, value)) = self.chunk_mut(at.chunk).get_mut(at.index) else {
-                    at = Position { chunk: at.chunk + 1, index: 0 };
+            while position < self.end() {
+                let Some((key, value)) = self.chunk_mut(position.chunk).get_mut(position.index) else {
+                    position = Position { chunk: position.chunk + 1, index: 0 };
                     continue;
                 };
                 if !range.contains(key) {
                     break;
                 }
                 if condition(key, value) {
-                    return Some(self.remove_at(&mut at));
+                    return Some(self.remove_at(&mut position));
                 }
-                at.index += 1;
+                position.index += 1;
             }
             None
         })
@@ -194,16 +194,16 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (Ok(at) | Err(at)) = self.search(key);
+        let (Ok(position) | Err(position)) = self.search(key);
         let mut upper = SortedMap::new();
-        upper.earlier = self.earlier.split_off(at.chunk);
-        upper.last = mem::take(&mut self.last);
-        if at.index > 0 {
-            let rest = upper.chunk_mut(0).split_off(at.index);
-            self.last = mem::replace(upper.chunk_mut(0), rest);
+        upper.leading_chunks = self.leading_chunks.split_off(position.chunk);
+        upper.last_chunk = mem::take(&mut self.last_chunk);
+        if position.index > 0 {
+            let rest = upper.chunk_mut(0).split_off(position.index);
+            self.last_chunk = mem::replace(upper.chunk_mut(0), rest);
         }
-        for chunk in 0..=upper.earlier.len() {
-            upper.length += upper.chunk(chunk).len();
+        for chunk_index in 0..=upper.leading_chunks.len() {
+            upper.length += upper.chunk(chunk_index).len();
         }
         self.length -= upper.length;
         upper
@@ -216,122 +216,132 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let earlier = self.earlier.as_slice();
-        let mut chunks = 0..earlier.len();
+        let leading_chunks = self.leading_chunks.as_slice();
+        let mut chunks = 0..leading_chunks.len();
         while chunks.start < chunks.end {
             let middle = (chunks.start + chunks.end) / 2;
-            match earlier[middle].as_slice() {
-                [.., (last, _)] if last.borrow().cmp(key).is_lt() => chunks.start = middle + 1,
+            match leading_chunks[middle].as_slice() {
+                [.., (last_key, _)] if last_key.borrow().cmp(key).is_lt() => chunks.start = middle + 1,
                 _ => chunks.end = middle,
             }
         }
-        let chunk = chunks.start;
-        let entries = self.chunk(chunk);
+        let chunk_index = chunks.start;
+        let entries = self.chunk(chunk_index);
         let mut indexes = 0..entries.len();
         while indexes.start < indexes.end {
             let index = (indexes.start + indexes.end) / 2;
             let (candidate, _) = &entries[index];
             match candidate.borrow().cmp(key) {
                 Ordering::Less => indexes.start = index + 1,
-                Ordering::Equal => return Ok(Position { chunk, index }),
+                Ordering::Equal => return Ok(Position { chunk: chunk_index, index }),
                 Ordering::Greater => indexes.end = index,
             }
         }
-        Err(Position { chunk, index: indexes.start })
+        Err(Position { chunk: chunk_index, index: indexes.start })
     }
 
     /// Returns the position before the entries that a lower bound admits.
-    pub(super) fn start_at<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
+    pub(super) fn start_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
     where
         K: Borrow<Q>,
     {
         match bound {
-            Bound::Included(key) => self.end_at(Bound::Excluded(key)),
-            Bound::Excluded(key) => self.end_at(Bound::Included(key)),
-            Bound::Unbounded => FIRST,
+            Bound::Included(key) => self.end_position(Bound::Excluded(key)),
+            Bound::Excluded(key) => self.end_position(Bound::Included(key)),
+            Bound::Unbounded => FIRST_POSITION,
         }
     }
 
     /// Returns the position after the entries that an upper bound admits.
-    pub(super) fn end_at<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
+    pub(super) fn end_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
     where
         K: Borrow<Q>,
     {
         let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return self.end() };
         match self.search(key) {
-            Ok(at) if matches!(bound, Bound::Included(_)) => Position { index: at.index + 1, ..at },
-            Ok(at) | Err(at) => at,
+            Ok(position) if matches!(bound, Bound::Included(_)) => {
+                Position { index: position.index + 1, ..position }
+            }
+            Ok(position) | Err(position) => position,
         }
     }
 
     fn end(&self) -> Position {
-        Position { chunk: self.earlier.len(), index: self.last.len() }
+        Position { chunk: self.leading_chunks.len(), index: self.last_chunk.len() }
     }
 
-    fn before(&self, at: Position) -> Option<Position> {
-        if at.index > 0 {
-            return Some(Position { index: at.index - 1, ..at });
+    fn position_before(&self, position: Position) -> Option<Position> {
+        if position.index > 0 {
+            return Some(Position { index: position.index - 1, ..position });
         }
-        let chunk = at.chunk.checked_sub(1)?;
-        Some(Position { chunk, index: self.chunk(chunk).len() - 1 })
+        let chunk_index = position.chunk.checked_sub(1)?;
+        Some(Position { chunk: chunk_index, index: self.chunk(chunk_index).len() - 1 })
     }
 
-    pub(super) fn chunk(&self, chunk: usize) -> &[(K, V)] {
-        let earlier = self.earlier.as_slice();
-        if chunk < earlier.len() { earlier[chunk].as_slice() } else { self.last.as_slice() }
+    pub(super) fn chunk(&self, chunk_index: usize) -> &[(K, V)] {
+        let leading_chunks = self.leading_chunks.as_slice();
+        if chunk_index < leading_chunks.len() {
+            leading_chunks[chunk_index].as_slice()
+        } else {
+            self.last_chunk.as_slice()
+        }
     }
 
-    fn chunk_mut(&mut self, chunk: usize) -> &mut Chunk<K, V> {
-        let earlier = self.earlier.as_mut_slice();
-        if chunk < earlier.len() { &mut earlier[chunk] } else { &mut self.last }
+    fn chunk_mut(&mut self, chunk_index: usize) -> &mut Chunk<K, V> {
+        let leading_chunks = self.leading_chunks.as_mut_slice();
+        if chunk_index < leading_chunks.len() {
+            &mut leading_chunks[chunk_index]
+        } else {
+            &mut self.last_chunk
+        }
     }
 
-    pub(super) fn at_mut(&mut self, at: Position) -> &mut (K, V) {
-        &mut self.chunk_mut(at.chunk).as_mut_slice()[at.index]
+    pub(super) fn entry_at_mut(&mut self, position: Position) -> &mut (K, V) {
+        &mut self.chunk_mut(position.chunk).as_mut_slice()[position.index]
     }
 
     /// Inserts an entry, and returns its position.
     #[inline(never)]
-    pub(super) fn insert_at(&mut self, mut at: Position, key: K, value: V) -> Position {
-        if let Some(middle) = split_point(self.chunk(at.chunk).len(), at.index, self.length) {
-            let chunk = self.chunk_mut(at.chunk);
-            let upper = chunk.split_off(middle);
-            let lower = mem::replace(chunk, upper);
-            self.earlier.insert(at.chunk, lower);
-            if at.index >= middle {
-                at = Position { chunk: at.chunk + 1, index: at.index - middle };
+    pub(super) fn insert_at(&mut self, mut position: Position, key: K, value: V) -> Position {
+        if let Some(middle) = split_point(self.chunk(position.chunk).len(), position.index, self.length) {
+            let chunk = self.chunk_mut(position.chunk);
+            let upper_half = chunk.split_off(middle);
+            let lower_half = mem::replace(chunk, upper_half);
+            self.leading_chunks.insert(position.chunk, lower_half);
+            if position.index >= middle {
+                position = Position { chunk: position.chunk + 1, index: position.index - middle };
             }
         }
-        self.chunk_mut(at.chunk).insert(at.index, (key, value));
+        self.chunk_mut(position.chunk).insert(position.index, (key, value));
         self.length += 1;
-        at
+        position
     }
 
-    /// Removes an entry. Afterwards, `at` is the position that follows it.
+    /// Removes an entry. Afterwards, `position` is the position that follows it.
     #[inline(never)]
-    fn remove_at(&mut self, at: &mut Position) -> (K, V) {
-        let entry = self.chunk_mut(at.chunk).remove(at.index);
+    fn remove_at(&mut self, position: &mut Position) -> (K, V) {
+        let entry = self.chunk_mut(position.chunk).remove(position.index);
         self.length -= 1;
-        if at.chunk < self.earlier.len() {
-            self.merge_with_next(at.chunk);
+        if position.chunk < self.leading_chunks.len() {
+            self.merge_with_next(position.chunk);
         }
-        if at.chunk > 0
-            && let Some(before) = self.merge_with_next(at.chunk - 1)
+        if position.chunk > 0
+            && let Some(previous_chunk_length) = self.merge_with_next(position.chunk - 1)
         {
-            *at = Position { chunk: at.chunk - 1, index: before + at.index };
+            *position = Position { chunk: position.chunk - 1, index: previous_chunk_length + position.index };
         }
         entry
     }
 
     /// Merges a chunk with the next one if it is empty, or if both are short. Then returns the length that it had.
     #[inline(never)]
-    fn merge_with_next(&mut self, chunk: usize) -> Option<usize> {
-        let length = self.chunk(chunk).len();
-        if length > 0 && length + self.chunk(chunk + 1).len() > chunk_max(self.length) / 2 {
+    fn merge_with_next(&mut self, chunk_index: usize) -> Option<usize> {
+        let length = self.chunk(chunk_index).len();
+        if length > 0 && length + self.chunk(chunk_index + 1).len() > chunk_capacity(self.length) / 2 {
             return None;
         }
-        let mut merged = self.earlier.remove(chunk);
-        let next = self.chunk_mut(chunk);
+        let mut merged = self.leading_chunks.remove(chunk_index);
+        let next = self.chunk_mut(chunk_index);
         merged.append(next);
         *next = merged;
         Some(length)
@@ -339,15 +349,15 @@ impl<K, V> SortedMap<K, V> {
 
     #[inline(never)]
     fn retain_dyn(&mut self, condition: &mut dyn FnMut(&K, &mut V) -> bool) {
-        let mut chunk = 0;
-        while chunk <= self.earlier.len() {
-            let entries = self.chunk_mut(chunk);
-            let before = entries.len();
+        let mut chunk_index = 0;
+        while chunk_index <= self.leading_chunks.len() {
+            let entries = self.chunk_mut(chunk_index);
+            let previous_length = entries.len();
             entries.retain_mut(|(key, value)| condition(key, value));
-            self.length -= before - entries.len();
-            let was_merged = chunk > 0 && self.merge_with_next(chunk - 1).is_some();
+            self.length -= previous_length - entries.len();
+            let was_merged = chunk_index > 0 && self.merge_with_next(chunk_index - 1).is_some();
             if !was_merged {
-                chunk += 1;
+                chunk_index += 1;
             }
         }
     }
@@ -356,7 +366,7 @@ impl<K, V> SortedMap<K, V> {
 /// Returns the index at which a chunk must be split before an insertion at `index`, if it is full.
 #[inline]
 fn split_point(chunk_length: usize, index: usize, map_length: usize) -> Option<usize> {
-    if chunk_length < SMALL_CHUNK || chunk_length < chunk_max(map_length) {
+    if chunk_length < CHUNK_CAPACITY_MIN || chunk_length < chunk_capacity(map_length) {
         return None;
     }
     // Ascending keys leave full chunks behind.
@@ -364,6 +374,6 @@ fn split_point(chunk_length: usize, index: usize, map_length: usize) -> Option<u
 }
 
 /// Returns about the square root of the length of a map. It is a power of two, like the capacity of a growing vector.
-fn chunk_max(map_length: usize) -> usize {
-    SMALL_CHUNK.max(1 << (map_length.max(1).ilog2() / 2))
+fn chunk_capacity(map_length: usize) -> usize {
+    CHUNK_CAPACITY_MIN.max(1 << (map_length.max(1).ilog2() / 2))
 }

@@ -92,7 +92,7 @@ impl Pair {
 
     fn compare_all(&mut self) {
         let Pair { sorted, model } = self;
-        assert!(sorted.earlier.iter().all(|chunk| !chunk.is_empty()));
+        assert!(sorted.leading_chunks.iter().all(|chunk| !chunk.is_empty()));
         assert!(sorted.iter_mut().eq(model.iter_mut()));
         assert!(sorted.keys().rev().eq(model.keys().rev()));
         assert_eq!(sorted.values().skip(1).len(), model.values().skip(1).len());
@@ -128,12 +128,12 @@ fn chunks_stay_short_and_few() {
     for stride in [1, KEYS - 1, 40_503] {
         let keys = (0..KEYS).map(|number| number * stride % KEYS);
         let mut map: SortedMap<u64, ()> = keys.clone().map(|key| (key, ())).collect();
-        assert!(map.earlier.iter().chain([&map.last]).all(|chunk| chunk.len() <= 256));
-        assert!(map.earlier.len() <= 6 * 256, "{} chunks", map.earlier.len());
+        assert!(map.leading_chunks.iter().chain([&map.last_chunk]).all(|chunk| chunk.len() <= 256));
+        assert!(map.leading_chunks.len() <= 6 * 256, "{} chunks", map.leading_chunks.len());
 
         for key in keys.filter(|key| key % 256 != 0) {
             map.remove(&key);
         }
-        assert!(map.earlier.len() <= 256 / 8, "{} chunks", map.earlier.len());
+        assert!(map.leading_chunks.len() <= 256 / 8, "{} chunks", map.leading_chunks.len());
     }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::command::ReceivedCommand;
+use super::command::BorrowedCommand;
 use super::range::Range;
 use super::system::{self, SYSTEM_PREFIX};
 use super::transaction::{Operation, Query, Transaction};
@@ -13,33 +13,33 @@ use crate::application::access::{Access, Authorizer, Denial, Permissions, Resour
 use crate::base::codec;
 
 pub(super) fn authorizer() -> Authorizer {
-    Authorizer::new(command, query)
+    Authorizer::new(check_command, check_query)
 }
 
-fn command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
+fn check_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
     if let Some(transaction) = Transaction::decode(command) {
-        return self::transaction(permissions, &transaction.map_err(|_| malformed())?);
+        return check_transaction(permissions, &transaction.map_err(|_| malformed())?);
     }
     match codec::decode_borrowed(command).map_err(|_| malformed())? {
-        ReceivedCommand::Get { key } => self::key(permissions, Access::Read, key),
-        ReceivedCommand::Put { key, .. } | ReceivedCommand::CompareAndSet { key, .. } => {
-            self::key(permissions, Access::Write, key)
+        BorrowedCommand::Get { key } => check_key(permissions, Access::Read, key),
+        BorrowedCommand::Put { key, .. } | BorrowedCommand::CompareAndSet { key, .. } => {
+            check_key(permissions, Access::Write, key)
         }
     }
 }
 
 /// Checks both branches, so that the verdict does not depend on the state.
-fn transaction(permissions: &Permissions<'_>, transaction: &Transaction) -> Result<(), Denial> {
-    transaction.conditions.iter().try_for_each(|(name, _)| key(permissions, Access::Read, name))?;
+fn check_transaction(permissions: &Permissions<'_>, transaction: &Transaction) -> Result<(), Denial> {
+    transaction.conditions.iter().try_for_each(|(name, _)| check_key(permissions, Access::Read, name))?;
     transaction.then.iter().chain(&transaction.otherwise).try_for_each(|operation| match operation {
-        Operation::Put { key: name, .. } => key(permissions, Access::Write, name),
-        Operation::Delete(keys) => range(permissions, Access::Write, keys),
-        Operation::Scan(scan) => range(permissions, Access::Read, &scan.range),
+        Operation::Put { key: name, .. } => check_key(permissions, Access::Write, name),
+        Operation::Delete(keys) => check_range(permissions, Access::Write, keys),
+        Operation::Scan(scan) => check_range(permissions, Access::Read, &scan.range),
     })
 }
 
-fn query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
-    let Some(decoded) = Query::decode(query) else { return key(permissions, Access::Read, query) };
+fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
+    let Some(decoded) = Query::decode(query) else { return check_key(permissions, Access::Read, query) };
     let keys = match decoded.map_err(|_| malformed())? {
         Query::Scan(scan) => scan.range,
         Query::Count(keys) | Query::Watch { range: keys, .. } => keys,
@@ -49,22 +49,22 @@ fn query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
         }
     };
     // Clients of all releases read the empty key to learn the current index.
-    if keys == Range::key("") { Ok(()) } else { range(permissions, Access::Read, &keys) }
+    if keys == Range::key("") { Ok(()) } else { check_range(permissions, Access::Read, &keys) }
 }
 
-fn key(permissions: &Permissions<'_>, access: Access, key: &[u8]) -> Result<(), Denial> {
+fn check_key(permissions: &Permissions<'_>, access: Access, key: &[u8]) -> Result<(), Denial> {
     if key.starts_with(SYSTEM_PREFIX.as_bytes()) {
-        return system_range(permissions, access, &Range::key(Bytes::copy_from_slice(key)));
+        return check_system_range(permissions, access, &Range::key(Bytes::copy_from_slice(key)));
     }
     permissions.require_name(access, Resource::Key, key)
 }
 
-fn range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<(), Denial> {
+fn check_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<(), Denial> {
     if keys.start().starts_with(SYSTEM_PREFIX.as_bytes()) {
-        return system_range(permissions, access, keys);
+        return check_system_range(permissions, access, keys);
     }
     if keys.is_single() {
-        return key(permissions, access, keys.start());
+        return check_key(permissions, access, keys.start());
     }
     if permissions.prefixes(access, Resource::Key).any(|prefix| keys.is_within(prefix.as_bytes())) {
         return Ok(());
@@ -72,41 +72,44 @@ fn range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<
     if *keys == Range::all() {
         return Err(permissions.missing_permission(access, "all keys, so name a prefix"));
     }
-    key(permissions, access, keys.start())?;
+    check_key(permissions, access, keys.start())?;
     Err(permissions
         .missing_permission(access, format_args!("the whole range from key {}", quoted(keys.start()))))
 }
 
-fn system_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<(), Denial> {
-    let is_within = |prefix: &str| keys.is_within(prefix.as_bytes());
+fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> Result<(), Denial> {
+    let is_within = |prefix: &str| range.is_within(prefix.as_bytes());
     let mut prefixes = permissions.prefixes(access, Resource::Key);
     if prefixes.any(|prefix| prefix.starts_with(SYSTEM_PREFIX) && is_within(prefix)) {
         return Ok(());
     }
-    if keys.is_single() && permissions.names(access, Resource::Key).any(|name| keys.start() == name) {
+    if range.is_single() && permissions.names(access, Resource::Key).any(|name| range.start() == name) {
         return Ok(());
     }
-    if let Some((name, length)) = system::queue_of(keys.start())
-        && keys.is_within(&keys.start()[..length])
+    if let Some((name, queue_prefix_length)) = system::queue_of(range.start())
+        && range.is_within(&range.start()[..queue_prefix_length])
     {
         return permissions.require_name(access, Resource::Lock, name);
     }
-    let is_of_group = |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups(kind, grant)));
-    let is_description = match access {
-        Access::Read => is_within(system::DESCRIPTIONS),
-        Access::Write => permissions.session.is_some_and(|own| is_within(&system::description(own))),
+    let is_within_granted_group =
+        |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups(kind, grant)));
+    let is_accessible_description = match access {
+        Access::Read => is_within(system::DESCRIPTIONS_PREFIX),
+        Access::Write => permissions.session.is_some_and(|session| is_within(&system::description(session))),
     };
-    let has_locks = permissions.granted(access, Resource::Lock).next().is_some();
-    if permissions.granted(access, Resource::Group).any(is_of_group) || (is_description && has_locks) {
+    let has_lock_grant = permissions.matching_grants(access, Resource::Lock).next().is_some();
+    if permissions.matching_grants(access, Resource::Group).any(is_within_granted_group)
+        || (is_accessible_description && has_lock_grant)
+    {
         return Ok(());
     }
-    Err(match system::group_of(keys.start()) {
+    Err(match system::group_of(range.start()) {
         Some(group) if !group.is_empty() => {
             permissions.missing_permission(access, format_args!("group {}", quoted(group.as_bytes())))
         }
         Some(_) => permissions.missing_permission(access, "all groups"),
         None => permissions
-            .missing_permission(access, format_args!("the system keys from {}", quoted(keys.start()))),
+            .missing_permission(access, format_args!("the system keys from {}", quoted(range.start()))),
     })
 }
 

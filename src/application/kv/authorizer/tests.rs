@@ -9,7 +9,7 @@ use crate::client::{GroupKeys, Queue};
 fn allows(grants: &[Grant], transaction: &Transaction) -> bool {
     let caller: Principal = "shop.client".parse().unwrap();
     let permissions = Permissions { session: Some(LogIndex::new(7)), ..Permissions::new(&caller, grants) };
-    command(&permissions, &transaction.encode()).is_ok()
+    check_command(&permissions, &transaction.encode()).is_ok()
 }
 
 fn may_read(grants: &[Grant], keys: Range) -> bool {
@@ -18,7 +18,7 @@ fn may_read(grants: &[Grant], keys: Range) -> bool {
     let scan = Scan::of(keys.clone());
     let queries =
         [Query::Scan(scan.clone()), Query::Count(keys.clone()), Query::Watch { range: keys, after }];
-    let verdicts = queries.map(|it| query(&Permissions::new(&caller, grants), &it.encode()).is_ok());
+    let verdicts = queries.map(|it| check_query(&Permissions::new(&caller, grants), &it.encode()).is_ok());
     assert_eq!(verdicts, [allows(grants, &Transaction::new().then(Operation::Scan(scan))); 3]);
     verdicts[0]
 }
@@ -55,7 +55,7 @@ fn every_part_of_a_transaction_needs_its_permission() {
     let key = Bytes::from("read/a");
     let exchange = Command::CompareAndSet { key: key.clone(), expected: None, value: key.clone() };
     let commands = [Command::Get { key }.encode(), exchange.encode(), "\u{7f}".into()];
-    assert_eq!(commands.map(|bytes| command(&permissions, &bytes).is_ok()), [true, false, false]);
+    assert_eq!(commands.map(|bytes| check_command(&permissions, &bytes).is_ok()), [true, false, false]);
 }
 
 #[test]

@@ -47,8 +47,8 @@ pub(crate) struct Archive {
     /// The node's snapshot, if its log does not lead to the rows.
     anchor: Option<Revision>,
     /// Number of calls before the next record.
-    calls: u64,
-    next: NextPart,
+    calls_read: u64,
+    next_part_kind: NextPart,
 }
 
 #[derive(Clone)]
@@ -58,13 +58,13 @@ enum NextPart {
     Rows(Option<Bytes>),
     /// The file from this offset on.
     File(u64),
-    Nothing,
+    End,
 }
 
 impl Archive {
-    /// Reads the next part, with about `bytes` bytes of rows. Returns `None` at the end.
-    pub(crate) fn next_part(&mut self, bytes: usize) -> Result<Option<Bytes>, CallError> {
-        Ok(catch_failure(|| self.read_part(bytes))?.map(|part| seal(&part).into()))
+    /// Reads the next part, with about `chunk_bytes` bytes of rows. Returns `None` at the end.
+    pub(crate) fn next_part(&mut self, chunk_bytes: usize) -> Result<Option<Bytes>, CallError> {
+        Ok(catch_failure(|| self.read_part(chunk_bytes))?.map(|part| seal(&part).into()))
     }
 
     /// Returns whether the node has taken the view away, so that an error is not the database's.
@@ -72,63 +72,70 @@ impl Archive {
         self.reader.is_dropped()
     }
 
-    fn read_part(&mut self, bytes: usize) -> DatabaseResult<Option<Part>> {
+    fn read_part(&mut self, chunk_bytes: usize) -> DatabaseResult<Option<Part>> {
         if let Some(snapshot) = self.anchor.take() {
             return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
-        Ok(Some(match self.next.clone() {
+        Ok(Some(match self.next_part_kind.clone() {
             NextPart::Head => {
-                self.next = NextPart::Rows(None);
+                self.next_part_kind = NextPart::Rows(None);
                 Part::Head(self.reader.revision)
             }
-            NextPart::Rows(_) if self.calls < self.reader.revision.calls => {
-                let record = self.record_after(self.calls)?.ok_or("its journal is corrupt")?;
-                self.calls = record.after.calls;
+            NextPart::Rows(_) if self.calls_read < self.reader.revision.call_count => {
+                let record = self.record_after(self.calls_read)?.ok_or("its journal is corrupt")?;
+                self.calls_read = record.end.call_count;
                 Part::Record(record)
             }
-            NextPart::Rows(after) => {
-                let chunk = read_rows(&self.reader, after, bytes)?;
-                self.next = if chunk.is_last { NextPart::Nothing } else { NextPart::Rows(chunk.end()) };
+            NextPart::Rows(after_key) => {
+                let chunk = read_rows(&self.reader, after_key, chunk_bytes)?;
+                self.next_part_kind = if chunk.is_last { NextPart::End } else { NextPart::Rows(chunk.end()) };
                 Part::Rows { rows: chunk.rows, is_last: chunk.is_last }
             }
             NextPart::File(offset) => {
                 // A restore needs the records in the file, too.
-                while self.calls < self.reader.revision.calls {
-                    self.calls = self.record_after(self.calls)?.ok_or("its journal is corrupt")?.after.calls;
+                while self.calls_read < self.reader.revision.call_count {
+                    self.calls_read =
+                        self.record_after(self.calls_read)?.ok_or("its journal is corrupt")?.end.call_count;
                 }
-                let chunk = read_file(&self.reader, 0, offset, bytes)?;
-                let end = offset + length_of(&chunk.bytes);
-                self.next = if end < chunk.file.length { NextPart::File(end) } else { NextPart::Nothing };
+                let chunk = read_file(&self.reader, 0, offset, chunk_bytes)?;
+                let end_offset = offset + length_of(&chunk.bytes);
+                self.next_part_kind =
+                    if end_offset < chunk.file.length { NextPart::File(end_offset) } else { NextPart::End };
                 Part::File(chunk)
             }
-            NextPart::Nothing => return Ok(None),
+            NextPart::End => return Ok(None),
         }))
     }
 
-    fn of(engine: &mut Engine, calls: u64) -> DatabaseResult<Archive> {
-        let next =
+    fn open(engine: &mut Engine, calls_read: u64) -> DatabaseResult<Archive> {
+        let next_part_kind =
             if engine.settings.copy_method == CopyMethod::File { NextPart::File(0) } else { NextPart::Head };
-        Ok(Archive { reader: engine.reader(DatabaseReader::Backup)?, anchor: None, calls, next })
+        Ok(Archive {
+            reader: engine.open_reader(DatabaseReader::Backup)?,
+            anchor: None,
+            calls_read,
+            next_part_kind,
+        })
     }
 
-    fn record_after(&self, calls: u64) -> DatabaseResult<Option<Record>> {
-        journal::record_after(&**self.reader.view()?, calls)
+    fn record_after(&self, call_count: u64) -> DatabaseResult<Option<Record>> {
+        journal::record_after(&**self.reader.view()?, call_count)
     }
 
     /// Skips the records that end at or before a log index, by bisection. A corrupt record is harmless if a later one is skipped, too.
     fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
-        let mut end = self.reader.revision.calls;
+        let mut search_end = self.reader.revision.call_count;
         let mut is_intact = true;
-        while self.calls < end {
-            let middle = self.calls.midpoint(end);
+        while self.calls_read < search_end {
+            let middle = self.calls_read.midpoint(search_end);
             match self.record_after(middle)? {
-                Some(record) if record.after.index > index => end = middle,
+                Some(record) if record.end.index > index => search_end = middle,
                 Some(record) => {
-                    self.calls = record.after.calls;
+                    self.calls_read = record.end.call_count;
                     is_intact = true;
                 }
                 None => {
-                    self.calls = middle + 1;
+                    self.calls_read = middle + 1;
                     is_intact = false;
                 }
             }
@@ -156,7 +163,7 @@ impl Restorer {
     ) -> Result<(), DatabaseError> {
         let part = unseal(part);
         let is_file = matches!(part, Some(Part::File(_)));
-        let stored = self.handle.with(|engine| {
+        let result = self.handle.with(|engine| {
             match part.ok_or("the backup has an unknown format")? {
                 Part::Anchor { snapshot, version, time } => {
                     engine.position.advance_to(snapshot);
@@ -176,9 +183,10 @@ impl Restorer {
                 }
                 Part::Record(record) => {
                     let sealed = seal(&record);
-                    engine.header.base = engine.header.base.min(record.before.calls);
+                    engine.header.base_call_count =
+                        engine.header.base_call_count.min(record.start.call_count);
                     engine.header.journal_bytes += length_of(&sealed);
-                    engine.write(vec![(record.after.calls, Some(sealed))], false)?;
+                    engine.write_journal(vec![(record.end.call_count, Some(sealed))], false)?;
                 }
                 Part::Rows { rows, is_last } => {
                     let phase = if is_last { Phase::Complete } else { engine.header.phase.clone() };
@@ -191,28 +199,28 @@ impl Restorer {
             engine.position.distrust();
             Ok(())
         });
-        stored.map_err(|error| if is_file { DatabaseError::Restore(error.message) } else { error.into() })
+        result.map_err(|error| if is_file { DatabaseError::Restore(error.message) } else { error.into() })
     }
 }
 
 impl Engine {
     fn restore_file(&mut self, chunk: &FileChunk) -> DatabaseResult<()> {
-        if !self.space.is_named {
+        if !self.space.is_user_directory {
             return Err("the backup has the file of a database, which needs `Stored::directory`".into());
         }
         if !self.receive_file(None, chunk)? {
             return Err(match self.incoming.missing_bytes {
-                Some(bytes) => {
-                    format!("the backup needs {bytes} more bytes, so add space or move the database away")
-                        .into()
-                }
+                Some(missing_bytes) => format!(
+                    "the backup needs {missing_bytes} more bytes, so add space or move the database away"
+                )
+                .into(),
                 None => "the pieces of the backup are not consecutive".into(),
             });
         }
         if self.is_installing() {
             self.position.distrust();
             loop {
-                match self.install_chunk() {
+                match self.install_next_chunk() {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(error) => {
@@ -231,33 +239,33 @@ impl Engine {
 }
 
 impl DatabaseHandle {
-    /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last`.
-    pub(crate) fn archive(&self, last: LogIndex) -> Result<Archive, CallError> {
-        self.with(|engine| match engine.find_gap(last)? {
-            None => Archive::of(engine, engine.position.revision().calls),
+    /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last_index`.
+    pub(crate) fn archive(&self, last_index: LogIndex) -> Result<Archive, CallError> {
+        self.with(|engine| match engine.find_gap(last_index)? {
+            None => Archive::open(engine, engine.position.revision().call_count),
             Some(_) => Ok(Archive {
                 anchor: Some(engine.position.revision()),
-                ..Archive::of(engine, engine.header.head.calls)?
+                ..Archive::open(engine, engine.header.head.call_count)?
             }),
         })
     }
 
     /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
-    pub(crate) fn archive_after(&self, snapshot: LogIndex) -> Result<Option<Archive>, CallError> {
-        let open = |engine: &mut Engine| {
+    pub(crate) fn archive_after(&self, snapshot_index: LogIndex) -> Result<Option<Archive>, CallError> {
+        let open_archive = |engine: &mut Engine| {
             if !engine.is_current() {
                 return Ok(None);
             }
-            Archive::of(engine, engine.header.base).map(Some)
+            Archive::open(engine, engine.header.base_call_count).map(Some)
         };
-        let Some(mut archive) = self.read(open)? else { return Ok(None) };
-        catch_failure(|| archive.skip_to(snapshot))?;
+        let Some(mut archive) = self.read(open_archive)? else { return Ok(None) };
+        catch_failure(|| archive.skip_to(snapshot_index))?;
         Ok(Some(archive))
     }
 
     /// Reads all rows, and returns their size in bytes.
     pub(crate) fn measure_rows(&self) -> Result<u64, CallError> {
-        self.read(|engine| Ok(hash_rows(&*engine.reader(DatabaseReader::Backup)?)?.bytes))
+        self.read(|engine| Ok(hash_rows(&*engine.open_reader(DatabaseReader::Backup)?)?.bytes))
     }
 
     pub(crate) fn restorer(&self) -> Restorer {
@@ -277,12 +285,12 @@ impl DatabaseHandle {
             }
             let Some(importer) = &mut engine.importer else { return Ok(()) };
             // An import can fail, and a file is not replaced within a transaction.
-            if engine.settings.copy_method == CopyMethod::File && engine.header.head.calls > 0 {
+            if engine.settings.copy_method == CopyMethod::File && engine.header.head.call_count > 0 {
                 return Err("an import needs an empty database; move this one away".into());
             }
             let state = importer.machine().snapshot();
-            engine.move_to(
-                Revision { calls: 1, chain: xxh3_64_with_seed(&state, index.value()), index },
+            engine.move_to_snapshot(
+                Revision { call_count: 1, chain_hash: xxh3_64_with_seed(&state, index.value()), index },
                 version,
             );
             Ok(())
@@ -292,12 +300,12 @@ impl DatabaseHandle {
     /// Replaces everything by the initial data and the importer's state, for a backup from before the state was on disk.
     pub(crate) fn reset(&self) -> Result<(), DatabaseError> {
         let is_import = self.lock().import_phase == ImportPhase::Loaded;
-        let reset = self.with(|engine| {
+        let result = self.with(|engine| {
             engine.discard_spool()?;
             if engine.settings.copy_method == CopyMethod::Rows {
                 engine.begin_copy(Revision::default(), 1, Duration::ZERO, None)?;
                 engine.initialize()?;
-            } else if !engine.empty_file()? {
+            } else if !engine.replace_with_empty_file()? {
                 return Err("it is still being read".into());
             }
             let import_phase = core::mem::take(&mut engine.import_phase);
@@ -313,12 +321,12 @@ impl DatabaseHandle {
                 importer.import(&mut **database, version)?;
                 engine.header = Header {
                     head: engine.position.revision(),
-                    base: engine.position.revision().calls,
+                    base_call_count: engine.position.revision().call_count,
                     ..Header::default()
                 };
             }
-            engine.write(Vec::new(), true)
+            engine.write_journal(Vec::new(), true)
         });
-        reset.map_err(|error| if is_import { DatabaseError::Restore(error.message) } else { error.into() })
+        result.map_err(|error| if is_import { DatabaseError::Restore(error.message) } else { error.into() })
     }
 }

@@ -29,9 +29,9 @@ use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 
 /// Size of the commits after which one is synced, in bytes. It bounds the stall of a sync, and what a crash loses.
-const UNSYNCED_BYTES: usize = 64 * 1024 * 1024;
+const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Least allowance of a reader, in bytes. Otherwise it is the size of the journal.
-const READER_BYTES: usize = 16 * 1024 * 1024;
+const READER_ALLOWANCE_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// Maximum number of old records that one commit deletes, and the bytes after which it deletes no further one.
 const TRIMMED_RECORDS_MAX: usize = 256;
 const TRIMMED_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -60,9 +60,9 @@ pub(super) struct Engine {
     /// Index of the node's durable snapshot. A restart replays the calls after it.
     pub(super) checkpoint: LogIndex,
     /// Whether this process began with a forced recovery, whose snapshot becomes durable only with the node's first write.
-    pub(super) has_recovered: bool,
+    pub(super) began_with_recovery: bool,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
-    pub(super) is_identified: bool,
+    pub(super) has_identifying_snapshot: bool,
     pub(super) incoming: IncomingTransfer,
     /// Whether this process has looked for the spool of an earlier one.
     pub(super) has_loaded_spool: bool,
@@ -95,8 +95,8 @@ impl Engine {
             // The last process may have left its commits in the page cache.
             unsynced_bytes: 1,
             checkpoint: LogIndex::default(),
-            has_recovered: false,
-            is_identified: false,
+            began_with_recovery: false,
+            has_identifying_snapshot: false,
             incoming: IncomingTransfer::default(),
             has_loaded_spool: false,
             space: Space::new(),
@@ -121,7 +121,7 @@ impl Engine {
     /// Reads the progress of a database that has just been opened. A new one gets its initial data.
     pub(super) fn load(&mut self) -> DatabaseResult<()> {
         let view = self.committed_view()?;
-        let Some((_, header)) = view.journal(HEADER_RECORD)? else {
+        let Some((_, sealed_header)) = view.journal(HEADER_RECORD)? else {
             let mut has_rows = false;
             view.rows_as(1, None, &mut |_, _| {
                 // The scan ends at the second row.
@@ -134,16 +134,16 @@ impl Engine {
                 return Err(DatabaseError::NotEmpty.into());
             }
             self.initialize()?;
-            return self.write(Vec::new(), false);
+            return self.write_journal(Vec::new(), false);
         };
-        if let Some((format, _)) = journal::verify_checksum(&header)
+        if let Some((format, _)) = journal::verify_checksum(&sealed_header)
             && format != FORMAT
         {
             return Err(DatabaseError::Format(format).into());
         }
-        self.header = unseal(&header).unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
+        self.header = unseal(&sealed_header).unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
         let anchor: Option<Anchor> = view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| unseal(&record));
-        let last_record = journal::record_after(&**view, self.header.head.calls.saturating_sub(1))?;
+        let last_record = journal::record_after(&**view, self.header.head.call_count.saturating_sub(1))?;
         if let Some(last_call) = last_record.as_ref().and_then(|record| record.calls.last()) {
             self.time = last_call.time;
             self.version = Some(last_call.version);
@@ -151,7 +151,7 @@ impl Engine {
             return Ok(());
         }
         self.time = anchor.as_ref().map(|anchor| anchor.time).unwrap_or_default();
-        let is_journal_empty = self.header.base == self.header.head.calls;
+        let is_journal_empty = self.header.base_call_count == self.header.head.call_count;
         if is_journal_empty && let Some(anchor) = anchor {
             self.version = Some(anchor.version);
             self.anchored_snapshots = anchor.snapshots;
@@ -179,7 +179,7 @@ impl Engine {
     /// Commits the open transaction and drops the database, which jobs that are still running would keep open.
     pub(super) fn close(&mut self) {
         // The log has these calls, too.
-        let _ = self.guard(|engine| engine.commit(false));
+        let _ = self.run_guarded(|engine| engine.commit(false));
         self.readers.revoke_all();
         self.transfer_source.receivers.clear();
         self.views.clear_cache();
@@ -188,7 +188,7 @@ impl Engine {
     }
 
     /// Runs `work`, unless something has failed before. Its error or panic is final.
-    pub(super) fn guard<T>(
+    pub(super) fn run_guarded<T>(
         &mut self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
     ) -> Result<T, CallError> {
@@ -206,19 +206,19 @@ impl Engine {
     }
 
     /// Moves to the revision of a snapshot, which the database may lack.
-    pub(super) fn move_to(&mut self, revision: Revision, version: u16) {
+    pub(super) fn move_to_snapshot(&mut self, revision: Revision, version: u16) {
         let is_trusted = self.position.is_trusted();
         if is_trusted {
             self.version = Some(self.head_version());
         }
         self.position.restore_snapshot(revision, version);
-        self.is_identified |= revision.calls > 0;
+        self.has_identifying_snapshot |= revision.call_count > 0;
         if is_trusted && revision != self.header.head {
             // The node finds an error through the handle.
-            let _ = self.guard(Engine::write_anchor);
+            let _ = self.run_guarded(Engine::write_anchor);
         } else if is_trusted {
             // The snapshot replaces the log entries from which a restart would repeat the unsynced calls.
-            let _ = self.guard(|engine| engine.commit(true));
+            let _ = self.run_guarded(|engine| engine.commit(true));
         }
     }
 
@@ -227,35 +227,37 @@ impl Engine {
         self.commit(false)?;
         self.position.trust();
         // The last snapshot may not be durable yet.
-        self.anchored_snapshots = vec![self.position.before_snapshot(), self.position.revision()];
+        self.anchored_snapshots = vec![self.position.revision_before_snapshot(), self.position.revision()];
         let anchor = Anchor {
             snapshots: self.anchored_snapshots.clone(),
             version: self.head_version(),
             time: self.time,
         };
-        self.write(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], true)
+        self.write_journal(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], true)
     }
 
     /// Returns whether the anchor names the node's snapshot.
     pub(super) fn is_anchored(&self) -> bool {
         let revision = self.position.revision();
-        revision.calls > 0 && self.anchored_snapshots.contains(&revision)
+        revision.call_count > 0 && self.anchored_snapshots.contains(&revision)
     }
 
-    /// Checks that the database contains the node's revision, and no call after the `last` index of its log.
-    pub(super) fn find_gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
+    /// Checks that the database contains the node's revision, and no call after the `last_index` index of its log.
+    pub(super) fn find_gap(&mut self, last_index: LogIndex) -> DatabaseResult<Option<StateGap>> {
         let view = self.view()?;
         let header = &self.header;
-        let at = self.position.revision();
+        let revision = self.position.revision();
         Ok(Some(match header.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
             Phase::Corrupt => StateGap::Foreign,
-            Phase::Complete if header.head.calls == 0 && at.calls > 0 => StateGap::Empty,
-            Phase::Complete if header.head.calls < at.calls => StateGap::Behind,
-            Phase::Complete if header.base > at.calls => StateGap::Ahead,
-            Phase::Complete if journal::calls_after(&**view, header, at)?.is_none() => StateGap::Foreign,
-            Phase::Complete if header.head.index > last => StateGap::Ahead,
-            Phase::Complete if !journal::leads_to_head(&**view, header, at)? => StateGap::Foreign,
+            Phase::Complete if header.head.call_count == 0 && revision.call_count > 0 => StateGap::Empty,
+            Phase::Complete if header.head.call_count < revision.call_count => StateGap::Behind,
+            Phase::Complete if header.base_call_count > revision.call_count => StateGap::Ahead,
+            Phase::Complete if journal::calls_after(&**view, header, revision)?.is_none() => {
+                StateGap::Foreign
+            }
+            Phase::Complete if header.head.index > last_index => StateGap::Ahead,
+            Phase::Complete if !journal::leads_to_head(&**view, header, revision)? => StateGap::Foreign,
             Phase::Complete => return Ok(None),
         }))
     }
@@ -296,18 +298,18 @@ impl Engine {
             self.position.advance_to(self.header.head);
             return Ok(answer);
         }
-        self.next_recorded()?;
+        self.next_journaled_call()?;
         self.position.replay(&call)
     }
 
     /// Returns the call that follows the node's revision in the journal.
-    pub(super) fn next_recorded(&mut self) -> DatabaseResult<Option<&Call>> {
-        if self.position.next_recorded().is_none() {
+    pub(super) fn next_journaled_call(&mut self) -> DatabaseResult<Option<&Call>> {
+        if self.position.next_journaled_call().is_none() {
             let view = self.view()?;
             let calls = journal::calls_after(&**view, &self.header, self.position.revision())?;
-            self.position.set_recorded(calls.unwrap_or_default());
+            self.position.set_journaled_calls(calls.unwrap_or_default());
         }
-        Ok(self.position.next_recorded())
+        Ok(self.position.next_journaled_call())
     }
 
     /// Returns the next deadline. During a replay, only a timer that is the next call has one.
@@ -321,19 +323,19 @@ impl Engine {
         if self.is_current() {
             return self.database()?.next_deadline();
         }
-        Ok(self.next_recorded()?.filter(|next| next.kind == CallKind::Timer).map(|timer| timer.time))
+        Ok(self.next_journaled_call()?.filter(|next| next.kind == CallKind::Timer).map(|timer| timer.time))
     }
 
     /// Makes a call at the head of the database.
     pub(super) fn append(&mut self, mut call: Call) -> DatabaseResult<Bytes> {
         call.execute(self.database()?)?;
         let answer = call.answer.clone();
-        let before = self.header.head;
-        self.header.head = before.after(&call);
+        let previous_head = self.header.head;
+        self.header.head = previous_head.after_call(&call);
         self.version = Some(call.version);
         self.time = call.time;
         self.space.record_write(call.length());
-        let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(before));
+        let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(previous_head));
         transaction.push(call);
         // The pages that a deletion frees are not reusable in the same transaction, and the leader may have counted on them.
         if transaction.is_full() || self.space.needs_sync() {
@@ -344,26 +346,35 @@ impl Engine {
 
     /// Commits the open transaction, if it has any calls.
     pub(super) fn commit(&mut self, sync: bool) -> DatabaseResult<()> {
-        let Some(OpenTransaction { before, calls, bytes }) = self.transaction.take() else {
-            return if sync && self.unsynced_bytes > 0 { self.write(Vec::new(), true) } else { Ok(()) };
+        let Some(OpenTransaction { start, calls, bytes: calls_bytes }) = self.transaction.take() else {
+            return if sync && self.unsynced_bytes > 0 {
+                self.write_journal(Vec::new(), true)
+            } else {
+                Ok(())
+            };
         };
-        let has_dropped_readers = self.drop_costly_readers();
+        let has_dropped_readers = self.drop_readers_over_allowance();
         // Some engines reuse the pages of a view only after a sync.
         let sync = sync || has_dropped_readers;
-        let mut changes = self.trim()?;
-        let record = seal(&Record { before, after: self.header.head, calls });
+        let mut changes = self.trim_journal()?;
+        let record = seal(&Record { start, end: self.header.head, calls });
         self.header.journal_bytes += length_of(&record);
-        self.header.size += length_of(&record);
+        self.header.rows_bytes += length_of(&record);
         self.readers.written_bytes += length_of(&record);
-        self.unsynced_bytes += bytes;
-        changes.push((self.header.head.calls, Some(record)));
-        self.write(changes, sync)
+        self.unsynced_bytes += calls_bytes;
+        changes.push((self.header.head.call_count, Some(record)));
+        self.write_journal(changes, sync)
     }
 
     /// Commits the open transaction together with the header. Nothing else commits.
-    pub(super) fn write(&mut self, mut changes: Vec<JournalChange>, sync: bool) -> DatabaseResult<()> {
-        let sync =
-            sync || self.space.needs_sync() || self.unsynced_bytes >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
+    pub(super) fn write_journal(
+        &mut self,
+        mut changes: Vec<JournalChange>,
+        sync: bool,
+    ) -> DatabaseResult<()> {
+        let sync = sync
+            || self.space.needs_sync()
+            || self.unsynced_bytes >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES_MAX);
         changes.push((HEADER_RECORD, Some(seal(&self.header))));
         self.views.clear_cache();
         if sync {
@@ -382,14 +393,14 @@ impl Engine {
 
     fn allowance(&self) -> Allowance {
         Allowance {
-            bytes: self.settings.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
-            space: self.space.reader_allowance(),
+            bytes: self.settings.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_ALLOWANCE_BYTES_MIN))),
+            lost_space_bytes: self.space.reader_allowance(),
         }
     }
 
     /// Takes the views of the readers that retain too much. Returns whether there were any.
-    pub(super) fn drop_costly_readers(&mut self) -> bool {
-        let has_dropped = self.readers.enforce(self.allowance(), self.space.usable_bytes());
+    pub(super) fn drop_readers_over_allowance(&mut self) -> bool {
+        let has_dropped = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
         if has_dropped {
             self.transfer_source.on_readers_dropped();
         }
@@ -397,56 +408,61 @@ impl Engine {
     }
 
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
-    pub(super) fn trim(&mut self) -> DatabaseResult<Vec<JournalChange>> {
-        let limit = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
-        let limit = limit.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
-        let mut changes = Vec::new();
-        self.transfer_source.trim_waits_for = None;
-        while self.header.journal_bytes > limit && changes.len() < TRIMMED_RECORDS_MAX {
+    pub(super) fn trim_journal(&mut self) -> DatabaseResult<Vec<JournalChange>> {
+        let journal_bytes_max = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
+        let journal_bytes_max =
+            journal_bytes_max.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
+        let mut deletions = Vec::new();
+        self.transfer_source.receiver_blocking_trim = None;
+        while self.header.journal_bytes > journal_bytes_max && deletions.len() < TRIMMED_RECORDS_MAX {
             // The last record stays, because it has the version of the rows.
-            let oldest = self.committed_view()?.journal(self.header.base + 1)?;
-            let Some((number, oldest)) = oldest.filter(|(number, _)| *number < self.header.head.calls) else {
+            let oldest = self.committed_view()?.journal(self.header.base_call_count + 1)?;
+            let Some((number, oldest)) = oldest.filter(|(number, _)| *number < self.header.head.call_count)
+            else {
                 break;
             };
             // A corrupt record is of no use to any node.
             let is_after_snapshot =
-                unseal::<Record>(&oldest).is_some_and(|oldest| oldest.after.index > self.checkpoint);
-            if is_after_snapshot || self.keeps_for_receiver(number) {
+                unseal::<Record>(&oldest).is_some_and(|oldest| oldest.end.index > self.checkpoint);
+            if is_after_snapshot || self.retain_for_receivers(number) {
                 break;
             }
-            self.header.base = number;
+            self.header.base_call_count = number;
             self.header.journal_bytes = self.header.journal_bytes.saturating_sub(length_of(&oldest));
-            changes.push((number, None));
+            deletions.push((number, None));
         }
         #[cfg(feature = "knobs")]
         {
-            self.is_trimming = changes.len() == TRIMMED_RECORDS_MAX;
+            self.is_trimming = deletions.len() == TRIMMED_RECORDS_MAX;
         }
-        Ok(changes)
+        Ok(deletions)
     }
 
     /// Returns whether a receiver needs the oldest record. Drops those for which the journal has grown too long.
-    fn keeps_for_receiver(&mut self, oldest: u64) -> bool {
+    fn retain_for_receivers(&mut self, oldest_record_number: u64) -> bool {
         let allowance = self.allowance();
-        let retained = self.header.journal_bytes;
-        let space = if self.space.is_low_after(0) { allowance.space } else { u64::MAX };
+        let retained_bytes = self.header.journal_bytes;
+        let space_allowance = if self.space.is_low_after(0) { allowance.lost_space_bytes } else { u64::MAX };
         // The limits of readers apply to one that has a view.
-        let is_costly = |_: &NodeId, receiver: &mut Receiver| {
-            let limit = allowance.bytes.saturating_add(receiver.credit).min(space);
-            receiver.calls < oldest && receiver.copy.is_none() && retained > limit
+        let is_over_allowance = |_: &NodeId, receiver: &mut Receiver| {
+            let retained_bytes_max =
+                allowance.bytes.saturating_add(receiver.credit_bytes).min(space_allowance);
+            receiver.journal_needed_after < oldest_record_number
+                && receiver.copy.is_none()
+                && retained_bytes > retained_bytes_max
         };
-        for (node, receiver) in self.transfer_source.receivers.extract_if(.., is_costly) {
+        for (node, receiver) in self.transfer_source.receivers.extract_if(.., is_over_allowance) {
             if receiver.is_waiting {
                 self.readers.record_dropped(DatabaseReader::Transfer(node));
             }
         }
-        self.transfer_source.trim_waits_for = self
+        self.transfer_source.receiver_blocking_trim = self
             .transfer_source
             .receivers
             .iter()
-            .find(|(_, receiver)| receiver.calls < oldest)
+            .find(|(_, receiver)| receiver.journal_needed_after < oldest_record_number)
             .map(|(node, _)| *node);
-        self.transfer_source.trim_waits_for.is_some()
+        self.transfer_source.receiver_blocking_trim.is_some()
     }
 
     /// Returns a view of the head.
@@ -457,21 +473,21 @@ impl Engine {
 
     /// Returns a view of the last commit that no other reader has.
     pub(super) fn committed_view(&mut self) -> DatabaseResult<Arc<OpenView>> {
-        if let Some(idle) = self.views.find_idle() {
-            return Ok(idle);
+        if let Some(idle_view) = self.views.find_idle() {
+            return Ok(idle_view);
         }
         let view = self.database()?.view()?;
         Ok(self.views.add(view))
     }
 
     /// Returns a reader of the head. There must be no open transaction.
-    pub(super) fn reader(&mut self, purpose: DatabaseReader) -> DatabaseResult<Arc<Reader>> {
+    pub(super) fn open_reader(&mut self, purpose: DatabaseReader) -> DatabaseResult<Arc<Reader>> {
         let reader = Reader::new(
             self.committed_view()?,
             self.header.head,
             self.head_version(),
             self.time,
-            self.header.size,
+            self.header.rows_bytes,
         );
         Ok(self.readers.register(purpose, reader, self.space.usable_bytes()))
     }
@@ -496,8 +512,9 @@ impl Engine {
     ) -> DatabaseResult<()> {
         self.close_views()?;
         self.database()?.clear_as(version)?;
-        let phase = Phase::Copying { after: None, source };
-        self.header = Header { head, base: head.calls, journal_bytes: 0, size: 0, phase };
+        let phase = Phase::Copying { after_key: None, source };
+        self.header =
+            Header { head, base_call_count: head.call_count, journal_bytes: 0, rows_bytes: 0, phase };
         self.version = Some(version);
         self.time = time;
         self.anchored_snapshots.clear();
@@ -507,16 +524,16 @@ impl Engine {
     /// Adds rows to the copy, and commits them.
     pub(super) fn add_rows(&mut self, rows: &[(Bytes, Bytes)], phase: Phase) -> DatabaseResult<()> {
         let version = self.head_version();
-        let mut length = 0;
+        let mut rows_bytes = 0;
         for (key, value) in rows {
             self.database()?.insert_as(version, key, value)?;
-            length += key.len() + value.len();
+            rows_bytes += key.len() + value.len();
         }
-        self.header.size += to_u64(length);
-        self.unsynced_bytes += length;
-        self.space.record_write(length);
+        self.header.rows_bytes += to_u64(rows_bytes);
+        self.unsynced_bytes += rows_bytes;
+        self.space.record_write(rows_bytes);
         self.header.phase = phase;
-        self.write(Vec::new(), false)
+        self.write_journal(Vec::new(), false)
     }
 }
 

@@ -14,7 +14,7 @@ use super::journal::{Phase, StateGap, length_of, seal};
 use super::messages::{Fragment, Request};
 use super::readers::{DatabaseReader, Retention};
 use super::source::{RowDigest, ServeOptions, hash_rows};
-use super::transfer_source::EncodedChunk;
+use super::transfer_source::FragmentedChunk;
 use crate::application::state_machine::panics::CallError;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
@@ -120,7 +120,7 @@ impl DatabaseHandle {
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
     ) -> Result<T, CallError> {
-        self.lock().guard(work)
+        self.lock().run_guarded(work)
     }
 
     /// Commits the open transaction, and runs `work`, which must only read. So its error is not final.
@@ -129,23 +129,27 @@ impl DatabaseHandle {
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
     ) -> Result<T, CallError> {
         let mut engine = self.lock();
-        engine.guard(|engine| engine.commit(false))?;
+        engine.run_guarded(|engine| engine.commit(false))?;
         catch_failure(|| work(&mut engine))
     }
 
     /// Sets the directory. One that the application has named stays.
     #[cfg(feature = "storage")]
-    pub(crate) fn set_directory(&self, directory: Box<dyn super::directory::Directory>, is_named: bool) {
+    pub(crate) fn set_directory(
+        &self,
+        directory: Box<dyn super::directory::Directory>,
+        is_user_directory: bool,
+    ) {
         let space = &mut self.lock().space;
-        if is_named || !space.is_named {
+        if is_user_directory || !space.is_user_directory {
             space.directory = Some(directory);
-            space.is_named = is_named;
+            space.is_user_directory = is_user_directory;
         }
     }
 
     pub(crate) fn check_directory(&self) -> Result<(), DatabaseError> {
         let engine = self.lock();
-        if engine.settings.copy_method == CopyMethod::File && !engine.space.is_named {
+        if engine.settings.copy_method == CopyMethod::File && !engine.space.is_user_directory {
             Err(DatabaseError::NoDirectory)
         } else {
             Ok(())
@@ -159,7 +163,7 @@ impl DatabaseHandle {
     /// Makes all calls durable, so that a snapshot may replace their log entries.
     pub(crate) fn sync(&self) -> Result<(), CallError> {
         self.with(|engine| {
-            engine.is_identified |= engine.position.revision().calls > 0;
+            engine.has_identifying_snapshot |= engine.position.revision().call_count > 0;
             engine.commit(true)
         })
     }
@@ -169,15 +173,15 @@ impl DatabaseHandle {
         self.with(|engine| {
             let mut round = Round::default();
             // A crash before the first write repeats a recovery, which needs the journal after the previous snapshot.
-            if maintenance.has_written || !engine.has_recovered {
+            if maintenance.has_written || !engine.began_with_recovery {
                 engine.checkpoint = maintenance.checkpoint;
             }
             engine.advance_clock(maintenance.now);
             engine.clean_up()?;
-            if let Some(last) = maintenance.check_until {
-                engine.continue_fetch(last, maintenance.chunk, &mut round)?;
+            if let Some(last_index) = maintenance.check_until {
+                engine.continue_transfer(last_index, maintenance.chunk, &mut round)?;
             }
-            engine.describe(&mut round);
+            engine.fill_report(&mut round);
             round.request = engine.request(round.report.gap, maintenance.feature_level);
             Ok(round)
         })
@@ -187,28 +191,29 @@ impl DatabaseHandle {
     pub(crate) fn serve(&self, options: ServeOptions, request: &[u8]) -> Result<Bytes, CallError> {
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
         let plan = self.read(|engine| engine.plan(options, &request))?;
-        let fragment_bytes_max = plan.message_bytes(options.bytes);
+        let fragment_bytes_max = plan.fragment_bytes_max(options.bytes);
         // A later view may not have the row that cannot be read.
         let chunk = catch_failure(|| plan.read(&request, options.bytes))
             .inspect_err(|_| self.lock().transfer_source.on_unreadable(options.to))?;
-        let length = chunk.bytes.len();
-        let offset = if request.offset < length { request.offset } else { 0 };
+        let chunk_length = chunk.bytes.len();
+        let offset = if request.offset < chunk_length { request.offset } else { 0 };
         let fragment = Fragment {
             offset,
-            bytes: chunk.bytes.slice(offset..length.min(offset + fragment_bytes_max)),
+            bytes: chunk.bytes.slice(offset..chunk_length.min(offset + fragment_bytes_max)),
             ..chunk
         };
-        if length > fragment_bytes_max
+        if chunk_length > fragment_bytes_max
             && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.to)
         {
-            receiver.encoded = Some(EncodedChunk { continues: request.receiver_state, whole: chunk });
+            receiver.fragmented_chunk =
+                Some(FragmentedChunk { receiver_state: request.receiver_state, whole: chunk });
         }
         Ok(seal(&fragment).into())
     }
 
     /// Returns the function that hashes the present rows, on any thread.
     pub(crate) fn row_hasher(&self) -> RowHasher {
-        let reader = self.read(|engine| engine.reader(DatabaseReader::Audit));
+        let reader = self.read(|engine| engine.open_reader(DatabaseReader::Audit));
         let handle = self.clone();
         Box::new(move || {
             let reader = reader?;
@@ -217,7 +222,7 @@ impl DatabaseHandle {
                 return Ok(None);
             }
             let digest = digest?;
-            handle.lock().header.size = digest.bytes;
+            handle.lock().header.rows_bytes = digest.bytes;
             Ok(Some(digest))
         })
     }
@@ -232,7 +237,7 @@ impl Engine {
         self.last_tick_at = now;
         self.transfer_source.tick();
         self.incoming.backoff_ticks_left = self.incoming.backoff_ticks_left.saturating_sub(1);
-        if self.position.is_usable() && self.header.head.calls > 0 {
+        if self.position.is_usable() && self.header.head.call_count > 0 {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.space.grow_ballast();
         }
@@ -244,14 +249,14 @@ impl Engine {
         self.commit(self.space.needs_sync())?;
         // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
         let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
-        let has_dropped_readers = self.drop_costly_readers();
+        let has_dropped_readers = self.drop_readers_over_allowance();
         let sync = has_dropped_readers || (is_out_of_space && self.views.can_release_pages());
         // A database that has not been checked may belong to another cluster.
-        let trimmed = if self.position.is_usable() { self.trim()? } else { Vec::new() };
-        if sync || !trimmed.is_empty() {
-            self.write(trimmed, sync)?;
+        let deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
+        if sync || !deletions.is_empty() {
+            self.write_journal(deletions, sync)?;
         }
-        self.space.reusable = 0;
+        self.space.reusable_bytes = 0;
         if self.space.must_trim_journal() {
             self.measure_reusable()?;
         }
@@ -262,21 +267,21 @@ impl Engine {
     pub(super) fn measure_reusable(&mut self) -> DatabaseResult<()> {
         self.commit(true)?;
         self.views.clear_cache();
-        self.space.reusable = self.database()?.reusable_bytes()?;
+        self.space.reusable_bytes = self.database()?.reusable_bytes()?;
         self.space.measure();
         Ok(())
     }
 
     /// Stores a chunk or installs a part of the spool, and checks whether the database has the state.
-    fn continue_fetch(
+    fn continue_transfer(
         &mut self,
-        last: LogIndex,
+        last_index: LogIndex,
         chunk: Option<(NodeId, Bytes)>,
         round: &mut Round,
     ) -> DatabaseResult<()> {
         let Round { report, resources, .. } = round;
         self.resume_spool()?;
-        report.gap = self.find_gap(last)?;
+        report.gap = self.find_gap(last_index)?;
         if self.is_anchored() {
             self.position.trust();
         }
@@ -287,14 +292,14 @@ impl Engine {
             } else if let Some((source, chunk)) = chunk
                 && self.receive(source, &chunk)?
             {
-                let nanos =
+                let transfer_nanos =
                     length_of(&chunk).saturating_mul(1_000_000_000) / self.settings.transfer_rate.max(1);
-                report.stored = Some((length_of(&chunk), Duration::from_nanos(nanos)));
+                report.stored = Some((length_of(&chunk), Duration::from_nanos(transfer_nanos)));
             }
             for _ in 0..CHUNKS_PER_ROUND {
-                resources.has_more = self.install_chunk()?;
+                resources.has_more = self.install_next_chunk()?;
             }
-            report.gap = self.find_gap(last)?;
+            report.gap = self.find_gap(last_index)?;
         }
         self.position.on_checked(report.gap);
         // The node acknowledges entries from now on, so a crash must not take the state away again.
@@ -313,36 +318,38 @@ impl Engine {
         Ok(())
     }
 
-    fn describe(&mut self, round: &mut Round) {
+    fn fill_report(&mut self, round: &mut Round) {
         let Round { report, resources, .. } = round;
         if let Some(spool) = &self.incoming.spool {
             report.source = spool.source;
             resources.copied_bytes = spool.end.offset;
         } else if let Phase::Copying { source, .. } = self.header.phase {
             report.source = source;
-            resources.copied_bytes = self.header.size;
+            resources.copied_bytes = self.header.rows_bytes;
         }
         report.head = self.header.head.index;
-        report.size = self.header.size;
-        report.wants_snapshot =
-            self.position.is_usable() && self.position.revision().calls > 0 && !self.is_identified;
-        let in_journal = self.transfer_source.trim_waits_for.map(|node| Retention {
+        report.size = self.header.rows_bytes;
+        report.wants_snapshot = self.position.is_usable()
+            && self.position.revision().call_count > 0
+            && !self.has_identifying_snapshot;
+        let journal_retention = self.transfer_source.receiver_blocking_trim.map(|node| Retention {
             bytes: self.header.journal_bytes,
             reader: DatabaseReader::Transfer(node),
         });
-        let oldest = self.readers.oldest().max(in_journal).filter(|retention| retention.bytes > 0);
+        let largest_retention =
+            self.readers.oldest().max(journal_retention).filter(|retention| retention.bytes > 0);
         resources.usage = DatabaseUsage {
-            free_bytes: self.space.free(),
+            free_bytes: self.space.free_bytes(),
             journal_bytes: self.header.journal_bytes,
-            oldest_reader: oldest.map(|retention| retention.reader),
-            retained_bytes: oldest.map_or(0, |retention| retention.bytes),
-            dropped_readers: self.readers.dropped,
+            oldest_reader: largest_retention.map(|retention| retention.reader),
+            retained_bytes: largest_retention.map_or(0, |retention| retention.bytes),
+            dropped_readers: self.readers.dropped_count,
         };
         resources.is_full = self.space.update_is_full();
         resources.command_limit = self.space.command_limit();
         resources.window = self.space.window();
         resources.reserve = self.space.reserve;
-        resources.dropped = self.readers.unreported.take();
+        resources.dropped = self.readers.unreported_drop.take();
         resources.missing_bytes = self.incoming.missing_bytes;
     }
 }

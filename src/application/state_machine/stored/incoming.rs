@@ -9,14 +9,14 @@ use super::spool::Spool;
 #[derive(Default)]
 pub(super) struct IncomingTransfer {
     /// Beginning of a chunk that arrives in fragments, and the checksum of that chunk.
-    pub(super) partial: Vec<u8>,
+    pub(super) partial_chunk: Vec<u8>,
     pub(super) checksum: u64,
     pub(super) spool: Option<Spool>,
     /// Whether the missing calls have not fitted, so that a copy is tried.
     pub(super) wants_copy: bool,
     pub(super) estimate: Option<SizeEstimate>,
     /// The revision whose rows fit, but only in place of the old ones.
-    pub(super) in_place: Option<Revision>,
+    pub(super) in_place_revision: Option<Revision>,
     /// Disk space that the last chunk lacked.
     pub(super) missing_bytes: Option<u64>,
     /// Bytes of rows after which that was found. The shortage counts until another attempt gets further.
@@ -29,7 +29,7 @@ pub(super) struct IncomingTransfer {
 /// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
 pub(super) struct SizeEstimate {
     pub(super) revision: Revision,
-    pub(super) after: Option<Bytes>,
+    pub(super) after_key: Option<Bytes>,
     pub(super) bytes: u64,
     pub(super) old_rows: OldRows,
 }
@@ -39,6 +39,6 @@ pub(super) struct SizeEstimate {
 pub(super) struct OldRows {
     pub(super) bytes: u64,
     /// The key after which the measurement continues.
-    pub(super) after: Option<Bytes>,
-    pub(super) has_ended: bool,
+    pub(super) after_key: Option<Bytes>,
+    pub(super) is_complete: bool,
 }

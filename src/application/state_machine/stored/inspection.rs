@@ -16,7 +16,7 @@ impl Stored {
     #[doc(hidden)]
     #[must_use]
     pub fn contents(&self) -> Option<(u64, LogIndex, BTreeMap<Bytes, Bytes>)> {
-        let contents = |engine: &mut Engine| {
+        let read_contents = |engine: &mut Engine| {
             if engine.header.phase != Phase::Complete {
                 return Ok(None);
             }
@@ -25,9 +25,9 @@ impl Stored {
                 rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                 true
             })?;
-            Ok(Some((engine.header.head.calls, engine.header.head.index, rows)))
+            Ok(Some((engine.header.head.call_count, engine.header.head.index, rows)))
         };
-        self.handle.read(contents).ok()?
+        self.handle.read(read_contents).ok()?
     }
 
     /// Returns whether the node has a whole state of its cluster, and a directory with space for a copy.
@@ -35,18 +35,19 @@ impl Stored {
     #[must_use]
     pub fn can_keep_state(&self) -> bool {
         let engine = self.handle.lock();
-        let has_space = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.header.size);
+        let has_space =
+            engine.space.directory.is_some() && engine.space.can_spare(2 * engine.header.rows_bytes);
         // After a failure, the header can describe commits that never reach the disk.
         let is_complete = engine.failure.is_none() && engine.header.phase == Phase::Complete;
-        let has_state = is_complete && engine.header.head.calls > 0;
+        let has_state = is_complete && engine.header.head.call_count > 0;
         has_space && has_state && engine.position.is_trusted()
     }
 
-    /// Returns whether a log that ends at `last` leads from the restored snapshot to the rows.
+    /// Returns whether a log that ends at `last_index` leads from the restored snapshot to the rows.
     #[doc(hidden)]
     #[must_use]
-    pub fn follows_log(&self, last: LogIndex) -> bool {
-        self.handle.read(|engine| engine.find_gap(last)) == Ok(None)
+    pub fn follows_log(&self, last_index: LogIndex) -> bool {
+        self.handle.read(|engine| engine.find_gap(last_index)) == Ok(None)
     }
 
     /// Returns the bytes by which the records before the durable snapshot exceed the size of the journal.
@@ -62,18 +63,19 @@ impl Stored {
             return None;
         }
         let view = engine.committed_view().ok()?;
-        let mut from = 1;
-        let mut bytes = 0;
-        let (_, header) = view.journal(HEADER_RECORD).ok()??;
-        let head = unseal::<Header>(&header)?.head.calls;
+        let mut next_record_number = 1;
+        let mut trimmable_bytes = 0;
+        let (_, sealed_header) = view.journal(HEADER_RECORD).ok()??;
+        let head_call_count = unseal::<Header>(&sealed_header)?.head.call_count;
         // The last committed record always stays.
-        while let Some((number, record)) = view.journal(from).ok()?.filter(|(number, _)| *number < head)
-            && unseal::<Record>(&record)?.after.index <= engine.checkpoint
+        while let Some((number, record)) =
+            view.journal(next_record_number).ok()?.filter(|(number, _)| *number < head_call_count)
+            && unseal::<Record>(&record)?.end.index <= engine.checkpoint
         {
-            bytes += length_of(&record);
-            from = number + 1;
+            trimmable_bytes += length_of(&record);
+            next_record_number = number + 1;
         }
-        Some(bytes.saturating_sub(engine.settings.journal_bytes))
+        Some(trimmable_bytes.saturating_sub(engine.settings.journal_bytes))
     }
 
     /// Applies a command without the journal, as a database would that is not deterministic. Returns whether it could.
@@ -82,7 +84,7 @@ impl Stored {
         let tamper = |engine: &mut Engine| {
             engine.database()?.apply(context, command)?;
             engine.commit(false)?;
-            engine.write(Vec::new(), false)
+            engine.write_journal(Vec::new(), false)
         };
         let is_current = self.handle.lock().is_current();
         is_current && self.handle.with(tamper).is_ok()

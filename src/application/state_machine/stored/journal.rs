@@ -36,17 +36,17 @@ const CALL_OVERHEAD_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Revision {
     /// Number of calls.
-    pub(super) calls: u64,
+    pub(super) call_count: u64,
     /// Hash chain over all of them.
-    pub(super) chain: u64,
+    pub(super) chain_hash: u64,
     /// Index of the log entry that made the last one.
     pub(super) index: LogIndex,
 }
 
 impl Revision {
-    pub(super) fn after(self, call: &Call) -> Revision {
+    pub(super) fn after_call(self, call: &Call) -> Revision {
         // The tag tells the kinds of calls apart.
-        let (tag, command) = match &call.kind {
+        let (kind_tag, command) = match &call.kind {
             CallKind::Command(command) => (0, &command[..]),
             CallKind::SessionEnd(session) => (session.value(), &[][..]),
             CallKind::Raise => (u64::MAX, &[][..]),
@@ -54,9 +54,9 @@ impl Revision {
             CallKind::Recovery => (u64::MAX - 2, &[][..]),
         };
         let time = saturating_u64(call.time.as_nanos());
-        let head = [self.chain, call.index.value(), time, tag].map(u64::to_le_bytes);
-        let chain = xxh3_64_with_seed(command, xxh3_64(head.as_flattened()));
-        Revision { calls: self.calls + 1, chain, index: call.index }
+        let hashed_fields = [self.chain_hash, call.index.value(), time, kind_tag].map(u64::to_le_bytes);
+        let chain_hash = xxh3_64_with_seed(command, xxh3_64(hashed_fields.as_flattened()));
+        Revision { call_count: self.call_count + 1, chain_hash, index: call.index }
     }
 }
 
@@ -111,8 +111,9 @@ impl Call {
 
     /// Returns its approximate length in a record.
     pub(super) fn length(&self) -> usize {
-        let command = if let CallKind::Command(command) = &self.kind { command.len() } else { 0 };
-        command + self.answer.len() + CALL_OVERHEAD_BYTES
+        let command_bytes =
+            if let CallKind::Command(command_bytes) = &self.kind { command_bytes.len() } else { 0 };
+        command_bytes + self.answer.len() + CALL_OVERHEAD_BYTES
     }
 }
 
@@ -122,10 +123,10 @@ pub(super) struct Header {
     /// Revision of the rows.
     pub(super) head: Revision,
     /// Number of calls before the first one in the journal.
-    pub(super) base: u64,
+    pub(super) base_call_count: u64,
     pub(super) journal_bytes: u64,
     /// Size of the rows when they were last measured, plus that of all calls since then.
-    pub(super) size: u64,
+    pub(super) rows_bytes: u64,
     pub(super) phase: Phase,
 }
 
@@ -135,7 +136,7 @@ pub(super) enum Phase {
     #[default]
     Complete,
     /// The rows up to this key are there. The others are being copied from this node, or from a backup.
-    Copying { after: Option<Bytes>, source: Option<NodeId> },
+    Copying { after_key: Option<Bytes>, source: Option<NodeId> },
     /// The header is corrupt.
     Corrupt,
 }
@@ -175,8 +176,8 @@ pub enum StateGap {
 /// The calls of one commit.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Record {
-    pub(super) before: Revision,
-    pub(super) after: Revision,
+    pub(super) start: Revision,
+    pub(super) end: Revision,
     pub(super) calls: Vec<Call>,
 }
 
@@ -208,19 +209,23 @@ pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option
 }
 
 /// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
-pub(super) fn record_after(view: &dyn View, calls: u64) -> DatabaseResult<Option<Record>> {
-    let Some((_, bytes)) = view.journal(calls.saturating_add(1))? else { return Ok(None) };
+pub(super) fn record_after(view: &dyn View, call_count: u64) -> DatabaseResult<Option<Record>> {
+    let Some((_, bytes)) = view.journal(call_count.saturating_add(1))? else { return Ok(None) };
     let record: Option<Record> = unseal(&bytes);
-    Ok(record.filter(|record| (record.before.calls..record.after.calls).contains(&calls)))
+    Ok(record.filter(|record| (record.start.call_count..record.end.call_count).contains(&call_count)))
 }
 
 /// Returns whether the journal leads from a revision to the head, with all of its records intact.
-pub(super) fn leads_to_head(view: &dyn View, header: &Header, mut from: Revision) -> DatabaseResult<bool> {
-    while let Some(calls) = calls_after(view, header, from)? {
+pub(super) fn leads_to_head(
+    view: &dyn View,
+    header: &Header,
+    mut revision: Revision,
+) -> DatabaseResult<bool> {
+    while let Some(calls) = calls_after(view, header, revision)? {
         if calls.is_empty() {
             return Ok(true);
         }
-        from = calls.iter().fold(from, Revision::after);
+        revision = calls.iter().fold(revision, Revision::after_call);
     }
     Ok(false)
 }
@@ -234,15 +239,16 @@ pub(super) fn calls_after(
     if header.phase != Phase::Complete {
         return Ok(None);
     }
-    if from.calls >= header.head.calls {
+    if from.call_count >= header.head.call_count {
         return Ok((from == header.head).then(Vec::new));
     }
-    let Some(Record { before, mut calls, .. }) = record_after(view, from.calls)? else {
+    let Some(Record { start: record_start, mut calls, .. }) = record_after(view, from.call_count)? else {
         return Ok(None);
     };
-    let skipped = usize::try_from(from.calls - before.calls)?.min(calls.len());
-    let reached = calls.drain(..skipped).fold(before, |revision, call| revision.after(&call));
-    Ok((reached == from).then_some(calls))
+    let skipped_count = usize::try_from(from.call_count - record_start.call_count)?.min(calls.len());
+    let reached_revision =
+        calls.drain(..skipped_count).fold(record_start, |revision, call| revision.after_call(&call));
+    Ok((reached_revision == from).then_some(calls))
 }
 
 pub(super) fn length_of(bytes: &[u8]) -> u64 {

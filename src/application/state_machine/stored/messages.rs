@@ -42,7 +42,7 @@ pub(super) enum ReceiverState {
 pub(super) struct Request {
     pub(super) receiver_state: ReceiverState,
     /// Number of calls in the revision that the receiver needs.
-    pub(super) calls_needed: u64,
+    pub(super) needed_call_count: u64,
     /// Lowest version whose calls it can make.
     pub(super) lowest_version: u16,
     /// Number of bytes of the next chunk that have arrived.
@@ -73,7 +73,7 @@ pub(super) enum Chunk {
     /// The source has nothing to offer yet.
     Nothing,
     Calls {
-        after: Revision,
+        start: Revision,
         calls: Vec<Call>,
     },
     Rows(RowsChunk),
@@ -91,7 +91,7 @@ pub(super) type Rows = Vec<(Bytes, Bytes)>;
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct RowsChunk {
     pub(super) revision: Revision,
-    pub(super) after: Option<Bytes>,
+    pub(super) after_key: Option<Bytes>,
     pub(super) rows: Rows,
     pub(super) is_last: bool,
 }
@@ -101,7 +101,7 @@ impl RowsChunk {
     pub(super) fn end(&self) -> Option<Bytes> {
         let key = match self.rows.last() {
             Some((key, _)) => key,
-            None => self.after.as_ref()?,
+            None => self.after_key.as_ref()?,
         };
         // A copy, so that the key does not keep the whole chunk in memory.
         Some(Bytes::copy_from_slice(key))

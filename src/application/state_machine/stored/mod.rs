@@ -95,8 +95,8 @@ use crate::application::rules::Rules;
 use crate::base::id::LogIndex;
 
 /// First bytes of a snapshot.
-const MAGIC: &[u8; 16] = b"\x00\xf1state on disk\x5e";
-const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `StateMachine::stored`";
+const SNAPSHOT_MAGIC: &[u8; 16] = b"\x00\xf1state on disk\x5e";
+const NOT_FORWARDED_MESSAGE: &str = "the state machine around `Stored` must forward `StateMachine::stored`";
 
 /// The [`StateMachine`] for a state that lives in a [`Database`], and may be larger than memory.
 ///
@@ -117,7 +117,7 @@ pub struct Stored {
     rules: Rules,
     authorizer: Authorizer,
     /// Whether a node has found it. Otherwise nothing would sync the database before the log is compacted.
-    is_found_by_node: AtomicBool,
+    is_registered_with_node: AtomicBool,
 }
 
 impl Stored {
@@ -130,10 +130,10 @@ impl Stored {
         let rules = database.rules();
         let authorizer = database.authorizer();
         let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::open(Box::new(database))?)));
-        Ok(Stored { handle, rules, authorizer, is_found_by_node: AtomicBool::new(false) })
+        Ok(Stored { handle, rules, authorizer, is_registered_with_node: AtomicBool::new(false) })
     }
 
-    /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
+    /// Opens a database like [`open_reader`](Stored::open), so that it can also be restored from the backup of a state in memory.
     ///
     /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
     /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
@@ -151,7 +151,7 @@ impl Stored {
     ///
     /// # Errors
     ///
-    /// Fails like [`open`](Stored::open).
+    /// Fails like [`open_reader`](Stored::open).
     pub fn open_with_import<D: Database, M: StateMachine + Send + 'static>(
         database: D,
         previous: M,
@@ -224,7 +224,7 @@ impl Stored {
 
     /// Returns whether these bytes are a snapshot of this state machine.
     pub(crate) fn is_snapshot(bytes: &[u8]) -> bool {
-        revision_in(bytes).is_some()
+        revision_in_snapshot(bytes).is_some()
     }
 
     /// Makes a call. If its method cannot return an error, the node finds that through the handle.
@@ -233,13 +233,13 @@ impl Stored {
     }
 
     fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
-        let open = |engine: &mut Engine| {
+        let open_reader = |engine: &mut Engine| {
             if !engine.is_current() {
                 return Ok(None);
             }
-            engine.reader(DatabaseReader::Query).map(Some)
+            engine.open_reader(DatabaseReader::Query).map(Some)
         };
-        let reader = self.handle.read(open);
+        let reader = self.handle.read(open_reader);
         let query = Bytes::copy_from_slice(query);
         Frozen::fallible(move || {
             let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
@@ -257,13 +257,13 @@ impl Drop for Stored {
     }
 }
 
-fn revision_in(snapshot: &[u8]) -> Option<Revision> {
-    unseal(snapshot.strip_prefix(MAGIC)?)
+fn revision_in_snapshot(snapshot: &[u8]) -> Option<Revision> {
+    unseal(snapshot.strip_prefix(SNAPSHOT_MAGIC)?)
 }
 
 impl StateMachine for Stored {
     fn stored(&self) -> Option<&Stored> {
-        self.is_found_by_node.store(true, Ordering::Relaxed);
+        self.is_registered_with_node.store(true, Ordering::Relaxed);
         Some(self)
     }
 
@@ -312,8 +312,8 @@ impl StateMachine for Stored {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
-        let is_waiting = self.handle.with(waits).unwrap_or(false);
+        let query_waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
+        let is_waiting = self.handle.with(query_waits).unwrap_or(false);
         is_waiting.then(Bytes::new)
     }
 
@@ -330,8 +330,8 @@ impl StateMachine for Stored {
     }
 
     fn snapshot(&self) -> Bytes {
-        assert!(self.is_found_by_node.load(Ordering::Relaxed), "{NOT_FORWARDED}");
-        [&MAGIC[..], &seal(&self.handle.lock().position.revision())].concat().into()
+        assert!(self.is_registered_with_node.load(Ordering::Relaxed), "{NOT_FORWARDED_MESSAGE}");
+        [&SNAPSHOT_MAGIC[..], &seal(&self.handle.lock().position.revision())].concat().into()
     }
 
     /// Returns `true`, so that nodes compare the rows on another thread.
@@ -344,12 +344,12 @@ impl StateMachine for Stored {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        if !self.is_found_by_node.load(Ordering::Relaxed) {
-            return Err(RestoreError(NOT_FORWARDED.to_owned()));
+        if !self.is_registered_with_node.load(Ordering::Relaxed) {
+            return Err(RestoreError(NOT_FORWARDED_MESSAGE.to_owned()));
         }
         let mut engine = self.handle.lock();
-        match revision_in(snapshot) {
-            Some(revision) => engine.move_to(revision, version),
+        match revision_in_snapshot(snapshot) {
+            Some(revision) => engine.move_to_snapshot(revision, version),
             None => engine.importing_machine()?.restore_as(version, snapshot)?,
         }
         Ok(())

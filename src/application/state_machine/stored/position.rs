@@ -18,14 +18,14 @@ use super::journal::{Call, Revision, StateGap};
 pub(super) struct ReplayPosition {
     revision: Revision,
     /// The revision before the last snapshot was restored.
-    before_snapshot: Revision,
+    revision_before_snapshot: Revision,
     /// Version of the state machine in that snapshot.
     snapshot_version: u16,
     is_usable: bool,
     is_trusted: bool,
     on_mismatch: OnMismatch,
     /// Calls after `revision` that were read from the journal.
-    recorded: VecDeque<Call>,
+    journaled_calls: VecDeque<Call>,
 }
 
 /// What a replay does with a call that the journal does not have next.
@@ -43,12 +43,12 @@ impl ReplayPosition {
     pub(super) fn new() -> ReplayPosition {
         ReplayPosition {
             revision: Revision::default(),
-            before_snapshot: Revision::default(),
+            revision_before_snapshot: Revision::default(),
             snapshot_version: 1,
             is_usable: false,
             is_trusted: false,
             on_mismatch: OnMismatch::Fail,
-            recorded: VecDeque::new(),
+            journaled_calls: VecDeque::new(),
         }
     }
 
@@ -56,8 +56,8 @@ impl ReplayPosition {
         self.revision
     }
 
-    pub(super) fn before_snapshot(&self) -> Revision {
-        self.before_snapshot
+    pub(super) fn revision_before_snapshot(&self) -> Revision {
+        self.revision_before_snapshot
     }
 
     pub(super) fn snapshot_version(&self) -> u16 {
@@ -78,8 +78,8 @@ impl ReplayPosition {
     }
 
     /// Returns the next call that was read from the journal.
-    pub(super) fn next_recorded(&self) -> Option<&Call> {
-        self.recorded.front()
+    pub(super) fn next_journaled_call(&self) -> Option<&Call> {
+        self.journaled_calls.front()
     }
 
     /// Records the result of comparing the database with this position.
@@ -104,11 +104,11 @@ impl ReplayPosition {
 
     /// Moves to the revision of a snapshot, which the database may lack.
     pub(super) fn restore_snapshot(&mut self, revision: Revision, version: u16) {
-        self.before_snapshot = self.revision;
+        self.revision_before_snapshot = self.revision;
         self.revision = revision;
         self.snapshot_version = version;
         self.is_usable = false;
-        self.recorded.clear();
+        self.journaled_calls.clear();
     }
 
     /// Moves to a revision that the database has got by a call or from a backup.
@@ -119,21 +119,24 @@ impl ReplayPosition {
     /// Moves to the revision of the rows with which a forced recovery continues.
     pub(super) fn adopt(&mut self, revision: Revision) {
         self.revision = revision;
-        self.recorded.clear();
+        self.journaled_calls.clear();
     }
 
     /// Supplies the calls that follow this position in the journal.
-    pub(super) fn set_recorded(&mut self, calls: Vec<Call>) {
-        self.recorded = calls.into();
+    pub(super) fn set_journaled_calls(&mut self, calls: Vec<Call>) {
+        self.journaled_calls = calls.into();
     }
 
     /// Moves past a call, which must be the next recorded one. Returns its recorded answer.
     pub(super) fn replay(&mut self, call: &Call) -> DatabaseResult<Bytes> {
-        let after = self.revision.after(call);
-        let recorded = self.recorded.pop_front().filter(|recorded| self.revision.after(recorded) == after);
-        self.revision = after;
-        match recorded {
-            Some(recorded) => Ok(recorded.answer),
+        let next_revision = self.revision.after_call(call);
+        let journaled = self
+            .journaled_calls
+            .pop_front()
+            .filter(|journaled| self.revision.after_call(journaled) == next_revision);
+        self.revision = next_revision;
+        match journaled {
+            Some(journaled) => Ok(journaled.answer),
             None if self.on_mismatch == OnMismatch::Skip => {
                 self.on_mismatch = OnMismatch::Skipping;
                 Ok(Bytes::new())

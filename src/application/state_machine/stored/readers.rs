@@ -20,7 +20,7 @@ use crate::base::primitives::{lock, to_u64};
 use crate::base::time::Instant;
 
 /// The error of a reader that was dropped.
-const DROPPED: &str =
+const DROPPED_MESSAGE: &str =
     "too much was written while it was being read; read faster, write less, or free disk space";
 
 /// The purpose for which a node reads its [`Database`](super::Database).
@@ -47,7 +47,7 @@ pub(super) struct Allowance {
     /// Bytes of new journal records.
     pub(super) bytes: u64,
     /// Loss of disk space.
-    pub(super) space: u64,
+    pub(super) lost_space_bytes: u64,
 }
 
 /// The bytes that were written since a reader began.
@@ -92,7 +92,7 @@ impl Reader {
 
     /// Returns the view for one read, unless the reader was dropped.
     pub(super) fn view(&self) -> DatabaseResult<Arc<OpenView>> {
-        Ok(lock(&self.view).clone().ok_or(DROPPED)?)
+        Ok(lock(&self.view).clone().ok_or(DROPPED_MESSAGE)?)
     }
 
     pub(super) fn is_dropped(&self) -> bool {
@@ -102,10 +102,10 @@ impl Reader {
     /// Visits rows as [`View::rows`](super::View::rows) does, and fails as soon as the reader is dropped.
     pub(super) fn rows(
         &self,
-        after: Option<&[u8]>,
+        after_key: Option<&[u8]>,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> DatabaseResult<()> {
-        self.view()?.rows_as(self.version, after, &mut |key, value| {
+        self.view()?.rows_as(self.version, after_key, &mut |key, value| {
             self.read_bytes.fetch_add(length_of(key) + length_of(value), Ordering::Relaxed);
             !self.deadline.has_passed() && visit(key, value)
         })?;
@@ -127,7 +127,7 @@ impl Reader {
     }
 
     /// Returns the bytes that it may retain beyond the allowance.
-    pub(super) fn credit(&self) -> u64 {
+    pub(super) fn credit_bytes(&self) -> u64 {
         self.read_bytes.load(Ordering::Relaxed).min(self.state_bytes.load(Ordering::Relaxed))
     }
 
@@ -143,7 +143,7 @@ struct Registration {
     /// A read that ignores its deadline keeps the view after its reader was dropped.
     view: Weak<OpenView>,
     /// What had been written when it began, and the space on the disk.
-    written_before: u64,
+    written_bytes_at_start: u64,
     usable_bytes: Option<u64>,
     /// Time of the first round of maintenance since then.
     first_seen_at: Option<Instant>,
@@ -158,12 +158,12 @@ impl Registration {
 /// All readers that have a view.
 #[derive(Default)]
 pub(super) struct Readers {
-    open: Vec<Registration>,
+    registrations: Vec<Registration>,
     /// Bytes of the journal records that this process has written.
     pub(super) written_bytes: u64,
     /// Number of readers that were dropped, and the last one that is not reported yet.
-    pub(super) dropped: u64,
-    pub(super) unreported: Option<DatabaseReader>,
+    pub(super) dropped_count: u64,
+    pub(super) unreported_drop: Option<DatabaseReader>,
 }
 
 impl Readers {
@@ -174,12 +174,12 @@ impl Readers {
         usable_bytes: Option<u64>,
     ) -> Arc<Reader> {
         let reader = Arc::new(reader);
-        self.open.retain(Registration::is_open);
-        self.open.push(Registration {
+        self.registrations.retain(Registration::is_open);
+        self.registrations.push(Registration {
             purpose,
             reader: Arc::downgrade(&reader),
             view: lock(&reader.view).as_ref().map(Arc::downgrade).unwrap_or_default(),
-            written_before: self.written_bytes,
+            written_bytes_at_start: self.written_bytes,
             usable_bytes,
             first_seen_at: None,
         });
@@ -187,35 +187,35 @@ impl Readers {
     }
 
     /// Drops the readers that retain more than their allowance. Returns whether there were any.
-    pub(super) fn enforce(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
-        let before = self.dropped;
-        for registration in core::mem::take(&mut self.open) {
+    pub(super) fn enforce_allowance(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
+        let before = self.dropped_count;
+        for registration in core::mem::take(&mut self.registrations) {
             let Some(reader) = registration.reader.upgrade() else { continue };
-            let lost_space = match (registration.usable_bytes, usable_bytes) {
+            let lost_space_bytes = match (registration.usable_bytes, usable_bytes) {
                 (Some(before), Some(now)) => before.saturating_sub(now),
                 (None, _) | (_, None) => 0,
             };
-            let retained = self.written_bytes - registration.written_before;
-            let is_within =
-                retained <= allowance.bytes.saturating_add(reader.credit()) && lost_space <= allowance.space;
-            if !is_within && !reader.is_dropped() {
+            let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
+            let is_within_allowance = retained_bytes <= allowance.bytes.saturating_add(reader.credit_bytes())
+                && lost_space_bytes <= allowance.lost_space_bytes;
+            if !is_within_allowance && !reader.is_dropped() {
                 reader.revoke();
                 self.record_dropped(registration.purpose);
             }
-            self.open.push(registration);
+            self.registrations.push(registration);
         }
-        self.dropped > before
+        self.dropped_count > before
     }
 
     pub(super) fn record_dropped(&mut self, purpose: DatabaseReader) {
-        self.dropped += 1;
-        self.unreported = Some(purpose);
+        self.dropped_count += 1;
+        self.unreported_drop = Some(purpose);
     }
 
     /// Lets the deadlines of the queries pass that have run for `timeout`.
     pub(super) fn expire_queries(&mut self, now: Instant, timeout: Duration) {
         for registration in
-            self.open.iter_mut().filter(|registration| registration.purpose == DatabaseReader::Query)
+            self.registrations.iter_mut().filter(|registration| registration.purpose == DatabaseReader::Query)
         {
             let age = now.saturating_since(*registration.first_seen_at.get_or_insert(now));
             if age >= timeout
@@ -228,14 +228,14 @@ impl Readers {
 
     /// Takes all views away, because the database is replaced or closed.
     pub(super) fn revoke_all(&mut self) {
-        for reader in self.open.drain(..).filter_map(|registration| registration.reader.upgrade()) {
+        for reader in self.registrations.drain(..).filter_map(|registration| registration.reader.upgrade()) {
             reader.revoke();
         }
     }
 
     /// Returns what the oldest reader retains.
     pub(super) fn oldest(&self) -> Option<Retention> {
-        let oldest = self.open.iter().find(|registration| registration.is_open())?;
-        Some(Retention { bytes: self.written_bytes - oldest.written_before, reader: oldest.purpose })
+        let oldest = self.registrations.iter().find(|registration| registration.is_open())?;
+        Some(Retention { bytes: self.written_bytes - oldest.written_bytes_at_start, reader: oldest.purpose })
     }
 }

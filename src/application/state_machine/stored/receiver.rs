@@ -24,22 +24,24 @@ const BACKOFF_TICKS_MAX: u32 = 32;
 impl Engine {
     /// Returns the request for the next chunk.
     pub(super) fn request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
-        let mut calls_needed = self.position.revision().calls;
+        let mut needed_call_count = self.position.revision().call_count;
         let receiver_state = match (&self.incoming.spool, &self.header.phase) {
             _ if self.incoming.backoff_ticks_left > 0 => ReceiverState::OutOfSpace,
             _ if let Some(estimate) = &self.incoming.estimate => {
-                ReceiverState::Rows(estimate.revision, estimate.after.clone())
+                ReceiverState::Rows(estimate.revision, estimate.after_key.clone())
             }
-            (Some(spool), _) if spool.completed_for.is_some() => {
+            (Some(spool), _) if spool.completed_for_snapshot.is_some() => {
                 // The source releases its view, and keeps the calls for later.
-                calls_needed = spool.revision.calls;
+                needed_call_count = spool.revision.call_count;
                 ReceiverState::Complete(spool.revision)
             }
             (Some(spool), _) => match &spool.content {
-                SpoolContent::Rows(after) => ReceiverState::Rows(spool.revision, after.clone()),
+                SpoolContent::Rows(after_key) => ReceiverState::Rows(spool.revision, after_key.clone()),
                 SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
             },
-            (None, Phase::Copying { after, .. }) => ReceiverState::Rows(self.header.head, after.clone()),
+            (None, Phase::Copying { after_key, .. }) => {
+                ReceiverState::Rows(self.header.head, after_key.clone())
+            }
             (None, Phase::Complete) if self.incoming.wants_copy => ReceiverState::Nothing,
             // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
             (None, Phase::Complete) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
@@ -48,13 +50,13 @@ impl Engine {
             (None, Phase::Complete | Phase::Corrupt) => ReceiverState::Nothing,
         };
         let copy_method = self.settings.copy_method;
-        let names_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
-        let method = names_method.then_some(copy_method);
+        let can_send_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
+        let method = can_send_method.then_some(copy_method);
         Request {
             receiver_state,
-            calls_needed,
+            needed_call_count,
             lowest_version: self.settings.lowest_version,
-            offset: self.incoming.partial.len(),
+            offset: self.incoming.partial_chunk.len(),
             method,
         }
         .encode()
@@ -64,25 +66,29 @@ impl Engine {
     pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
         let Some(Fragment { checksum, offset, bytes }) = unseal(message) else { return Ok(false) };
         if checksum != self.incoming.checksum {
-            self.incoming.partial.clear();
+            self.incoming.partial_chunk.clear();
             self.incoming.checksum = checksum;
         }
-        if offset != self.incoming.partial.len() {
+        if offset != self.incoming.partial_chunk.len() {
             return Ok(false);
         }
-        self.incoming.partial.extend_from_slice(&bytes);
-        if xxh3_64(&self.incoming.partial) != checksum {
+        self.incoming.partial_chunk.extend_from_slice(&bytes);
+        if xxh3_64(&self.incoming.partial_chunk) != checksum {
             return Ok(!bytes.is_empty());
         }
-        let chunk = core::mem::take(&mut self.incoming.partial);
-        let length = length_of(&chunk);
+        let chunk = core::mem::take(&mut self.incoming.partial_chunk);
+        let chunk_bytes = length_of(&chunk);
         match unseal(&chunk) {
-            Some(Chunk::Calls { after, calls }) => self.receive_calls(after, calls, length),
-            Some(Chunk::Rows(rows)) => {
-                self.receive_rows(source, self.position.snapshot_version(), Duration::ZERO, &rows, length)
-            }
+            Some(Chunk::Calls { start, calls }) => self.receive_calls(start, calls, chunk_bytes),
+            Some(Chunk::Rows(rows)) => self.receive_rows(
+                source,
+                self.position.snapshot_version(),
+                Duration::ZERO,
+                &rows,
+                chunk_bytes,
+            ),
             Some(Chunk::VersionedRows { version, time, rows }) => {
-                self.receive_rows(source, version, time, &rows, length)
+                self.receive_rows(source, version, time, &rows, chunk_bytes)
             }
             Some(Chunk::File(file)) if self.settings.copy_method == CopyMethod::File => {
                 self.receive_file(Some(source), &file)
@@ -92,20 +98,21 @@ impl Engine {
     }
 
     /// Makes the calls up to the node's revision. Later ones come through the log.
-    fn receive_calls(&mut self, after: Revision, calls: Vec<Call>, length: u64) -> DatabaseResult<bool> {
-        if self.header.phase != Phase::Complete || self.header.head != after {
+    fn receive_calls(&mut self, start: Revision, calls: Vec<Call>, chunk_bytes: u64) -> DatabaseResult<bool> {
+        if self.header.phase != Phase::Complete || self.header.head != start {
             return Ok(false);
         }
-        if !self.check_space(length, self.space.reusable) {
+        if !self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes) {
             // Later calls may delete what these write.
             self.incoming.wants_copy = true;
             return Ok(false);
         }
-        let missing_calls = usize::try_from(self.position.revision().calls.saturating_sub(after.calls))?;
-        for call in calls.into_iter().take(missing_calls) {
+        let missing_call_count =
+            usize::try_from(self.position.revision().call_count.saturating_sub(start.call_count))?;
+        for call in calls.into_iter().take(missing_call_count) {
             self.append(call)?;
             let is_synced = self.space.unsynced_bytes == 0;
-            if is_synced && self.space.shortfall(0, self.space.reusable).is_some() {
+            if is_synced && self.space.shortfall(0, self.space.reusable_bytes).is_some() {
                 break;
             }
         }
@@ -114,7 +121,7 @@ impl Engine {
         if !self.position.is_trusted() && self.version.is_some() {
             self.write_anchor()?;
         }
-        Ok(self.header.head != after)
+        Ok(self.header.head != start)
     }
 
     fn receive_rows(
@@ -123,13 +130,13 @@ impl Engine {
         version: u16,
         time: Duration,
         chunk: &RowsChunk,
-        length: u64,
+        chunk_bytes: u64,
     ) -> DatabaseResult<bool> {
-        if chunk.after.is_none() {
+        if chunk.after_key.is_none() {
             self.incoming.estimate = None;
             self.discard_spool()?;
-            let has_state = self.header.phase == Phase::Complete && self.header.head.calls > 0;
-            let replaces_in_place = self.incoming.in_place == Some(chunk.revision);
+            let has_state = self.header.phase == Phase::Complete && self.header.head.call_count > 0;
+            let replaces_in_place = self.incoming.in_place_revision == Some(chunk.revision);
             if has_state
                 && !replaces_in_place
                 && let Some(directory) = self.space.directory.as_deref()
@@ -148,86 +155,96 @@ impl Engine {
         if let Some(estimate) = self
             .incoming
             .estimate
-            .take_if(|estimate| estimate.revision == chunk.revision && estimate.after == chunk.after)
+            .take_if(|estimate| estimate.revision == chunk.revision && estimate.after_key == chunk.after_key)
         {
-            let old_rows = self.measure_old_rows(estimate.old_rows, length);
-            return self.estimate_size(estimate.bytes + length, old_rows, chunk);
+            let old_rows = self.measure_old_rows(estimate.old_rows, chunk_bytes);
+            return self.estimate_size(estimate.bytes + chunk_bytes, old_rows, chunk);
         }
         let Some(spool) = &mut self.incoming.spool else {
             // The first chunk releases the space of the old rows.
-            let fits = chunk.after.is_none() || self.check_space(length, self.space.reusable);
+            let fits = chunk.after_key.is_none()
+                || self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes);
             if !fits {
                 return Ok(false);
             }
             return self.store_rows(Some(source), version, time, chunk);
         };
-        if spool.revision != chunk.revision || spool.content != SpoolContent::Rows(chunk.after.clone()) {
+        if spool.revision != chunk.revision || spool.content != SpoolContent::Rows(chunk.after_key.clone()) {
             return Ok(false);
         }
         // The database needs space to grow by the same rows.
-        let bytes = spool.end.offset + length;
-        if !self.space.can_spare(bytes) {
+        let spooled_bytes = spool.end.offset + chunk_bytes;
+        if !self.space.can_spare(spooled_bytes) {
             self.discard_spool()?;
-            let old_rows = self.measure_old_rows(OldRows::default(), length);
-            return self.estimate_size(bytes, old_rows, chunk);
+            let old_rows = self.measure_old_rows(OldRows::default(), chunk_bytes);
+            return self.estimate_size(spooled_bytes, old_rows, chunk);
         }
-        if bytes >= self.incoming.stopped_at_bytes || chunk.is_last {
+        if spooled_bytes >= self.incoming.stopped_at_bytes || chunk.is_last {
             self.incoming.missing_bytes = None;
         }
         spool.append_rows(self.space.directory()?, chunk)?;
-        spool.completed_for = chunk.is_last.then_some(self.position.revision());
-        spool.save(self.space.directory()?)?;
+        spool.completed_for_snapshot = chunk.is_last.then_some(self.position.revision());
+        spool.save_progress(self.space.directory()?)?;
         Ok(true)
     }
 
-    /// Measures the next rows of the database, up to twice the `length` of a chunk.
+    /// Measures the next rows of the database, up to twice the `chunk_bytes` of a chunk.
     ///
     /// The size in the header can be far too low, because a short command can write large rows. The chunks in the spool have
     /// fitted without the space of the old rows, so the measurement only has to stay ahead of the later ones.
-    fn measure_old_rows(&mut self, measured: OldRows, length: u64) -> OldRows {
-        if measured.has_ended {
+    fn measure_old_rows(&mut self, measured: OldRows, chunk_bytes: u64) -> OldRows {
+        if measured.is_complete {
             return measured;
         }
         let version = self.head_version();
-        let limit = measured.bytes + 2 * length;
-        let mut bytes = measured.bytes;
-        let mut after = None;
+        let measured_bytes_max = measured.bytes + 2 * chunk_bytes;
+        let mut measured_bytes = measured.bytes;
+        let mut after_key = None;
         // An unreadable row only ends the measurement, because the copy is about to replace it.
         let _ = catch_failure(|| {
-            self.committed_view()?.rows_as(version, measured.after.as_deref(), &mut |key, value| {
-                bytes += length_of(key) + length_of(value);
-                if bytes >= limit {
-                    after = Some(Bytes::copy_from_slice(key));
+            self.committed_view()?.rows_as(version, measured.after_key.as_deref(), &mut |key, value| {
+                measured_bytes += length_of(key) + length_of(value);
+                if measured_bytes >= measured_bytes_max {
+                    after_key = Some(Bytes::copy_from_slice(key));
                 }
-                bytes < limit
+                measured_bytes < measured_bytes_max
             })
         });
-        OldRows { bytes, after, has_ended: bytes < limit }
+        OldRows { bytes: measured_bytes, after_key, is_complete: measured_bytes < measured_bytes_max }
     }
 
-    /// Counts a chunk of rows, which have `bytes` so far. Returns whether they fit in place of the database.
-    fn estimate_size(&mut self, bytes: u64, old_rows: OldRows, chunk: &RowsChunk) -> DatabaseResult<bool> {
-        let size = self.header.size.max(old_rows.bytes);
+    /// Counts a chunk of rows, which have `new_rows_bytes` so far. Returns whether they fit in place of the database.
+    fn estimate_size(
+        &mut self,
+        new_rows_bytes: u64,
+        old_rows: OldRows,
+        chunk: &RowsChunk,
+    ) -> DatabaseResult<bool> {
+        let old_rows_bytes = self.header.rows_bytes.max(old_rows.bytes);
         // The pages of a B-tree can be half empty, so the growth counts twice.
-        let needed = bytes + bytes.saturating_sub(size);
+        let needed_bytes = new_rows_bytes + new_rows_bytes.saturating_sub(old_rows_bytes);
         // `clean_up` measures the unused pages only on a tight disk, but a large copy can need them on any.
-        let needs_pages = self.space.shortfall(needed, size + self.header.journal_bytes).is_some();
-        if needs_pages && self.space.reusable == 0 {
+        let needs_pages =
+            self.space.shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
+        if needs_pages && self.space.reusable_bytes == 0 {
             self.measure_reusable()?;
         }
-        let is_before_last_stop = bytes < self.incoming.stopped_at_bytes && !chunk.is_last;
+        let is_before_last_stop = new_rows_bytes < self.incoming.stopped_at_bytes && !chunk.is_last;
         let earlier_shortage = if is_before_last_stop { self.incoming.missing_bytes } else { None };
-        let fits = self.check_space(needed, size + self.header.journal_bytes + self.space.reusable);
+        let fits = self.check_space_or_back_off(
+            needed_bytes,
+            old_rows_bytes + self.header.journal_bytes + self.space.reusable_bytes,
+        );
         if fits {
             self.incoming.missing_bytes = earlier_shortage;
         } else {
-            self.incoming.stopped_at_bytes = bytes;
+            self.incoming.stopped_at_bytes = new_rows_bytes;
         }
-        self.incoming.in_place = (fits && chunk.is_last).then_some(chunk.revision);
+        self.incoming.in_place_revision = (fits && chunk.is_last).then_some(chunk.revision);
         self.incoming.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
             revision: chunk.revision,
-            after: chunk.end(),
-            bytes,
+            after_key: chunk.end(),
+            bytes: new_rows_bytes,
             old_rows,
         });
         Ok(fits)
@@ -241,18 +258,19 @@ impl Engine {
         time: Duration,
         chunk: &RowsChunk,
     ) -> DatabaseResult<bool> {
-        let has_reached = matches!(&self.header.phase, Phase::Copying { after, .. } if *after == chunk.after);
-        if chunk.after.is_none() {
+        let is_next_chunk =
+            matches!(&self.header.phase, Phase::Copying { after_key, .. } if *after_key == chunk.after_key);
+        if chunk.after_key.is_none() {
             self.incoming.wants_copy = false;
             self.begin_copy(chunk.revision, version, time, source)?;
             self.write_anchor()?;
-        } else if self.header.head != chunk.revision || !has_reached {
+        } else if self.header.head != chunk.revision || !is_next_chunk {
             return Ok(false);
         }
         // The anchor, which has the version after a restart, may be corrupt.
         self.version.get_or_insert(version);
         let phase =
-            if chunk.is_last { Phase::Complete } else { Phase::Copying { after: chunk.end(), source } };
+            if chunk.is_last { Phase::Complete } else { Phase::Copying { after_key: chunk.end(), source } };
         self.add_rows(&chunk.rows, phase)?;
         // A survivor can continue with a whole copy, even if the snapshot for it never arrives.
         self.commit(chunk.is_last)?;
@@ -266,8 +284,10 @@ impl Engine {
             self.discard_spool()?;
             if self.space.shortfall(chunk.file.length, 0).is_some() {
                 // The database may yet refuse a backup, and no node could then supply the old state.
-                let own_length = if source.is_some() { self.view()?.file_length()? } else { 0 };
-                if !self.check_space(chunk.file.length, own_length) || !self.empty_file()? {
+                let database_file_bytes = if source.is_some() { self.view()?.file_length()? } else { 0 };
+                if !self.check_space_or_back_off(chunk.file.length, database_file_bytes)
+                    || !self.replace_with_empty_file()?
+                {
                     return Ok(false);
                 }
             }
@@ -280,7 +300,7 @@ impl Engine {
             )?;
             self.incoming.spool = Some(spool);
         }
-        if !self.check_space(length_of(&chunk.bytes), 0) {
+        if !self.check_space_or_back_off(length_of(&chunk.bytes), 0) {
             self.discard_spool()?;
             return Ok(false);
         }
@@ -289,15 +309,16 @@ impl Engine {
             return Ok(false);
         }
         spool.append(self.space.directory()?, &chunk.bytes)?;
-        spool.completed_for = (spool.end.offset >= chunk.file.length).then_some(self.position.revision());
-        spool.save(self.space.directory()?)?;
+        spool.completed_for_snapshot =
+            (spool.end.offset >= chunk.file.length).then_some(self.position.revision());
+        spool.save_progress(self.space.directory()?)?;
         Ok(true)
     }
 
-    /// Checks that `bytes` more fit if `freed` are released. Otherwise pauses the transfer, each time for longer.
-    fn check_space(&mut self, bytes: u64, freed: u64) -> bool {
+    /// Checks that `bytes` more fit if `freed_bytes` are released. Otherwise pauses the transfer, each time for longer.
+    fn check_space_or_back_off(&mut self, bytes: u64, freed_bytes: u64) -> bool {
         self.space.measure();
-        self.incoming.missing_bytes = self.space.shortfall(bytes, freed);
+        self.incoming.missing_bytes = self.space.shortfall(bytes, freed_bytes);
         if self.incoming.missing_bytes.is_some() {
             self.incoming.wants_copy = false;
             self.incoming.backoff_ticks = (2 * self.incoming.backoff_ticks).clamp(2, BACKOFF_TICKS_MAX);
@@ -308,17 +329,18 @@ impl Engine {
 
     /// Returns whether a complete spool waits to replace the database.
     pub(super) fn is_installing(&self) -> bool {
-        self.incoming.spool.as_ref().is_some_and(|spool| spool.completed_for.is_some())
+        self.incoming.spool.as_ref().is_some_and(|spool| spool.completed_for_snapshot.is_some())
     }
 
     /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a reader is in the way.
-    pub(super) fn install_chunk(&mut self) -> DatabaseResult<bool> {
-        let Some(spool) = self.incoming.spool.as_mut().filter(|spool| spool.completed_for.is_some()) else {
+    pub(super) fn install_next_chunk(&mut self) -> DatabaseResult<bool> {
+        let Some(spool) = self.incoming.spool.as_mut().filter(|spool| spool.completed_for_snapshot.is_some())
+        else {
             return Ok(false);
         };
         let directory = self.space.directory()?;
         let Spool { revision, version, time, source, .. } = *spool;
-        match (spool.verify(directory)?, &spool.content) {
+        match (spool.verify_next_chunk(directory)?, &spool.content) {
             (Verification::Unfinished, _) => return Ok(true),
             (Verification::Damaged, _) => {}
             (Verification::Intact, SpoolContent::File(_)) => {
@@ -330,8 +352,8 @@ impl Engine {
             }
             (Verification::Intact, SpoolContent::Rows(_)) => {
                 // Without space, the spool is deleted, and the rest comes from the source.
-                if let Some(chunk) = spool.take_rows(directory)?
-                    && self.space.shortfall(0, self.space.reusable).is_none()
+                if let Some(chunk) = spool.read_next_rows(directory)?
+                    && self.space.shortfall(0, self.space.reusable_bytes).is_none()
                     && self.store_rows(source, version, time, &chunk)?
                     && !chunk.is_last
                 {
@@ -345,13 +367,13 @@ impl Engine {
     }
 
     /// Replaces the database by a new one. Returns `false` if a reader is in the way.
-    pub(super) fn empty_file(&mut self) -> DatabaseResult<bool> {
+    pub(super) fn replace_with_empty_file(&mut self) -> DatabaseResult<bool> {
         self.space.directory()?.create(COPY_FILE)?;
         self.install_file(Revision::default())
     }
 
     /// Replaces the database by the spool's file. Returns `false` if a reader is in the way.
-    fn install_file(&mut self, expected: Revision) -> DatabaseResult<bool> {
+    fn install_file(&mut self, expected_head: Revision) -> DatabaseResult<bool> {
         if !self.close_views()? {
             return Ok(false);
         }
@@ -360,7 +382,7 @@ impl Engine {
         database.install_file(&ReceivedFile::new(COPY_FILE, &|to| directory.rename(COPY_FILE, to)))?;
         self.incoming.wants_copy = false;
         self.load()?;
-        if self.header.head != expected || self.header.phase != Phase::Complete {
+        if self.header.head != expected_head || self.header.phase != Phase::Complete {
             return Err(
                 "`install_file` has not opened the received file; is it in `Stored::directory`?".into()
             );
@@ -377,16 +399,18 @@ impl Engine {
         self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
         let is_for_this_history = spool
-            .completed_for
+            .completed_for_snapshot
             .is_none_or(|snapshot| snapshot == self.position.revision() || self.is_anchored());
         // The earlier process may have had another copy method.
         let can_install =
             self.settings.copy_method == CopyMethod::File || matches!(spool.content, SpoolContent::Rows(_));
-        if can_install && is_for_this_history && spool.exists(directory)? {
+        if can_install && is_for_this_history && spool.has_all_saved_bytes(directory)? {
             self.incoming.spool = Some(spool);
             return Ok(());
         }
-        if spool.completed_for == Some(self.position.revision()) && spool.revision == self.header.head {
+        if spool.completed_for_snapshot == Some(self.position.revision())
+            && spool.revision == self.header.head
+        {
             // The process ended right after it had installed the file.
             self.version = Some(spool.version);
             self.write_anchor()?;

@@ -10,7 +10,7 @@ use super::engine::Engine;
 use super::journal::{self, Call, Header, Revision, length_of, seal};
 use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, Rows, RowsChunk};
 use super::readers::{DatabaseReader, Reader};
-use super::transfer_source::{Receiver, SentCopy};
+use super::transfer_source::{OutgoingCopy, Receiver};
 use super::views::OpenView;
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
@@ -36,33 +36,33 @@ pub(super) enum ReadPlan {
     Calls {
         view: Arc<OpenView>,
         header: Header,
-        after: Revision,
+        start: Revision,
     },
     Rows {
         reader: Arc<Reader>,
-        after: Option<Bytes>,
+        after_key: Option<Bytes>,
     },
     File {
-        copy: SentCopy,
+        copy: OutgoingCopy,
         offset: u64,
     },
     /// The chunk was read for an earlier fragment.
-    Encoded(Fragment),
+    Cached(Fragment),
 }
 
 impl Engine {
     /// Decides what a node gets, and keeps that for it. There must be no open transaction.
     pub(super) fn plan(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
-        let earlier = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
+        let known_receiver = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
-        let mut receiver = Receiver { idle_ticks: 0, is_waiting: true, ..earlier };
+        let mut receiver = Receiver { idle_ticks: 0, is_waiting: true, ..known_receiver };
         receiver
-            .encoded
-            .take_if(|encoded| encoded.continues != request.receiver_state || request.offset == 0);
-        let plan = match &receiver.encoded {
-            Some(encoded) => ReadPlan::Encoded(encoded.whole.clone()),
+            .fragmented_chunk
+            .take_if(|encoded| encoded.receiver_state != request.receiver_state || request.offset == 0);
+        let plan = match &receiver.fragmented_chunk {
+            Some(encoded) => ReadPlan::Cached(encoded.whole.clone()),
             None => self.plan_next(&mut receiver, options, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
@@ -79,19 +79,19 @@ impl Engine {
     ) -> DatabaseResult<ReadPlan> {
         let head = self.header.head;
         if let ReceiverState::Complete(after) = request.receiver_state {
-            if let Some(finished) = receiver.copy.take_if(|copy| copy.reader.revision == after) {
-                receiver.credit = finished.reader.credit();
+            if let Some(finished_copy) = receiver.copy.take_if(|copy| copy.reader.revision == after) {
+                receiver.credit_bytes = finished_copy.reader.credit_bytes();
             }
             let view = self.committed_view()?;
             let is_supported =
                 |calls: Vec<Call>| calls.iter().all(|call| call.version >= request.lowest_version);
             if journal::calls_after(&**view, &self.header, after)?.is_some_and(is_supported) {
-                receiver.calls = after.calls;
+                receiver.journal_needed_after = after.call_count;
                 receiver.copy = None;
-                receiver.is_waiting = after.calls < request.calls_needed;
-                return Ok(ReadPlan::Calls { view, header: self.header.clone(), after });
+                receiver.is_waiting = after.call_count < request.needed_call_count;
+                return Ok(ReadPlan::Calls { view, header: self.header.clone(), start: after });
             }
-            if after.calls > head.calls && !options.is_latest {
+            if after.call_count > head.call_count && !options.is_latest {
                 return Ok(ReadPlan::Nothing);
             }
         }
@@ -101,15 +101,16 @@ impl Engine {
         let copy = match receiver.copy.take().filter(|copy| !continues_head || copy.reader.revision == head) {
             Some(copy) => copy,
             None if !self.transfer_source.can_begin_copy()
-                || (head.calls < request.calls_needed && !continues_head) =>
+                || (head.call_count < request.needed_call_count && !continues_head) =>
             {
                 return Ok(ReadPlan::Nothing);
             }
-            None => {
-                SentCopy { id: options.copy_id, reader: self.reader(DatabaseReader::Transfer(options.to))? }
-            }
+            None => OutgoingCopy {
+                id: options.copy_id,
+                reader: self.open_reader(DatabaseReader::Transfer(options.to))?,
+            },
         };
-        receiver.calls = copy.reader.revision.calls;
+        receiver.journal_needed_after = copy.reader.revision.call_count;
         receiver.copy = Some(copy.clone());
         let sends_file =
             self.settings.copy_method == CopyMethod::File && request.method == Some(CopyMethod::File);
@@ -117,24 +118,24 @@ impl Engine {
             ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
             _ if sends_file => ReadPlan::File { copy, offset: 0 },
             ReceiverState::Rows(revision, after) if revision == copy.reader.revision => {
-                ReadPlan::Rows { reader: copy.reader, after }
+                ReadPlan::Rows { reader: copy.reader, after_key: after }
             }
             ReceiverState::Nothing
             | ReceiverState::Complete(_)
             | ReceiverState::Rows(..)
             | ReceiverState::File { .. }
-            | ReceiverState::OutOfSpace => ReadPlan::Rows { reader: copy.reader, after: None },
+            | ReceiverState::OutOfSpace => ReadPlan::Rows { reader: copy.reader, after_key: None },
         })
     }
 }
 
 impl ReadPlan {
-    /// Returns the most bytes that one message carries, for chunks of about `bytes` bytes.
-    pub(super) fn message_bytes(&self, bytes: usize) -> usize {
+    /// Returns the most bytes that one message carries, for chunks of about `target_bytes` bytes.
+    pub(super) fn fragment_bytes_max(&self, target_bytes: usize) -> usize {
         let chunk_bytes = if matches!(self, ReadPlan::File { .. }) {
-            bytes.next_multiple_of(FILE_UNIT_BYTES)
+            target_bytes.next_multiple_of(FILE_UNIT_BYTES)
         } else {
-            bytes
+            target_bytes
         };
         2 * chunk_bytes
     }
@@ -142,13 +143,13 @@ impl ReadPlan {
     /// Reads a chunk of about `bytes` bytes, and returns it as one fragment.
     pub(super) fn read(self, request: &Request, bytes: usize) -> DatabaseResult<Fragment> {
         let chunk = match self {
-            ReadPlan::Encoded(chunk) => return Ok(chunk),
+            ReadPlan::Cached(chunk) => return Ok(chunk),
             ReadPlan::Nothing => Chunk::Nothing,
-            ReadPlan::Calls { view, header, after } => Chunk::Calls {
-                after,
-                calls: read_calls(&**view, &header, after, request.calls_needed, bytes)?,
+            ReadPlan::Calls { view, header, start } => Chunk::Calls {
+                start,
+                calls: read_calls(&**view, &header, start, request.needed_call_count, bytes)?,
             },
-            ReadPlan::Rows { reader, after } => match read_rows(&reader, after, bytes) {
+            ReadPlan::Rows { reader, after_key } => match read_rows(&reader, after_key, bytes) {
                 _ if reader.is_dropped() => Chunk::Nothing,
                 rows if request.method.is_some() => {
                     Chunk::VersionedRows { version: reader.version, time: reader.time, rows: rows? }
@@ -165,53 +166,60 @@ impl ReadPlan {
     }
 }
 
-/// Reads about `bytes` bytes of the calls between two revisions, without their answers.
+/// Reads about `chunk_bytes` bytes of the calls between two revisions, without their answers.
 fn read_calls(
     view: &dyn View,
     header: &Header,
-    mut reached: Revision,
-    until: u64,
-    bytes: usize,
+    mut reached_revision: Revision,
+    call_count_max: u64,
+    chunk_bytes: usize,
 ) -> DatabaseResult<Vec<Call>> {
     let mut calls = Vec::new();
-    let mut length = 0;
-    while let Some(next) = journal::calls_after(view, header, reached)?.filter(|next| !next.is_empty()) {
+    let mut calls_bytes = 0;
+    while let Some(next) =
+        journal::calls_after(view, header, reached_revision)?.filter(|next| !next.is_empty())
+    {
         for mut call in next {
-            if reached.calls >= until || length >= bytes {
+            if reached_revision.call_count >= call_count_max || calls_bytes >= chunk_bytes {
                 return Ok(calls);
             }
             call.answer = Bytes::new();
-            reached = reached.after(&call);
-            length += call.length();
+            reached_revision = reached_revision.after_call(&call);
+            calls_bytes += call.length();
             calls.push(call);
         }
     }
     Ok(calls)
 }
 
-/// Reads about `bytes` bytes of rows after a key.
-pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> DatabaseResult<RowsChunk> {
+/// Reads about `chunk_bytes` bytes of rows after a key.
+pub(super) fn read_rows(
+    reader: &Reader,
+    after_key: Option<Bytes>,
+    chunk_bytes: usize,
+) -> DatabaseResult<RowsChunk> {
     let mut rows = Rows::new();
-    let mut length = 0;
+    let mut rows_bytes = 0;
     let mut is_last = true;
-    reader.rows(after.as_deref(), |key, value| {
-        if length >= bytes {
+    reader.rows(after_key.as_deref(), |key, value| {
+        if rows_bytes >= chunk_bytes {
             is_last = false;
             return false;
         }
-        length += key.len() + value.len() + size_of::<(Bytes, Bytes)>();
+        rows_bytes += key.len() + value.len() + size_of::<(Bytes, Bytes)>();
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         true
     })?;
-    Ok(RowsChunk { revision: reader.revision, after, rows, is_last })
+    Ok(RowsChunk { revision: reader.revision, after_key, rows, is_last })
 }
 
 /// Reads about `bytes` bytes of the engine's file.
 pub(super) fn read_file(reader: &Reader, id: u64, offset: u64, bytes: usize) -> DatabaseResult<FileChunk> {
     let chunk_bytes = to_u64(bytes.next_multiple_of(FILE_UNIT_BYTES));
     let file = FileId { id, length: reader.file_length()?, chunk_bytes };
-    let rest = file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;
-    let bytes = reader.read_file(offset, to_usize(rest.min(chunk_bytes)))?;
+    let remaining_bytes =
+        file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;
+    let bytes = reader.read_file(offset, to_usize(remaining_bytes.min(chunk_bytes)))?;
     Ok(FileChunk { revision: reader.revision, version: reader.version, file, offset, bytes })
 }
 

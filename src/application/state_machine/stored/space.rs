@@ -27,47 +27,47 @@ const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 pub(crate) const BALLAST_FILE: &str = "state.reserve";
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which there is a ballast, in reserves.
-const BALLAST_THRESHOLD: u64 = 256;
+const BALLAST_THRESHOLD_RESERVES: u64 = 256;
 /// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
-const HELD_BACK_MAX: u64 = 16;
+const UNSYNCED_RESERVES_MAX: u64 = 16;
 /// Below 7/16 of a reserve, the maximum length of a command is this many bytes times the remaining ration, in reserves.
-const LENGTH_PER_RESERVE: u64 = 2048;
+const COMMAND_BYTES_PER_RESERVE: u64 = 2048;
 
 /// Returns the disk space that a command is assumed to take: its length in the log, the journal, the rows and the engine's
 /// write-ahead log, and a share of the reserve, because even a short one can write many pages.
-pub(crate) fn disk_cost(length: usize, reserve: u64) -> u64 {
-    4 * to_u64(length) + reserve / 64
+pub(crate) fn disk_cost(command_bytes: usize, reserve: u64) -> u64 {
+    4 * to_u64(command_bytes) + reserve / 64
 }
 
 /// The directory of a database, and its free space when that was last measured.
 pub(super) struct Space {
     pub(super) directory: Option<Box<dyn Directory>>,
     /// Whether the application has named the directory. Otherwise it is the node's data directory.
-    pub(super) is_named: bool,
+    pub(super) is_user_directory: bool,
     pub(super) reserve: u64,
-    free: Option<u64>,
+    free_bytes: Option<u64>,
     /// Unused bytes inside the database's files. They are measured only while space is short.
-    pub(super) reusable: u64,
+    pub(super) reusable_bytes: u64,
     /// Space that the commits since the last sync may yet take.
     pub(super) unsynced_bytes: u64,
     pub(super) is_full: bool,
     space_budget: SpaceBudget,
     /// Space that the commands on the full disk may yet take. A greater loss comes from another user of the disk.
-    uncharged: u64,
+    uncharged_bytes: u64,
 }
 
 impl Space {
     pub(super) fn new() -> Space {
         Space {
             directory: None,
-            is_named: false,
+            is_user_directory: false,
             reserve: RESERVE_BYTES,
-            free: None,
-            reusable: 0,
+            free_bytes: None,
+            reusable_bytes: 0,
             unsynced_bytes: 0,
             is_full: false,
             space_budget: SpaceBudget::default(),
-            uncharged: 0,
+            uncharged_bytes: 0,
         }
     }
 
@@ -76,25 +76,35 @@ impl Space {
     }
 
     pub(super) fn measure(&mut self) {
-        self.free = self.directory.as_ref().and_then(|directory| directory.free_bytes());
+        self.free_bytes = self.directory.as_ref().and_then(|directory| directory.free_bytes());
     }
 
-    pub(super) fn free(&self) -> Option<u64> {
-        self.free
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        self.free_bytes
     }
 
     /// Returns the space that the database can use. The log and the engine's other files need some of it outside.
     pub(super) fn usable_bytes(&self) -> Option<u64> {
-        self.free.map(|free| if free < self.reserve / 4 { free } else { free.saturating_add(self.reusable) })
+        self.free_bytes.map(|free_bytes| {
+            if free_bytes < self.reserve / 4 {
+                free_bytes
+            } else {
+                free_bytes.saturating_add(self.reusable_bytes)
+            }
+        })
     }
 
-    pub(super) fn record_write(&mut self, length: usize) {
-        let unsynced_bytes_max = self.reserve.saturating_mul(HELD_BACK_MAX);
-        self.unsynced_bytes =
-            self.unsynced_bytes.saturating_add(disk_cost(length, self.reserve)).min(unsynced_bytes_max);
+    pub(super) fn record_write(&mut self, command_bytes: usize) {
+        let unsynced_bytes_max = self.reserve.saturating_mul(UNSYNCED_RESERVES_MAX);
+        self.unsynced_bytes = self
+            .unsynced_bytes
+            .saturating_add(disk_cost(command_bytes, self.reserve))
+            .min(unsynced_bytes_max);
         if self.is_full {
-            self.uncharged =
-                self.uncharged.saturating_add(disk_cost(length, self.reserve)).min(self.reserve / 4);
+            self.uncharged_bytes = self
+                .uncharged_bytes
+                .saturating_add(disk_cost(command_bytes, self.reserve))
+                .min(self.reserve / 4);
         }
     }
 
@@ -108,9 +118,10 @@ impl Space {
         self.usable_bytes().is_some_and(|usable_bytes| usable_bytes / 3 < self.reserve)
     }
 
-    /// Returns whether less than two reserves are left, once the database has taken `more` bytes.
-    pub(super) fn is_low_after(&self, more: u64) -> bool {
-        self.usable_bytes().is_some_and(|usable_bytes| usable_bytes.saturating_sub(more) / 2 < self.reserve)
+    /// Returns whether less than two reserves are left, once the database has taken `additional_bytes` bytes.
+    pub(super) fn is_low_after(&self, additional_bytes: u64) -> bool {
+        self.usable_bytes()
+            .is_some_and(|usable_bytes| usable_bytes.saturating_sub(additional_bytes) / 2 < self.reserve)
     }
 
     /// Returns the space that the disk may have lost since a reader began.
@@ -119,44 +130,46 @@ impl Space {
     /// No reader may take the last quarter of the reserve, without which released pages do not count as space.
     pub(super) fn reader_allowance(&self) -> u64 {
         let Some(usable_bytes) = self.usable_bytes() else { return u64::MAX };
-        let quarter = self.reserve / 4;
+        let quarter_reserve = self.reserve / 4;
         usable_bytes
             .saturating_sub(self.reserve.saturating_mul(2))
-            .max(quarter)
-            .min(usable_bytes.saturating_sub(quarter))
+            .max(quarter_reserve)
+            .min(usable_bytes.saturating_sub(quarter_reserve))
     }
 
     /// Returns whether the node's own files may take `bytes` more.
     pub(super) fn can_spare(&self, bytes: u64) -> bool {
-        self.free.is_none_or(|free| free.saturating_sub(bytes) / 2 >= self.reserve)
+        self.free_bytes.is_none_or(|free_bytes| free_bytes.saturating_sub(bytes) / 2 >= self.reserve)
     }
 
-    /// Returns how many bytes a transfer lacks to store `bytes` more, if `freed` are released first.
-    pub(super) fn shortfall(&self, bytes: u64, freed: u64) -> Option<u64> {
-        let needed = bytes.saturating_add(self.reserve / 4);
-        let available = self.free?.saturating_add(freed);
-        (needed > available).then(|| needed - available)
+    /// Returns how many bytes a transfer lacks to store `bytes` more, if `freed_bytes` are released first.
+    pub(super) fn shortfall(&self, bytes: u64, freed_bytes: u64) -> Option<u64> {
+        let needed_bytes = bytes.saturating_add(self.reserve / 4);
+        let available_bytes = self.free_bytes?.saturating_add(freed_bytes);
+        (needed_bytes > available_bytes).then(|| needed_bytes - available_bytes)
     }
 
     /// Decides whether the disk is full. Leaving that state takes a little more space, so that it does not flap.
     pub(super) fn update_is_full(&mut self) -> bool {
-        let threshold = if self.is_full { self.reserve / 8 } else { 0 };
-        self.is_full = self.free.is_some() && self.headroom() <= threshold;
+        let hysteresis_bytes = if self.is_full { self.reserve / 8 } else { 0 };
+        self.is_full = self.free_bytes.is_some() && self.headroom() <= hysteresis_bytes;
         if !self.is_full {
             self.space_budget.used = 0;
-            self.uncharged = 0;
+            self.uncharged_bytes = 0;
         }
-        self.update_ration();
+        self.update_budget();
         self.is_full
     }
 
-    fn update_ration(&mut self) {
-        let left = self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve / 8);
-        let taken = self.space_budget.left.saturating_sub(left).min(self.uncharged);
-        let freed = left.saturating_sub(self.space_budget.left);
-        self.uncharged -= taken;
-        self.space_budget =
-            SpaceBudget { left, used: (self.space_budget.used + taken).saturating_sub(freed) };
+    fn update_budget(&mut self) {
+        let left_bytes = self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve / 8);
+        let charged_bytes = self.space_budget.left.saturating_sub(left_bytes).min(self.uncharged_bytes);
+        let freed_bytes = left_bytes.saturating_sub(self.space_budget.left);
+        self.uncharged_bytes -= charged_bytes;
+        self.space_budget = SpaceBudget {
+            left: left_bytes,
+            used: (self.space_budget.used + charged_bytes).saturating_sub(freed_bytes),
+        };
     }
 
     /// Returns the length of the longest command that the disk accepts, if it is full.
@@ -166,7 +179,8 @@ impl Space {
     pub(super) fn command_limit(&self) -> Option<u64> {
         let mut limit = self.space_budget.command_limit();
         if self.usable_bytes()? < self.reserve / 16 * 7 {
-            limit = limit.min(self.space_budget.left.saturating_mul(LENGTH_PER_RESERVE) / self.reserve);
+            limit =
+                limit.min(self.space_budget.left.saturating_mul(COMMAND_BYTES_PER_RESERVE) / self.reserve);
         }
         self.is_full.then_some(limit)
     }
@@ -175,7 +189,7 @@ impl Space {
     pub(super) fn window(&self) -> Option<u64> {
         let half_of_headroom = self.headroom().saturating_sub(self.unsynced_bytes) / 2;
         let window = half_of_headroom.max(self.reserve / 16).max(1);
-        self.free.is_some().then_some(window)
+        self.free_bytes.is_some().then_some(window)
     }
 
     fn headroom(&self) -> u64 {
@@ -185,7 +199,7 @@ impl Space {
     /// Deletes the ballast if the space is needed. Returns whether it is.
     pub(super) fn release_ballast(&mut self) -> bool {
         self.measure();
-        let is_needed = self.free.is_some_and(|free| free < self.reserve / 2);
+        let is_needed = self.free_bytes.is_some_and(|free_bytes| free_bytes < self.reserve / 2);
         if is_needed {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.directory().and_then(|directory| directory.remove(BALLAST_FILE));
@@ -196,7 +210,7 @@ impl Space {
 
     /// Writes the next part of the ballast, if the disk may fill but still has space.
     pub(super) fn grow_ballast(&self) -> io::Result<()> {
-        if self.free.is_none_or(|free| free / BALLAST_THRESHOLD > self.reserve)
+        if self.free_bytes.is_none_or(|free_bytes| free_bytes / BALLAST_THRESHOLD_RESERVES > self.reserve)
             || !self.can_spare(self.reserve / 2)
         {
             return Ok(());
@@ -205,7 +219,7 @@ impl Space {
         let Some(length) = directory.length(BALLAST_FILE)? else { return directory.create(BALLAST_FILE) };
         match (self.reserve / 2).saturating_sub(length).min(BALLAST_STEP_BYTES) {
             0 => Ok(()),
-            step => directory.write(BALLAST_FILE, length, &vec![0; to_usize(step)]),
+            step_bytes => directory.write(BALLAST_FILE, length, &vec![0; to_usize(step_bytes)]),
         }
     }
 }

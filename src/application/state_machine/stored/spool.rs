@@ -25,8 +25,8 @@ pub(super) const COPY_FILE: &str = "state.copy";
 const PROGRESS_FILE: &str = "state.progress";
 const NEXT_PROGRESS_FILE: &str = "state.progress.new";
 /// Bytes after which the progress is saved. A restart fetches at most so many again.
-const UNSAVED_BYTES: usize = 16 * 1024 * 1024;
-const LENGTH_BYTES: usize = 8;
+const UNSAVED_BYTES_MAX: usize = 16 * 1024 * 1024;
+const LENGTH_PREFIX_BYTES: usize = 8;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum SpoolContent {
@@ -66,14 +66,14 @@ pub(super) struct Spool {
     pub(super) content: SpoolContent,
     pub(super) end: Cursor,
     /// Once it is complete, the revision of the node's snapshot.
-    pub(super) completed_for: Option<Revision>,
+    pub(super) completed_for_snapshot: Option<Revision>,
     #[serde(skip)]
-    unsaved: usize,
+    unsaved_bytes: usize,
     #[serde(skip)]
     verified: Cursor,
     /// End of the rows that this process has taken.
     #[serde(skip)]
-    taken: Cursor,
+    installed: Cursor,
 }
 
 impl Spool {
@@ -95,10 +95,10 @@ impl Spool {
             source,
             content,
             end: start,
-            completed_for: None,
-            unsaved: 0,
+            completed_for_snapshot: None,
+            unsaved_bytes: 0,
             verified: start,
-            taken: start,
+            installed: start,
         })
     }
 
@@ -113,7 +113,7 @@ impl Spool {
     }
 
     /// Returns whether the file has everything that the progress claims.
-    pub(super) fn exists(&self, directory: &dyn Directory) -> io::Result<bool> {
+    pub(super) fn has_all_saved_bytes(&self, directory: &dyn Directory) -> io::Result<bool> {
         Ok(directory.length(COPY_FILE)?.is_some_and(|length| length >= self.end.offset))
     }
 
@@ -127,16 +127,18 @@ impl Spool {
     pub(super) fn append(&mut self, directory: &dyn Directory, chunk: &[u8]) -> io::Result<()> {
         directory.write(COPY_FILE, self.end.offset, chunk)?;
         self.end.advance(chunk);
-        self.unsaved += chunk.len();
+        self.unsaved_bytes += chunk.len();
         Ok(())
     }
 
     /// Saves the progress, if the spool is complete or has grown enough.
-    pub(super) fn save(&mut self, directory: &dyn Directory) -> io::Result<()> {
-        if self.completed_for.is_none() && self.unsaved < Knob::UnsyncedBytes.or(UNSAVED_BYTES) {
+    pub(super) fn save_progress(&mut self, directory: &dyn Directory) -> io::Result<()> {
+        if self.completed_for_snapshot.is_none()
+            && self.unsaved_bytes < Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX)
+        {
             return Ok(());
         }
-        self.unsaved = 0;
+        self.unsaved_bytes = 0;
         directory.sync(COPY_FILE)?;
         directory.create(NEXT_PROGRESS_FILE)?;
         directory.write(NEXT_PROGRESS_FILE, 0, &seal(self))?;
@@ -145,7 +147,7 @@ impl Spool {
     }
 
     /// Reads the next chunk back.
-    pub(super) fn verify(&mut self, directory: &dyn Directory) -> io::Result<Verification> {
+    pub(super) fn verify_next_chunk(&mut self, directory: &dyn Directory) -> io::Result<Verification> {
         if self.verified.offset == self.end.offset {
             return Ok(if self.verified == self.end { Verification::Intact } else { Verification::Damaged });
         }
@@ -157,25 +159,27 @@ impl Spool {
     }
 
     /// Reads the next rows. Returns `None` if they are damaged.
-    pub(super) fn take_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsChunk>> {
-        let Some(chunk) = self.chunk_at(directory, self.taken.offset)? else { return Ok(None) };
-        self.taken.advance(&chunk);
-        Ok(unseal(&chunk[LENGTH_BYTES..]))
+    pub(super) fn read_next_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsChunk>> {
+        let Some(chunk) = self.chunk_at(directory, self.installed.offset)? else { return Ok(None) };
+        self.installed.advance(&chunk);
+        Ok(unseal(&chunk[LENGTH_PREFIX_BYTES..]))
     }
 
     /// Returns `None` if no chunk fits between this offset and the end.
     fn chunk_at(&self, directory: &dyn Directory, offset: u64) -> io::Result<Option<Vec<u8>>> {
-        let rest = to_usize(self.end.offset - offset);
+        let remaining_bytes = to_usize(self.end.offset - offset);
         let length = match &self.content {
-            SpoolContent::File(file) => to_usize(file.chunk_bytes).min(rest),
+            SpoolContent::File(file) => to_usize(file.chunk_bytes).min(remaining_bytes),
             SpoolContent::Rows(_) => {
-                let Ok(length) = directory.read(COPY_FILE, offset, LENGTH_BYTES.min(rest))?.try_into() else {
+                let Ok(length) =
+                    directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?.try_into()
+                else {
                     return Ok(None);
                 };
-                to_usize(u64::from_le_bytes(length)).saturating_add(LENGTH_BYTES)
+                to_usize(u64::from_le_bytes(length)).saturating_add(LENGTH_PREFIX_BYTES)
             }
         };
-        if length == 0 || length > rest {
+        if length == 0 || length > remaining_bytes {
             return Ok(None);
         }
         directory.read(COPY_FILE, offset, length).map(Some)

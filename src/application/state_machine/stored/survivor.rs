@@ -19,8 +19,8 @@ use crate::base::id::LogIndex;
 
 impl Engine {
     /// Returns whether the rows are a whole state of the history that the node's snapshot belongs to.
-    fn is_fallback(&self) -> bool {
-        self.is_anchored() && self.header.phase == Phase::Complete && self.header.head.calls > 0
+    fn has_fallback_state(&self) -> bool {
+        self.is_anchored() && self.header.phase == Phase::Complete && self.header.head.call_count > 0
     }
 
     /// Returns the last revision before the calls of the entry at `index`.
@@ -28,45 +28,45 @@ impl Engine {
         let view = self.view()?;
         let mut revision = self.header.head;
         while revision.index == index
-            && let Some(record) = journal::record_after(&**view, revision.calls - 1)?
+            && let Some(record) = journal::record_after(&**view, revision.call_count - 1)?
         {
             revision = record
                 .calls
                 .iter()
                 .take_while(|call| call.index != index)
-                .fold(record.before, Revision::after);
+                .fold(record.start, Revision::after_call);
         }
         Ok(revision)
     }
 }
 
 impl DatabaseHandle {
-    /// Returns why a stopped node whose log ends at `last` could not continue alone. It first installs a copy that has arrived.
-    pub(crate) fn find_survivor_gap(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
+    /// Returns why a stopped node whose log ends at `last_index` could not continue alone. It first installs a copy that has arrived.
+    pub(crate) fn find_survivor_gap(&self, last_index: LogIndex) -> Result<Option<StateGap>, CallError> {
         self.with(|engine| {
-            if engine.find_gap(last)?.is_none() {
+            if engine.find_gap(last_index)?.is_none() {
                 return Ok(None);
             }
             engine.resume_spool()?;
-            while engine.install_chunk()? {}
-            let gap = engine.find_gap(last)?;
-            Ok(if engine.is_fallback() { None } else { gap })
+            while engine.install_next_chunk()? {}
+            let gap = engine.find_gap(last_index)?;
+            Ok(if engine.has_fallback_state() { None } else { gap })
         })
     }
 
-    /// Prepares for the calls of a forced recovery, whose log ends at `last`, before its marks, and continues at `resumes_at`.
+    /// Prepares for the calls of a forced recovery, whose log ends at `last_index`, before its marks, and continues at `resume_index`.
     pub(crate) fn begin_recovery(
         &self,
-        last: LogIndex,
-        resumes_at: LogIndex,
+        last_index: LogIndex,
+        resume_index: LogIndex,
     ) -> Result<Option<StateGap>, CallError> {
         // The database has the calls of this recovery already if an earlier start was interrupted.
-        let is_repeated = self.lock().header.head.index == resumes_at;
-        let gap = self.find_survivor_gap(if is_repeated { resumes_at } else { last })?;
+        let is_repeated = self.lock().header.head.index == resume_index;
+        let gap = self.find_survivor_gap(if is_repeated { resume_index } else { last_index })?;
         self.with(|engine| {
-            engine.has_recovered = true;
-            if engine.is_fallback() {
-                let log_gap = engine.find_gap(resumes_at)?;
+            engine.began_with_recovery = true;
+            if engine.has_fallback_state() {
+                let log_gap = engine.find_gap(resume_index)?;
                 engine.position.allow_skipping(log_gap);
             }
             engine.position.on_checked(gap);
@@ -88,17 +88,19 @@ impl DatabaseHandle {
     /// unless the log has led to them.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.with(|engine| {
-            let mode = engine.position.stop_skipping();
-            let rows = engine.revision_before(context.index)?;
-            if mode == OnMismatch::Fail || (mode == OnMismatch::Skip && engine.position.revision() == rows) {
+            let on_mismatch = engine.position.stop_skipping();
+            let rows_revision = engine.revision_before(context.index)?;
+            if on_mismatch == OnMismatch::Fail
+                || (on_mismatch == OnMismatch::Skip && engine.position.revision() == rows_revision)
+            {
                 return Ok(None);
             }
-            engine.position.adopt(rows);
-            let was_raised = engine.next_recorded()?.is_some_and(|next| next.kind == CallKind::Raise);
+            engine.position.adopt(rows_revision);
+            let was_raised = engine.next_journaled_call()?.is_some_and(|next| next.kind == CallKind::Raise);
             if was_raised || engine.head_version() < context.version {
                 engine.call(Call::new(context, CallKind::Raise))?;
             }
-            Ok(Some(rows.index))
+            Ok(Some(rows_revision.index))
         })
     }
 }

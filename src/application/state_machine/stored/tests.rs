@@ -225,7 +225,7 @@ fn receiver_of_rows_ignores_a_piece_of_a_file() {
 fn wrapper_that_hides_it_cannot_restore_a_snapshot() {
     let table = Table::new(1..=1);
     let restored = Stored::open(table).unwrap().restore(&after(1..=1, &[]).snapshot());
-    assert_eq!(restored, Err(RestoreError(NOT_FORWARDED.to_owned())));
+    assert_eq!(restored, Err(RestoreError(NOT_FORWARDED_MESSAGE.to_owned())));
 }
 
 /// Returns a state machine with one journal record for each index from 2 to 5, and its snapshot after the first.
@@ -287,7 +287,7 @@ fn replay_of_another_command_fails_unless_an_anchor_vouches_for_the_rows() {
 #[test]
 fn backup_fails_at_a_corrupt_record_only_if_that_may_follow_the_snapshot() {
     let (stored, _) = with_records();
-    stored.handle.with(|engine| engine.write(vec![(3, Some(b"corrupt".to_vec()))], true)).unwrap();
+    stored.handle.with(|engine| engine.write_journal(vec![(3, Some(b"corrupt".to_vec()))], true)).unwrap();
     assert!(stored.handle.archive_after(LogIndex::new(3)).is_err());
     assert!(stored.handle.archive_after(LogIndex::new(5)).is_ok());
 }
@@ -329,7 +329,7 @@ fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
     let (mut stored, snapshot) = with_records();
     stored.handle.lock().position.trust();
     stored.restore(&snapshot).unwrap();
-    stored.handle.with(|engine| engine.write(vec![(4, Some(b"corrupt".to_vec()))], true)).unwrap();
+    stored.handle.with(|engine| engine.write_journal(vec![(4, Some(b"corrupt".to_vec()))], true)).unwrap();
     stored.handle.with(Engine::load).unwrap();
     assert_eq!(stored.handle.find_survivor_gap(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
 }
@@ -356,14 +356,14 @@ fn rows_are_anchored_only_if_their_version_is_known() {
 }
 
 /// A revision that is ahead of every database in these tests.
-const LATER: Revision = Revision { calls: 9, chain: 9, index: LogIndex::new(10) };
+const LATER: Revision = Revision { call_count: 9, chain_hash: 9, index: LogIndex::new(10) };
 
 /// Returns a state machine with one command and a directory, whose snapshot is at [`LATER`].
 fn behind() -> Stored {
     let stored = after(1..=1, &[b"first"]);
     stored.handle.sync().unwrap();
     stored.handle.lock().space.directory = Some(Box::<Disk>::default());
-    stored.handle.lock().move_to(LATER, 1);
+    stored.handle.lock().move_to_snapshot(LATER, 1);
     stored
 }
 
@@ -376,7 +376,7 @@ fn receive(engine: &mut Engine, chunk: &Chunk) -> bool {
 fn one_row(after: Option<&'static str>, is_last: bool) -> RowsChunk {
     RowsChunk {
         revision: LATER,
-        after: after.map(Bytes::from),
+        after_key: after.map(Bytes::from),
         rows: vec![("key".into(), "value".into())],
         is_last,
     }
@@ -385,7 +385,7 @@ fn one_row(after: Option<&'static str>, is_last: bool) -> RowsChunk {
 #[test]
 fn empty_database_cannot_be_a_survivor_even_with_an_anchor() {
     let stored = after(1..=1, &[]);
-    stored.handle.lock().move_to(LATER, 1);
+    stored.handle.lock().move_to_snapshot(LATER, 1);
     stored.handle.with(Engine::write_anchor).unwrap();
     assert_eq!(stored.handle.find_survivor_gap(LATER.index), Ok(Some(StateGap::Empty)));
 }
@@ -393,7 +393,7 @@ fn empty_database_cannot_be_a_survivor_even_with_an_anchor() {
 #[test]
 fn survivor_adopts_rows_whose_last_call_is_not_in_the_journal() {
     let stored = after(1..=1, &[]);
-    stored.handle.lock().move_to(Revision { calls: 20, ..LATER }, 1);
+    stored.handle.lock().move_to_snapshot(Revision { call_count: 20, ..LATER }, 1);
     assert!(receive(&mut stored.handle.lock(), &Chunk::Rows(one_row(None, true))));
     assert_eq!(stored.handle.begin_recovery(LATER.index, LATER.index), Ok(None));
     assert_eq!(stored.handle.adopt_rows(&Context::new(LATER.index, 1)), Ok(Some(LATER.index)));
@@ -421,7 +421,7 @@ fn copy_of_rows_keeps_its_cluster_time_across_a_restart() {
         let chunk = Chunk::VersionedRows { version: 1, time, rows: one_row(None, true) };
         let mut engine = stored.handle.lock();
         assert!(receive(&mut engine, &chunk));
-        while engine.install_chunk().unwrap() {}
+        while engine.install_next_chunk().unwrap() {}
         engine.time = Duration::ZERO;
         engine.load().unwrap();
         assert_eq!(engine.time, time);
@@ -446,7 +446,7 @@ fn receiver_stops_within_a_piece_of_calls_when_its_disk_fills() {
     engine.space.directory = Some(Disk::with_free(2048));
     let call =
         |index| Call::new(&Context::new(LogIndex::new(index), 1), CallKind::Command(vec![7; 100].into()));
-    let chunk = Chunk::Calls { after: engine.header.head, calls: (3..=5).map(call).collect() };
+    let chunk = Chunk::Calls { start: engine.header.head, calls: (3..=5).map(call).collect() };
     assert!(receive(&mut engine, &chunk));
     assert_eq!(engine.header.head.index, LogIndex::new(3));
 }
@@ -492,7 +492,7 @@ fn file_that_fits_only_in_place_of_the_database_waits_for_a_reader() {
     let chunk = FileChunk { revision: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
     assert!(!engine.receive_file(NodeId::new(1), &chunk).unwrap());
     assert!(engine.incoming.spool.is_none());
-    assert_eq!((engine.header.head.calls, engine.incoming.missing_bytes), (1, None));
+    assert_eq!((engine.header.head.call_count, engine.incoming.missing_bytes), (1, None));
 }
 
 #[test]
@@ -502,17 +502,17 @@ fn spool_that_lacks_its_first_rows_is_discarded_and_the_state_stays() {
     let directory = engine.space.directory().unwrap();
     let mut spool = Spool::create(directory, LATER, 1, None, SpoolContent::Rows(None)).unwrap();
     spool.append_rows(directory, &one_row(Some("earlier"), false)).unwrap();
-    spool.verify(directory).unwrap();
-    spool.completed_for = Some(LATER);
+    spool.verify_next_chunk(directory).unwrap();
+    spool.completed_for_snapshot = Some(LATER);
     engine.incoming.spool = Some(spool);
-    assert!(engine.install_chunk().unwrap());
+    assert!(engine.install_next_chunk().unwrap());
     assert!(!engine.is_installing());
-    assert_eq!((engine.header.head.calls, &engine.header.phase), (1, &Phase::Complete));
+    assert_eq!((engine.header.head.call_count, &engine.header.phase), (1, &Phase::Complete));
 }
 
 #[test]
 fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
-    let earlier = Revision { calls: 8, ..LATER };
+    let earlier = Revision { call_count: 8, ..LATER };
     for (content, snapshot, is_anchored, is_resumed) in [
         (SpoolContent::Rows(None), earlier, true, true),
         (SpoolContent::Rows(None), earlier, false, false),
@@ -525,8 +525,8 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
         }
         let directory = engine.space.directory().unwrap();
         let mut spool = Spool::create(directory, snapshot, 2, None, content).unwrap();
-        spool.completed_for = Some(snapshot);
-        spool.save(directory).unwrap();
+        spool.completed_for_snapshot = Some(snapshot);
+        spool.save_progress(directory).unwrap();
         engine.resume_spool().unwrap();
         assert_eq!(engine.is_installing(), is_resumed, "{spool:?}");
         assert_eq!(engine.space.directory().unwrap().length(COPY_FILE).unwrap().is_some(), is_resumed);
@@ -535,9 +535,14 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
 }
 
 /// Returns whether a source answers with rows.
-fn offers_rows(source: &Stored, receiver_state: ReceiverState, calls_needed: u64, is_latest: bool) -> bool {
+fn offers_rows(
+    source: &Stored,
+    receiver_state: ReceiverState,
+    needed_call_count: u64,
+    is_latest: bool,
+) -> bool {
     let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
-    let request = Request { receiver_state, calls_needed, lowest_version: 1, offset: 0, method: None };
+    let request = Request { receiver_state, needed_call_count, lowest_version: 1, offset: 0, method: None };
     matches!(source.handle.read(|engine| engine.plan(options, &request)).unwrap(), ReadPlan::Rows { .. })
 }
 
@@ -555,7 +560,8 @@ fn only_the_latest_source_replaces_a_state_that_is_ahead_of_it() {
 fn source_that_is_behind_continues_only_a_copy_of_its_own_revision() {
     let source = after(1..=1, &[b"first"]);
     let head = source.handle.lock().header.head;
-    let continues = |of| offers_rows(&source, ReceiverState::Rows(of, Some("a".into())), LATER.calls, false);
+    let continues =
+        |of| offers_rows(&source, ReceiverState::Rows(of, Some("a".into())), LATER.call_count, false);
     assert_eq!([LATER, head].map(continues), [false, true]);
 }
 
@@ -596,7 +602,7 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     for key in [b"a", b"b", b"c"] {
         engine.database().unwrap().insert(key, &[1; 999]).unwrap();
     }
-    engine.write(Vec::new(), false).unwrap();
+    engine.write_journal(Vec::new(), false).unwrap();
     engine.space.directory = Some(Disk::with_free(0));
     let chunk = |after, key: &'static str, is_last| {
         let rows = vec![(Bytes::from(key), Bytes::from(vec![1_u8; 400]))];
@@ -606,10 +612,10 @@ fn survey_measures_the_old_rows_piece_by_piece() {
         assert!(receive(&mut engine, &chunk(after, key, false)));
         let old_rows = &engine.incoming.estimate.as_ref().unwrap().old_rows;
         assert_eq!(old_rows.bytes, measured);
-        assert_eq!(old_rows.after, Some(Bytes::from(key)));
+        assert_eq!(old_rows.after_key, Some(Bytes::from(key)));
     }
     assert!(receive(&mut engine, &chunk(Some("b"), "c", true)));
-    assert_eq!(engine.incoming.in_place, Some(LATER));
+    assert_eq!(engine.incoming.in_place_revision, Some(LATER));
 }
 
 #[test]
@@ -622,7 +628,7 @@ fn unused_pages_count_as_room_for_a_copy() {
         engine.space.directory = Some(Disk::with_free(0));
         let rows = vec![(Bytes::from("key"), Bytes::from(vec![1_u8; 1000]))];
         receive(&mut engine, &Chunk::Rows(RowsChunk { rows, ..one_row(None, true) }));
-        assert_eq!(engine.incoming.in_place, in_place);
+        assert_eq!(engine.incoming.in_place_revision, in_place);
     }
 }
 

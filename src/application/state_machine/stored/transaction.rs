@@ -5,20 +5,20 @@ use crate::base::knobs::Knob;
 
 /// Size of the calls after which the open transaction is committed, in bytes. Some engines round a record up to a power of
 /// two, so it is a little less than one.
-const BATCH_BYTES: usize = 960 * 1024;
+const TRANSACTION_BYTES_MAX: usize = 960 * 1024;
 
 /// The calls since the last commit. They become one record of the journal.
 pub(super) struct OpenTransaction {
     /// Revision before the first call.
-    pub(super) before: Revision,
+    pub(super) start: Revision,
     pub(super) calls: Vec<Call>,
     /// Approximate size of the calls.
     pub(super) bytes: usize,
 }
 
 impl OpenTransaction {
-    pub(super) fn new(before: Revision) -> OpenTransaction {
-        OpenTransaction { before, calls: Vec::new(), bytes: 0 }
+    pub(super) fn new(start: Revision) -> OpenTransaction {
+        OpenTransaction { start, calls: Vec::new(), bytes: 0 }
     }
 
     pub(super) fn push(&mut self, call: Call) {
@@ -28,6 +28,6 @@ impl OpenTransaction {
 
     /// Returns whether it is large enough to be committed.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= Knob::BatchBytes.or(BATCH_BYTES)
+        self.bytes >= Knob::BatchBytes.or(TRANSACTION_BYTES_MAX)
     }
 }

@@ -19,7 +19,7 @@ const IDLE_TICKS_MAX: u32 = 120;
 pub(super) struct TransferSource {
     pub(super) receivers: SortedMap<NodeId, Receiver>,
     /// The receiver for which the journal is longer than its limit.
-    pub(super) trim_waits_for: Option<NodeId>,
+    pub(super) receiver_blocking_trim: Option<NodeId>,
     /// Ticks before the next copy may begin.
     cooldown_ticks: u32,
 }
@@ -56,29 +56,29 @@ impl TransferSource {
 #[derive(Default)]
 pub(super) struct Receiver {
     /// Number of calls after which it needs the journal.
-    pub(super) calls: u64,
-    pub(super) copy: Option<SentCopy>,
+    pub(super) journal_needed_after: u64,
+    pub(super) copy: Option<OutgoingCopy>,
     /// What it has earned by its finished copy, in bytes.
-    pub(super) credit: u64,
+    pub(super) credit_bytes: u64,
     /// Whether it still lacked something at its last request.
     pub(super) is_waiting: bool,
     /// The chunk that it gets in fragments.
-    pub(super) encoded: Option<EncodedChunk>,
+    pub(super) fragmented_chunk: Option<FragmentedChunk>,
     /// Number of ticks since its last request.
     pub(super) idle_ticks: u32,
 }
 
 /// The view that a receiver is copying.
 #[derive(Clone)]
-pub(super) struct SentCopy {
+pub(super) struct OutgoingCopy {
     pub(super) id: u64,
     pub(super) reader: Arc<Reader>,
 }
 
 /// A chunk that is too large for one message.
-pub(super) struct EncodedChunk {
+pub(super) struct FragmentedChunk {
     /// The state of the receiver that it continues.
-    pub(super) continues: ReceiverState,
+    pub(super) receiver_state: ReceiverState,
     /// The whole chunk, as one fragment.
     pub(super) whole: Fragment,
 }

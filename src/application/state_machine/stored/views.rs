@@ -54,7 +54,7 @@ impl Views {
 
     /// Records which view retains pages across the sync that is about to begin.
     pub(super) fn record_sync(&mut self) {
-        self.oldest_at_sync = self.oldest().cloned();
+        self.oldest_at_sync = self.oldest_open_token().cloned();
     }
 
     /// Returns whether another sync may release pages, because the view that retained them has closed.
@@ -63,10 +63,10 @@ impl Views {
     }
 
     pub(super) fn are_all_closed(&self) -> bool {
-        self.oldest().is_none()
+        self.oldest_open_token().is_none()
     }
 
-    fn oldest(&self) -> Option<&Weak<()>> {
+    fn oldest_open_token(&self) -> Option<&Weak<()>> {
         self.tokens.iter().find(|token| token.strong_count() > 0)
     }
 }
