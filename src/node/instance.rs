@@ -8,7 +8,7 @@ use super::api::start_options::StartOptions;
 use super::context::Context;
 use super::executor::host::Host;
 use super::executor::slot::TypedSlot;
-use super::node_core::{Core, CoreWith};
+use super::parts::node_core::{Core, CoreWith};
 use super::parts::state::State;
 use super::recovery::Durable;
 use super::route;

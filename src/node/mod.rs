@@ -38,12 +38,11 @@
 //! | Structure | Responsibility |
 //! |---|---|
 //! | `instance` | [`Node`], and how it starts |
-//! | `node_core` | A node without the type of its state machine, and the steps that advance it |
 //! | `interface` | [`NodeMachine`], and the adapter that makes [`Node`] a `Machine` |
 //! | `api` | The released types |
 //! | `protocol` | The private types that the node works on |
 //! | `compat` | The translation between the two, and the wire format |
-//! | `parts` | The trait of the parts, their list, and images of them |
+//! | `parts` | The trait of the parts, their list, the core that owns and advances them, and images of them |
 //! | `context` | What the parts share: time, protocols, replicated state and outputs |
 //! | `route` | The wiring: every input, and every output of an inner protocol, passes through it |
 //!
@@ -73,7 +72,6 @@ mod health;
 mod instance;
 mod interface;
 mod membership;
-mod node_core;
 mod partitions;
 mod parts;
 pub(crate) mod protocol;
@@ -114,6 +112,7 @@ pub(crate) use self::interface::{
     job::JobWork, maintenance::IDLE_TIME, store_guard::StoreGuard, store_task::StoreOperation,
 };
 pub use self::parts::image::Image;
+use self::parts::node_core;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::authority::Rank;

@@ -24,7 +24,7 @@ use crate::base::id::PeerName;
 use crate::base::time::Instant;
 use crate::node::compat::lineage::MessageWithLineage;
 use crate::node::context::work::Work;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::{Incoming, LocalInput, Requester};
 use crate::node::{BackgroundJob, Output, compat};
 

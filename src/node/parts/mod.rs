@@ -1,6 +1,7 @@
 //! The trait that every part of a node implements: a timer, and handlers for the events that all parts receive.
 
 pub(super) mod image;
+pub(super) mod node_core;
 pub(super) mod state;
 
 use super::context::Context;

@@ -6,7 +6,7 @@ use crate::application::access::{Change, PolicyError, Revocation, Sender};
 use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL};
 use crate::base::id::{RequestId, TopicId};
 use crate::cluster_state::session::{ControlEntry, SESSIONS_PER_PAGE, Termination};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::permissions::grants_of;

@@ -12,7 +12,7 @@ use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Or
 use crate::node::divergence::audits::Claim;
 use crate::node::divergence::comparison::publish;
 use crate::node::executor::{TaskKind, calls};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::StateDigest;
 use crate::node::protocol::message::HashPoll;
 use crate::node::upgrades::features::outdated;

@@ -11,7 +11,7 @@ use crate::cluster_state::session::{Applied, is_timer};
 use crate::node::context::work::Work;
 use crate::node::executor::task::ExecutorTask;
 use crate::node::executor::{QueuedCall, ReadOnlyCall, TaskKind};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::{Input, Rejection, compat};

@@ -3,7 +3,7 @@
 use crate::application::state_machine::DatabaseReader;
 use crate::node::Halt;
 use crate::node::backup::data::ExportResult;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
 use crate::partition::upkeep::UpkeepResult;

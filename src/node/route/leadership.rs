@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use crate::base::primitives::saturating_u32;
 use crate::node::Unfitness;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::PeerMessage;
 

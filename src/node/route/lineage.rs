@@ -3,7 +3,7 @@
 use crate::base::id::NodeId;
 use crate::node::membership::lineage::GreetingOutcome;
 use crate::node::membership::sightings::announce_superseded;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::StoreResult;
 use crate::node::protocol::message::Greeting;
 use crate::node::recovery::marks;

@@ -7,7 +7,7 @@ use crate::formation::{self, Addressee, FormationState};
 use crate::node::gate;
 use crate::node::membership::changes::suspend;
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
 use crate::node::{CallId, Caller, Event, Halt, Life, Notice, Peer};

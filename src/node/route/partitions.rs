@@ -3,7 +3,7 @@
 use crate::application::access::Sender;
 use crate::base::id::{NodeId, PartitionId, RequestId};
 use crate::cluster_state::session::ControlEntry;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::permissions::{TopicAccess, check_records};
 use crate::node::upgrades::features::is_raising_first_level;

@@ -13,7 +13,7 @@ use crate::node::backup::data::ExportRequest;
 use crate::node::compat;
 use crate::node::executor::ReadOnlyCall;
 use crate::node::membership::changes::enrolling::answer_enrollment;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::Requester;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;

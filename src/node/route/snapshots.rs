@@ -10,7 +10,7 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
 use crate::node::executor::TaskKind;
 use crate::node::executor::calls::RestoreFailure;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
 use crate::node::snapshots::transfer::{oversized_snapshot, send_transfer_done};

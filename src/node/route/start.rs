@@ -6,7 +6,7 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::formation::{self, Formation, Founding};
 use crate::node::context::Context;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::parts::state::State;
 use crate::node::{Config, Durable, StartError, recovery, upgrades};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};

@@ -6,7 +6,7 @@ use crate::application::state_machine::DatabaseError;
 use crate::application::state_machine::stored::{DatabaseReader, Round};
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::ClusterTime;
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::StateMessage;
 use crate::node::{Config, Durable, Event, StartError};
 use crate::raft::Content;

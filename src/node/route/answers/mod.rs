@@ -10,7 +10,7 @@ use crate::node::context::work::Work;
 use crate::node::executor::calls::{QueryOutcome, QueryServices};
 use crate::node::executor::host::ClientPayload;
 use crate::node::executor::{FrozenQuery, ReadOnlyCall};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;

@@ -12,7 +12,7 @@ use crate::base::primitives::to_u64;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::requests::metadata_cache::INLINE_PARTITIONS_MAX;
 use crate::node::requests::replies::{APPLIED_BYTES_MAX, ReadRequest};
 use crate::node::tests::{config, hear, id, leader, replies, settle};

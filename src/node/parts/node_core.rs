@@ -2,33 +2,33 @@
 
 use core::time::Duration;
 
-use super::api::start_options::StartOptions;
-use super::api::{Event, Halt, Output, Rejection};
-use super::context::Context;
-use super::context::work::Work;
-use super::executor::host::Host;
-use super::executor::slot::Slot;
-use super::parts::state::State;
-use super::protocol::{Incoming, LocalInput};
+use super::state::State;
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
+use crate::node::api::start_options::StartOptions;
+use crate::node::api::{Event, Halt, Output, Rejection};
+use crate::node::context::Context;
+use crate::node::context::work::Work;
+use crate::node::executor::host::Host;
+use crate::node::executor::slot::Slot;
+use crate::node::protocol::{Incoming, LocalInput};
 use crate::raft::Raft;
 
 /// A node without the type of its state machine. It has all the logic, which is therefore compiled only once.
-pub(super) type Core<'a> = CoreWith<dyn Slot + 'a>;
+pub(in crate::node) type Core<'a> = CoreWith<dyn Slot + 'a>;
 
-pub(super) struct CoreWith<T: ?Sized> {
-    pub(super) cx: Context,
-    pub(super) state: State,
-    pub(super) halted: Option<Halt>,
+pub(in crate::node) struct CoreWith<T: ?Sized> {
+    pub(in crate::node) cx: Context,
+    pub(in crate::node) state: State,
+    pub(in crate::node) halted: Option<Halt>,
     /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
-    pub(super) first_election: Option<Duration>,
+    pub(in crate::node) first_election: Option<Duration>,
     /// As the last field, it lets a reference coerce to a [`Core`]. A box would need `S: 'static`, and lose `Send`.
-    pub(super) host: Host<T>,
+    pub(in crate::node) host: Host<T>,
 }
 
 impl Core<'_> {
-    pub(super) fn apply_options(&mut self, options: &StartOptions) {
+    pub(in crate::node) fn apply_options(&mut self, options: &StartOptions) {
         if self.cx.raft.is_none() {
             self.cx.expected_lineage = options.lineage;
         }
@@ -41,7 +41,7 @@ impl Core<'_> {
         self.first_election = options.first_election;
     }
 
-    pub(super) fn assert_invariants(&self) {
+    pub(in crate::node) fn assert_invariants(&self) {
         self.cx.formation.assert_invariants();
         if let Some(raft) = &self.cx.raft {
             raft.assert_invariants();
@@ -61,7 +61,7 @@ impl Core<'_> {
     }
 
     /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
-    pub(super) fn halt(&mut self, reason: Halt) {
+    pub(in crate::node) fn halt(&mut self, reason: Halt) {
         self.state.each(|part| part.handle_not_leading(&mut self.cx));
         self.state.each(|part| part.handle_leader_lost(&mut self.cx));
         self.state.each(|part| part.handle_halt(&mut self.cx));
@@ -72,13 +72,13 @@ impl Core<'_> {
     }
 
     /// Reports the halt, unless its reason has yet to become durable.
-    pub(super) fn report_halt(&mut self) {
+    pub(in crate::node) fn report_halt(&mut self) {
         if let Some(reason) = self.halted().cloned() {
             self.cx.event(Event::Halted { reason });
         }
     }
 
-    pub(super) fn advance_clock(&mut self, now: Instant) {
+    pub(in crate::node) fn advance_clock(&mut self, now: Instant) {
         assert!(
             now >= self.cx.now,
             "time went back from {} to {now}, against duty 1 of docs/develop/custom-driver.md",
@@ -103,7 +103,7 @@ impl Core<'_> {
     }
 
     /// Handles one input.
-    pub(super) fn step(&mut self, now: Instant, incoming: Incoming) {
+    pub(in crate::node) fn step(&mut self, now: Instant, incoming: Incoming) {
         self.advance_clock(now);
         if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) = incoming {
             return self.handle_local(input);
@@ -132,7 +132,7 @@ impl Core<'_> {
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
-    pub(super) fn fire_timers(&mut self, now: Instant) {
+    pub(in crate::node) fn fire_timers(&mut self, now: Instant) {
         self.advance_clock(now);
         if self.halted.is_some() {
             return;
@@ -166,7 +166,7 @@ impl Core<'_> {
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
-    pub(super) fn next_output(&mut self) -> Option<Output> {
+    pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
         if self.cx.is_on_disk && !self.cx.driver.runs_executor && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
@@ -190,7 +190,7 @@ impl Core<'_> {
     }
 
     /// Takes the next background job that does not need the state machine.
-    pub(super) fn take_work(&mut self) -> Option<Work> {
+    pub(in crate::node) fn take_work(&mut self) -> Option<Work> {
         self.cx.driver.runs_jobs = true;
         self.cx
             .jobs
@@ -200,7 +200,7 @@ impl Core<'_> {
             .or_else(|| self.state.controller_host.take_search(&self.cx))
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    pub(in crate::node) fn next_deadline(&self) -> Option<Instant> {
         if self.halted.is_some() {
             return None;
         }
