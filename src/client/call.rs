@@ -28,7 +28,7 @@ use crate::node::{Rejection, Reply, Request};
 use crate::wire::REQUEST_BYTES_MAX;
 
 /// Reason for a failure before the first attempt.
-const NO_ATTEMPT: &str = "the request timed out before its first attempt";
+const NO_ATTEMPT_REASON: &str = "the request timed out before its first attempt";
 /// Range of the backoff before another attempt, in milliseconds.
 const BACKOFF_MS: Range<u64> = 10..60;
 /// Time that a node can need to reject a write.
@@ -74,7 +74,7 @@ pub enum Next {
 
 /// The effect of a request, which decides whether it may be retried after an attempt with an unknown outcome.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Effect {
+enum RequestEffect {
     /// It changes nothing.
     Read,
     /// It is executed once, or names what it changes.
@@ -83,43 +83,43 @@ enum Effect {
     NotIdempotent,
 }
 
-impl Effect {
-    fn of(request: &Request) -> Effect {
+impl RequestEffect {
+    fn of(request: &Request) -> RequestEffect {
         match request {
             Request::Propose(Proposal::Command(_)) | Request::HandOver { .. } | Request::Record => {
-                Effect::NotIdempotent
+                RequestEffect::NotIdempotent
             }
             // `PartitionCall` retries these.
-            Request::Ask { .. } => Effect::NotIdempotent,
+            Request::Ask { .. } => RequestEffect::NotIdempotent,
             Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
             | Request::AddMember { .. }
-            | Request::ChangeMembers(_) => Effect::Idempotent,
+            | Request::ChangeMembers(_) => RequestEffect::Idempotent,
             Request::Query { .. }
             | Request::Status
             | Request::Entries { .. }
             | Request::Members
             | Request::Metadata
             | Request::FollowMetadata { .. }
-            | Request::Explain { .. } => Effect::Read,
+            | Request::Explain { .. } => RequestEffect::Read,
             Request::QueryStale { .. } => {
                 // Decoding an exchange would copy its records.
                 if !request.is_of_records()
                     && let RemoteRequest::Node(request) = RemoteRequest::from(request.clone())
                 {
-                    Effect::of_node_request(&request)
+                    RequestEffect::of_node_request(&request)
                 } else {
-                    Effect::Read
+                    RequestEffect::Read
                 }
             }
         }
     }
 
-    fn of_node_request(request: &NodeRequest) -> Effect {
+    fn of_node_request(request: &NodeRequest) -> RequestEffect {
         match request {
             NodeRequest::ChangePolicy(_)
             | NodeRequest::EndSessions(_)
             | NodeRequest::SetFactor(_)
-            | NodeRequest::Enroll(EnrollmentRequest::Change(_)) => Effect::Idempotent,
+            | NodeRequest::Enroll(EnrollmentRequest::Change(_)) => RequestEffect::Idempotent,
             NodeRequest::Health
             | NodeRequest::Snapshot
             | NodeRequest::Lineage
@@ -131,7 +131,7 @@ impl Effect {
             | NodeRequest::Policy
             | NodeRequest::Access(_)
             | NodeRequest::Moves
-            | NodeRequest::VirtualNodes => Effect::Read,
+            | NodeRequest::VirtualNodes => RequestEffect::Read,
         }
     }
 }
@@ -144,26 +144,26 @@ pub(super) struct Attempts {
     /// Whether a node may have carried it out.
     pub(super) may_have_happened: bool,
     /// Reason for the last failure.
-    pub(super) reason: Option<String>,
+    pub(super) last_reason: Option<String>,
     /// Reason for the last rejection of the client's certificate, which a later failure of another node must not hide.
-    pub(super) refusal: Option<String>,
+    pub(super) certificate_refusal: Option<String>,
 }
 
 impl Attempts {
     pub(super) fn new(may_retry: bool) -> Attempts {
-        Attempts { may_retry, may_have_happened: false, reason: None, refusal: None }
+        Attempts { may_retry, may_have_happened: false, last_reason: None, certificate_refusal: None }
     }
 
     /// Records a failed attempt. Returns whether another one is allowed.
-    pub(super) fn failed(&mut self, reason: String, may_have_happened: bool) -> bool {
-        self.reason = Some(reason);
+    pub(super) fn record_failure(&mut self, reason: String, may_have_happened: bool) -> bool {
+        self.last_reason = Some(reason);
         self.may_have_happened |= may_have_happened;
         self.may_retry || !self.may_have_happened
     }
 
-    pub(super) fn reason(&self) -> String {
-        let last = self.reason.as_deref().unwrap_or(NO_ATTEMPT);
-        let refusal = self.refusal.as_ref().filter(|refusal| *refusal != last);
+    pub(super) fn describe_failure(&self) -> String {
+        let last = self.last_reason.as_deref().unwrap_or(NO_ATTEMPT_REASON);
+        let refusal = self.certificate_refusal.as_ref().filter(|refusal| *refusal != last);
         refusal.map_or_else(|| last.to_owned(), |refusal| format!("{last}; {refusal}"))
     }
 }
@@ -189,7 +189,7 @@ pub struct Call {
     refusals: Refusals,
     /// Whether the request has a command for the state machine.
     has_command: bool,
-    until: Instant,
+    deadline: Instant,
     first_attempt_at: Option<Instant>,
     /// Time at which the last attempt began.
     sent: Instant,
@@ -199,19 +199,19 @@ impl Call {
     /// Creates the state for a request that may be retried until the deadline `until`.
     #[must_use]
     pub fn new(request: &Request, until: Instant) -> Call {
-        let effect = Effect::of(request);
+        let effect = RequestEffect::of(request);
         let command = if let Request::Propose(proposal) = request { proposal.command() } else { None };
         let has_command = command.is_some_and(|command| !command.is_empty());
         Call {
-            attempts: Attempts::new(effect != Effect::NotIdempotent),
+            attempts: Attempts::new(effect != RequestEffect::NotIdempotent),
             is_proposal: matches!(request, Request::Propose(_)),
-            is_read: effect == Effect::Read,
+            is_read: effect == RequestEffect::Read,
             may_use_local: matches!(request, Request::Query { .. }),
             was_local: false,
             followed_redirect: false,
             refusals: Refusals::default(),
             has_command,
-            until,
+            deadline: until,
             first_attempt_at: None,
             sent: Instant::ORIGIN,
         }
@@ -223,15 +223,15 @@ impl Call {
     ///
     /// Returns the final error of the request if its deadline has passed, or if `nodes` is empty.
     pub fn begin(&mut self, now: Instant, nodes: &mut Nodes) -> Result<PeerName, ClientError> {
-        if now >= self.until || self.is_too_late_for_write(now) {
+        if now >= self.deadline || self.is_too_late_for_write(now) {
             return Err(self.final_error());
         }
         self.first_attempt_at.get_or_insert(now);
         self.sent = now;
-        let local = if self.may_use_local { nodes.local(now) } else { None };
+        let local_address = if self.may_use_local { nodes.local(now) } else { None };
         self.may_use_local = false;
-        self.was_local = local.is_some();
-        local.or_else(|| nodes.choose(now)).ok_or_else(|| self.final_error())
+        self.was_local = local_address.is_some();
+        local_address.or_else(|| nodes.choose(now)).ok_or_else(|| self.final_error())
     }
 
     /// Handles the outcome of an attempt at `address`, and returns the next step.
@@ -243,18 +243,18 @@ impl Call {
         nodes: &mut Nodes,
     ) -> Next {
         // Of the rejections, only a revocation continues after the match.
-        let is_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
+        let is_certificate_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
         let (reason, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
                 let rejection = compat::rejection::decode(rejection);
                 if let Rejection::Denied(reason) = &rejection
                     && DenialKind::of(reason) == DenialKind::Revoked
                 {
-                    self.refusals.refused(address, rejection.clone().into(), nodes);
+                    self.refusals.record_certificate_refusal(address, rejection.clone().into(), nodes);
                     (reason.clone(), false)
                 } else {
-                    self.refusals.rejected(address, &rejection, nodes);
-                    return self.rejected(now, rejection, address, nodes);
+                    self.refusals.record_other_rejection(address, &rejection, nodes);
+                    return self.on_rejection(now, rejection, address, nodes);
                 }
             }
             Ok(Reply::Unknown) => {
@@ -280,53 +280,53 @@ impl Call {
                 };
                 return Next::Done(Err(error));
             }
-            Err(Failure::Lost(lost)) => (lost, true),
-            Err(Failure::NotSent(failed)) => {
+            Err(Failure::Lost(reason)) => (reason, true),
+            Err(Failure::NotSent(reason)) => {
                 self.refusals.record_unreachable(address);
-                (failed, false)
+                (reason, false)
             }
-            Err(Failure::Refused(refused)) => {
-                let refusal = self.attempts.refusal.insert(reason_at(address, &refused));
-                self.refusals.refused(address, ClientError::refused(refusal), nodes);
-                (refused, false)
+            Err(Failure::Refused(reason)) => {
+                let refusal = self.attempts.certificate_refusal.insert(reason_at(address, &reason));
+                self.refusals.record_certificate_refusal(address, ClientError::refused(refusal), nodes);
+                (reason, false)
             }
         };
-        self.avoid_node(now, address, is_refused, nodes);
-        let is_cut_short = !may_have_happened && now >= self.until;
+        self.avoid_node(now, address, is_certificate_refused, nodes);
+        let is_cut_short = !may_have_happened && now >= self.deadline;
         // An attempt that the deadline cuts short says less than the one before.
-        let reason = match self.attempts.reason.take() {
-            Some(previous) if is_cut_short => previous,
+        let reason = match self.attempts.last_reason.take() {
+            Some(previous_reason) if is_cut_short => previous_reason,
             Some(_) | None => reason_at(address, &reason),
         };
-        let may_retry = self.attempts.failed(reason, may_have_happened);
-        if may_retry && !self.refusals.are_final() {
+        let may_retry = self.attempts.record_failure(reason, may_have_happened);
+        if may_retry && !self.refusals.is_denial_final() {
             Next::Pause
         } else {
             Next::Done(Err(self.final_error()))
         }
     }
 
-    /// Makes the next answer count as that of the earlier attempt which began at `sent`.
-    pub(super) fn resume_attempt(&mut self, sent: Instant) {
-        self.sent = sent;
+    /// Makes the next answer count as that of the earlier attempt which began at `started_at`.
+    pub(super) fn resume_attempt(&mut self, started_at: Instant) {
+        self.sent = started_at;
     }
 
     /// Makes the next attempts avoid the node of a failed one.
-    fn avoid_node(&self, now: Instant, address: &PeerName, is_refused: bool, nodes: &mut Nodes) {
+    fn avoid_node(&self, now: Instant, address: &PeerName, is_certificate_refused: bool, nodes: &mut Nodes) {
         if self.was_local {
             nodes.avoid_local(now);
-        } else if is_refused {
+        } else if is_certificate_refused {
             nodes.avoid_refusing(now, address);
         } else {
             nodes.avoid(now, address);
         }
         // Otherwise the client would keep to a node that is cut off, and has missed its revocation.
-        for address in self.refusals.refusing_with_majority() {
+        for address in self.refusals.refusing_nodes_if_majority() {
             nodes.stop_avoiding(address);
         }
     }
 
-    fn rejected(
+    fn on_rejection(
         &mut self,
         now: Instant,
         rejection: Rejection,
@@ -339,15 +339,15 @@ impl Call {
         {
             return Next::Done(Err(ClientError::AnswerTooLarge { length, limit }));
         }
-        let may_retry = self.attempts.failed(format!("{address}: {rejection}"), false);
-        let can_succeed = if self.was_local {
+        let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), false);
+        let can_retry_succeed = if self.was_local {
             // What this node says does not concern the one that the client prefers among the others.
             nodes.avoid_local(now);
             nodes.clone().follow_rejection(now, &rejection, address, self.is_proposal)
         } else {
             nodes.follow_rejection(now, &rejection, address, self.is_proposal)
         };
-        if !can_succeed || !may_retry {
+        if !can_retry_succeed || !may_retry {
             // Another node may have carried out an earlier attempt, although this one rejects the request.
             return Next::Done(Err(if self.is_outcome_unknown() {
                 self.final_error()
@@ -355,14 +355,14 @@ impl Call {
                 rejection.into()
             }));
         }
-        if self.refusals.are_final()
+        if self.refusals.is_denial_final()
             || (rejection == Rejection::Busy && self.is_too_late_for_busy_leader(now))
         {
             return Next::Done(Err(self.final_error()));
         }
         // Only one redirect is followed without a backoff, so nodes that send the client around cannot keep it busy.
         let is_redirect =
-            matches!(&rejection, Rejection::NotLeader { address: Some(hint), .. } if hint != address);
+            matches!(&rejection, Rejection::NotLeader { address: Some(leader), .. } if leader != address);
         self.followed_redirect = is_redirect && !self.followed_redirect;
         if self.followed_redirect { Next::AtOnce } else { Next::Pause }
     }
@@ -374,21 +374,21 @@ impl Call {
             return false;
         }
         let Some(first_attempt_at) = self.first_attempt_at else { return false };
-        let timeout = self.until.saturating_since(first_attempt_at);
-        now + REJECTION_TIME.min(timeout / 10) > self.until
+        let timeout = self.deadline.saturating_since(first_attempt_at);
+        now + REJECTION_TIME.min(timeout / 10) > self.deadline
     }
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
     fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
-        let timeout = self.until.saturating_since(self.first_attempt_at.unwrap_or(now));
+        let timeout = self.deadline.saturating_since(self.first_attempt_at.unwrap_or(now));
         // At most 40% of the timeout is given up for this.
         let margin = BUSY_LEADER_TIME.min(timeout / 5 * 2);
-        self.has_command && !self.may_have_happened() && now + margin > self.until
+        self.has_command && !self.may_have_happened() && now + margin > self.deadline
     }
 
     /// Returns the error for a request that is not retried again.
     fn final_error(&self) -> ClientError {
-        let reason = self.attempts.reason();
+        let reason = self.attempts.describe_failure();
         if self.is_outcome_unknown() {
             return ClientError::Unknown(reason);
         }
@@ -423,8 +423,8 @@ impl Call {
     }
 
     /// Returns the deadline of the request.
-    pub(super) fn until(&self) -> Instant {
-        self.until
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
     }
 
     /// Returns a random backoff of 10 to 60 ms, so that clients do not retry in lockstep.
@@ -472,7 +472,7 @@ mod tests {
         call(&Request::Query { query: Bytes::new() })
     }
 
-    fn rejected(call: &mut Call, nodes: &mut Nodes, asked: u8, rejection: Rejection) -> Next {
+    fn on_rejection(call: &mut Call, nodes: &mut Nodes, asked: u8, rejection: Rejection) -> Next {
         call.answered(NOW, &name(asked), Ok(Reply::Rejected(rejection)), nodes)
     }
 
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn client_has_lost_its_access_only_if_most_nodes_refuse_it() {
-        for (refusing, is_refused) in [([1, 1, 1], false), ([1, 2, 1], true)] {
+        for (refusing, is_certificate_refused) in [([1, 1, 1], false), ([1, 2, 1], true)] {
             let mut call = query();
             let mut nodes = nodes();
             for node in refusing {
@@ -497,7 +497,7 @@ mod tests {
                     &mut nodes,
                 );
             }
-            assert_eq!(call.final_error().denial(), is_refused.then_some(DenialKind::Expired));
+            assert_eq!(call.final_error().denial(), is_certificate_refused.then_some(DenialKind::Expired));
             rejected(&mut call, &mut nodes, 1, Rejection::Busy);
             assert_eq!(call.final_error().denial(), None);
         }
@@ -580,7 +580,7 @@ mod tests {
         let mut nodes = nodes();
         call.begin(NOW, &mut nodes).unwrap();
         rejected(&mut call, &mut nodes, 1, hint(2));
-        let last = call.begin(call.until() - Duration::from_millis(5), &mut nodes);
+        let last = call.begin(call.deadline() - Duration::from_millis(5), &mut nodes);
         assert_matches!(last, Err(ClientError::Unavailable(_)));
     }
 
@@ -673,7 +673,7 @@ mod tests {
         let mut nodes = nodes();
         let lost = Err(Failure::Lost("the connection broke".to_owned()));
         assert_eq!(call.answered(NOW, &name(1), lost, &mut nodes), Next::Pause);
-        let late = call.begin(call.until(), &mut nodes);
+        let late = call.begin(call.deadline(), &mut nodes);
         assert_matches!(late, Err(ClientError::Unavailable(reason)) if reason.contains("broke"));
     }
 
@@ -695,7 +695,7 @@ mod tests {
         call.answered(NOW, &name(1), Err(Failure::Refused("revoked".to_owned())), &mut nodes);
         call.answered(NOW, &name(2), Err(Failure::NotSent("down".to_owned())), &mut nodes);
         let reason = "node2:9093: down; node1:9093: revoked".to_owned();
-        assert_eq!(call.begin(call.until(), &mut nodes), Err(ClientError::Unavailable(reason)));
+        assert_eq!(call.begin(call.deadline(), &mut nodes), Err(ClientError::Unavailable(reason)));
     }
 
     #[test]

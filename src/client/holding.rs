@@ -35,8 +35,8 @@ impl Holding {
     /// Returns the next query. A node may delay its answer for a few seconds.
     #[must_use]
     pub fn query(&self) -> Query {
-        let read = || Query::Scan(Scan::of(Range::key(self.key.clone())));
-        self.watch.as_ref().map_or_else(read, WatchPosition::query)
+        let read_key = || Query::Scan(Scan::of(Range::key(self.key.clone())));
+        self.watch.as_ref().map_or_else(read_key, WatchPosition::query)
     }
 
     /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything

@@ -26,7 +26,7 @@ const RENEWALS_PER_LIFETIME: u32 = 4;
 pub struct LeaseTime {
     lifetime: Duration,
     /// Time at which the last command was sent that was answered.
-    renewed: Instant,
+    renewed_at: Instant,
     is_lost: bool,
 }
 
@@ -35,19 +35,19 @@ impl LeaseTime {
     #[must_use]
     pub fn new(lifetime: Duration, sent: Instant) -> LeaseTime {
         let lifetime = lifetime.clamp(LIFETIMES.0, LIFETIMES.1);
-        LeaseTime { lifetime, renewed: sent, is_lost: false }
+        LeaseTime { lifetime, renewed_at: sent, is_lost: false }
     }
 
     /// Returns the time until which the client may rely on the lease, or `None` if it is known to be lost.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
-        (!self.is_lost).then(|| self.renewed + self.lifetime / 10 * 9)
+        (!self.is_lost).then(|| self.renewed_at + self.lifetime / 10 * 9)
     }
 
     /// Returns the time at which the next renewal is due.
     #[must_use]
     pub fn due(&self) -> Instant {
-        self.renewed + self.lifetime / RENEWALS_PER_LIFETIME
+        self.renewed_at + self.lifetime / RENEWALS_PER_LIFETIME
     }
 
     /// Returns the timeout of a renewal, after which the client also sends it to another node. A late answer still counts.
@@ -56,22 +56,22 @@ impl LeaseTime {
         self.lifetime / RENEWALS_PER_LIFETIME
     }
 
-    /// Records that a command that was sent at `sent` was acknowledged at `now`. A lease that was lost in the meantime
+    /// Records that a command that was sent at `sent_at` was acknowledged at `now`. A lease that was lost in the meantime
     /// stays lost, because the application has stopped its work.
-    pub(super) fn renewed(&mut self, sent: Instant, now: Instant) {
+    pub(super) fn record_renewal(&mut self, sent_at: Instant, now: Instant) {
         if self.until().is_none_or(|until| until <= now) {
             self.is_lost = true;
         }
-        self.renewed = self.renewed.max(sent);
+        self.renewed_at = self.renewed_at.max(sent_at);
     }
 
     /// Returns whether the session was not used for so long that it has certainly ended.
     pub(crate) fn has_certainly_expired(&self, now: Instant) -> bool {
-        now >= self.renewed + self.lifetime * 2
+        now >= self.renewed_at + self.lifetime * 2
     }
 
     /// Records that the session has ended.
-    pub(super) fn end(&mut self) {
+    pub(super) fn mark_lost(&mut self) {
         self.is_lost = true;
     }
 }
@@ -88,11 +88,11 @@ mod tests {
     fn lease_counts_from_send_time_and_a_late_reply_does_not_revive_it() {
         let mut time = LeaseTime::new(Duration::from_secs(20), at(0));
         assert_eq!((time.due(), time.until()), (at(5), Some(at(18))));
-        time.renewed(at(5), at(17));
+        time.record_renewal(at(5), at(17));
         assert_eq!(time.until(), Some(at(23)));
-        time.renewed(at(4), at(18));
+        time.record_renewal(at(4), at(18));
         assert_eq!(time.until(), Some(at(23)), "answers may come in any order");
-        time.renewed(at(20), at(23));
+        time.record_renewal(at(20), at(23));
         assert_eq!(time.until(), None);
     }
 }

@@ -132,7 +132,7 @@ pub struct ClientMachine {
     nodes: Nodes,
     backoff_rng: Stream,
     now: Instant,
-    requests: SortedMap<u64, Pending>,
+    requests: SortedMap<u64, PendingRequest>,
     /// Time at which each request has to be looked at.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that this client has opened and that may be open.
@@ -146,21 +146,21 @@ pub struct ClientMachine {
 struct Session {
     numbers: Numbers,
     /// Commands that wait for a number, in the order in which they came.
-    waiting: VecDeque<u64>,
+    waiting_request_ids: VecDeque<u64>,
 }
 
 /// A request without an outcome.
 #[derive(Clone, Debug)]
-struct Pending {
-    kind: Kind,
+struct PendingRequest {
+    kind: RequestKind,
     call: Call,
     /// Number of the last attempt.
     attempt: u64,
     /// Address of the node that got it, while it may still be answered.
     sent_to: Option<PeerName>,
     /// Earlier attempts that may still be answered.
-    silent: Vec<SilentAttempt>,
-    timer: Instant,
+    silent_attempts: Vec<SilentAttempt>,
+    timer_at: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ struct SilentAttempt {
 }
 
 #[derive(Clone, Debug)]
-enum Kind {
+enum RequestKind {
     Standalone(Request),
     InSession {
         session: LogIndex,
@@ -204,32 +204,51 @@ impl ClientMachine {
         self.sessions.get(&session).map(|session| &session.numbers)
     }
 
-    fn start(&mut self, id: u64, kind: Kind, request: &Request, until: Instant) {
-        let call = Call::new(request, until);
-        let pending = Pending { kind, call, attempt: 0, sent_to: None, silent: Vec::new(), timer: until };
-        self.timers.insert((until, id));
+    fn add_request(&mut self, id: u64, kind: RequestKind, request: &Request, deadline: Instant) {
+        let call = Call::new(request, deadline);
+        let pending = PendingRequest {
+            kind,
+            call,
+            attempt: 0,
+            sent_to: None,
+            silent_attempts: Vec::new(),
+            timer_at: deadline,
+        };
+        self.timers.insert((deadline, id));
         self.requests.insert(id, pending);
     }
 
-    fn execute(&mut self, id: u64, session: LogIndex, command: Bytes, number: Option<u64>, until: Instant) {
+    fn execute(
+        &mut self,
+        id: u64,
+        session: LogIndex,
+        command: Bytes,
+        number: Option<u64>,
+        deadline: Instant,
+    ) {
         if let Err(too_large) = check_length(&command) {
             return self.outputs.push_back(ClientOutput::Done { id, result: Err(too_large) });
         }
-        let Some(open) = self.sessions.get_mut(&session) else {
+        let Some(session_state) = self.sessions.get_mut(&session) else {
             return self
                 .outputs
                 .push_back(ClientOutput::Done { id, result: Err(ClientError::SessionExpired) });
         };
         let request = Request::Propose(Proposal::Once {
-            ticket: open.numbers.ticket(Numbers::RENEWAL),
+            ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
         });
         let has_number = number.is_some();
         if !has_number {
-            open.waiting.push_back(id);
+            session_state.waiting_request_ids.push_back(id);
             self.ready_sessions.insert(session);
         }
-        self.start(id, Kind::InSession { session, command, number, is_retry: false }, &request, until);
+        self.add_request(
+            id,
+            RequestKind::InSession { session, command, number, is_retry: false },
+            &request,
+            deadline,
+        );
         if has_number {
             self.send(id);
         }
@@ -238,23 +257,23 @@ impl ClientMachine {
     /// Sends the commands that can get a number now.
     fn assign_numbers(&mut self) {
         while let Some(session) = self.ready_sessions.pop_first() {
-            let Some(open) = self.sessions.get_mut(&session) else { continue };
-            let Some(id) = open.waiting.front().copied() else {
-                if open.numbers.has_ended() {
+            let Some(session_state) = self.sessions.get_mut(&session) else { continue };
+            let Some(id) = session_state.waiting_request_ids.front().copied() else {
+                if session_state.numbers.is_drained() {
                     self.sessions.remove(&session);
                 }
                 continue;
             };
-            let Some(Pending { kind: Kind::InSession { number, is_retry, .. }, .. }) =
+            let Some(PendingRequest { kind: RequestKind::InSession { number, is_retry, .. }, .. }) =
                 self.requests.get_mut(&id)
             else {
                 unreachable!("a request that ends leaves the queue");
             };
-            match open.numbers.begin(*is_retry) {
+            match session_state.numbers.begin(*is_retry) {
                 Ok(None) => continue,
-                Ok(assigned) => {
-                    *number = assigned;
-                    open.waiting.pop_front();
+                Ok(assigned_number) => {
+                    *number = assigned_number;
+                    session_state.waiting_request_ids.pop_front();
                     self.send(id);
                 }
                 Err(error) => self.complete(id, Err(error)),
@@ -271,49 +290,50 @@ impl ClientMachine {
             Err(error) => return self.complete(id, Err(error)),
         };
         let request = match &pending.kind {
-            Kind::Standalone(request) => request.clone(),
-            Kind::InSession { session, command, number, .. } => {
-                let Some(open) = self.sessions.get(session) else {
+            RequestKind::Standalone(request) => request.clone(),
+            RequestKind::InSession { session, command, number, .. } => {
+                let Some(session_state) = self.sessions.get(session) else {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
-                let ticket = open.numbers.ticket(number.unwrap_or(Numbers::RENEWAL));
+                let ticket = session_state.numbers.ticket(number.unwrap_or(Numbers::RENEWAL));
                 Request::Propose(Proposal::Once { ticket, command: command.clone() })
             }
         };
         pending.attempt += 1;
         pending.sent_to = Some(to.clone());
         let attempt = pending.attempt;
-        let until = pending.call.until();
+        let deadline = pending.call.deadline();
         // A lease must have time for a renewal at another node.
         let first_timeout = match &pending.kind {
-            Kind::InSession { session, number: Some(Numbers::RENEWAL), .. } => self
-                .sessions
-                .get(session)
-                .map_or(ATTEMPT_TIMEOUT, |open| open.numbers.time().patience().min(ATTEMPT_TIMEOUT)),
-            Kind::InSession { .. } | Kind::Standalone(_) => ATTEMPT_TIMEOUT,
+            RequestKind::InSession { session, number: Some(Numbers::RENEWAL), .. } => {
+                self.sessions.get(session).map_or(ATTEMPT_TIMEOUT, |session_state| {
+                    session_state.numbers.time().patience().min(ATTEMPT_TIMEOUT)
+                })
+            }
+            RequestKind::InSession { .. } | RequestKind::Standalone(_) => ATTEMPT_TIMEOUT,
         };
         let mut timeout = first_timeout;
-        for _ in &pending.silent {
+        for _ in &pending.silent_attempts {
             timeout = timeout.saturating_mul(2);
         }
         // The silent attempt can arrive after later requests. An administrative one would then undo them.
         let may_hedge = pending.call.is_read()
             || matches!(request, Request::Propose(Proposal::Once { .. } | Proposal::Open { .. }));
-        let has_timeout = may_hedge && timeout < until.saturating_since(self.now);
-        self.set_timer(id, if has_timeout { self.now + timeout } else { until });
+        let hedges_before_deadline = may_hedge && timeout < deadline.saturating_since(self.now);
+        self.set_timer(id, if hedges_before_deadline { self.now + timeout } else { deadline });
         self.outputs.push_back(ClientOutput::Send { id, attempt, to, request });
     }
 
     fn set_timer(&mut self, id: u64, at: Instant) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
-        self.timers.remove(&(pending.timer, id));
-        pending.timer = at;
+        self.timers.remove(&(pending.timer_at, id));
+        pending.timer_at = at;
         self.timers.insert((at, id));
     }
 
     fn answered(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
-        let address = match pending.silent.iter().find(|silent| silent.number == attempt) {
+        let address = match pending.silent_attempts.iter().find(|silent| silent.number == attempt) {
             // Its failure has been counted already.
             Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
             Some(silent) => {
@@ -336,7 +356,7 @@ impl ClientMachine {
             Next::AtOnce => self.send(id),
             Next::Pause => {
                 let retry_at = self.now + Call::pause(&mut self.backoff_rng);
-                let at = retry_at.min(pending.call.until());
+                let at = retry_at.min(pending.call.deadline());
                 self.set_timer(id, at);
             }
         }
@@ -345,37 +365,41 @@ impl ClientMachine {
     fn handle_result(&mut self, id: u64, result: Result<Reply, ClientError>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         // A command may continue under a new number, which no earlier attempt has.
-        pending.silent.clear();
+        pending.silent_attempts.clear();
         match (&mut pending.kind, result) {
             (
-                Kind::Standalone(Request::Propose(Proposal::Open { lifetime })),
+                RequestKind::Standalone(Request::Propose(Proposal::Open { lifetime })),
                 Ok(Reply::Opened { session }),
             ) => {
-                let time = LeaseTime::new(*lifetime, pending.call.sent());
-                let open = Session { numbers: Numbers::new(session, time), waiting: VecDeque::new() };
-                self.sessions.retain(|_, open| !open.numbers.time().has_certainly_expired(self.now));
-                self.sessions.insert(session, open);
+                let lease_time = LeaseTime::new(*lifetime, pending.call.sent());
+                let session_state = Session {
+                    numbers: Numbers::new(session, lease_time),
+                    waiting_request_ids: VecDeque::new(),
+                };
+                self.sessions
+                    .retain(|_, session_state| !session_state.numbers.time().has_certainly_expired(self.now));
+                self.sessions.insert(session, session_state);
                 self.complete(id, Ok(Reply::Opened { session }));
             }
-            (Kind::Standalone(Request::Propose(Proposal::Open { .. })), Ok(Reply::Expired)) => {
+            (RequestKind::Standalone(Request::Propose(Proposal::Open { .. })), Ok(Reply::Expired)) => {
                 self.complete(id, Err(ClientError::TooManySessions));
             }
-            (Kind::InSession { session, number, is_retry, .. }, Ok(reply)) => {
-                let Some(open) = self.sessions.get_mut(session) else {
+            (RequestKind::InSession { session, number, is_retry, .. }, Ok(reply)) => {
+                let Some(session_state) = self.sessions.get_mut(session) else {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
-                let last = number.unwrap_or(Numbers::RENEWAL);
-                match open.numbers.answered(self.now, last, reply, &pending.call) {
+                let used_number = number.unwrap_or(Numbers::RENEWAL);
+                match session_state.numbers.answered(self.now, used_number, reply, &pending.call) {
                     Ok(Some(reply)) => self.complete(id, Ok(reply)),
                     Err(error) => self.complete(id, Err(error)),
                     Ok(None) => {
-                        open.numbers.end(last);
-                        open.waiting.push_front(id);
+                        session_state.numbers.end(used_number);
+                        session_state.waiting_request_ids.push_front(id);
                         self.ready_sessions.insert(*session);
                         *number = None;
                         *is_retry = true;
-                        let until = pending.call.until();
-                        self.set_timer(id, until);
+                        let deadline = pending.call.deadline();
+                        self.set_timer(id, deadline);
                     }
                 }
             }
@@ -391,19 +415,19 @@ impl ClientMachine {
     /// Removes a request, if it is pending.
     fn remove_request(&mut self, id: u64) {
         let Some(pending) = self.requests.remove(&id) else { return };
-        self.timers.remove(&(pending.timer, id));
-        if let Kind::InSession { session, number, .. } = pending.kind
-            && let Some(open) = self.sessions.get_mut(&session)
+        self.timers.remove(&(pending.timer_at, id));
+        if let RequestKind::InSession { session, number, .. } = pending.kind
+            && let Some(session_state) = self.sessions.get_mut(&session)
         {
             match number {
-                Some(number) => open.numbers.end(number),
-                None => open.waiting.retain(|waiting| *waiting != id),
+                Some(number) => session_state.numbers.end(number),
+                None => session_state.waiting_request_ids.retain(|waiting_id| *waiting_id != id),
             }
             self.ready_sessions.insert(session);
         }
     }
 
-    fn advance(&mut self, now: Instant) {
+    fn set_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time goes forward");
         self.now = now;
     }
@@ -414,7 +438,7 @@ impl Machine for ClientMachine {
     type Output = ClientOutput;
 
     fn handle(&mut self, now: Instant, input: ClientInput) {
-        self.advance(now);
+        self.set_time(now);
         if let ClientInput::Ask { id, .. } | ClientInput::Execute { id, .. } | ClientInput::End { id, .. } =
             input
         {
@@ -422,7 +446,7 @@ impl Machine for ClientMachine {
         }
         match input {
             ClientInput::Ask { id, request, until } => {
-                self.start(id, Kind::Standalone(request.clone()), &request, until);
+                self.add_request(id, RequestKind::Standalone(request.clone()), &request, until);
                 self.send(id);
             }
             ClientInput::Execute { id, session, command, until } => {
@@ -439,13 +463,13 @@ impl Machine for ClientMachine {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.advance(now);
+        self.set_time(now);
         while let Some(&(at, id)) = self.timers.first()
             && at <= now
         {
             let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
             if let Some(to) = pending.sent_to.take() {
-                pending.silent.push(SilentAttempt {
+                pending.silent_attempts.push(SilentAttempt {
                     number: pending.attempt,
                     to: to.clone(),
                     sent: pending.call.sent(),

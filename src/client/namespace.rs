@@ -76,15 +76,15 @@ impl Namespace {
 
     /// Removes the prefix from the keys that a transaction has read.
     #[must_use]
-    pub fn transacted(&self, mut done: Transacted) -> Transacted {
-        for outcome in &mut done.outcomes {
+    pub fn transacted(&self, mut transacted: Transacted) -> Transacted {
+        for outcome in &mut transacted.outcomes {
             if let Outcome::Scanned(page) = outcome {
                 for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
                     self.strip_prefix(key);
                 }
             }
         }
-        done
+        transacted
     }
 
     /// Removes the prefix from the keys of changes.

@@ -19,7 +19,7 @@ const AVOID_TIME: Duration = Duration::from_secs(5);
 
 /// Time for which a hint to such a node is ignored: the one that gave it has not noticed yet that the leader has
 /// stopped.
-const HINT_IGNORE_TIME: Duration = Duration::from_secs(1);
+const REDIRECT_IGNORE_TIME: Duration = Duration::from_secs(1);
 
 /// The addresses that a client knows, and its choice of the node for the next request.
 ///
@@ -32,7 +32,7 @@ pub struct Nodes {
     /// The configured addresses, followed by those of the other members.
     addresses: Vec<PeerName>,
     /// Number of configured addresses.
-    configured: usize,
+    configured_count: usize,
     /// Addresses of the members, once they are known.
     members: Vec<PeerName>,
     /// Node in the process of the client.
@@ -42,11 +42,11 @@ pub struct Nodes {
     /// Node that answered last, or that another one named as the leader.
     preferred: Option<PeerName>,
     /// Index of the next address to try while no node is preferred.
-    next: usize,
+    next_index: usize,
     /// Time until which each node that could not be reached is avoided.
-    avoided: SortedMap<PeerName, Instant>,
+    avoided_until: SortedMap<PeerName, Instant>,
     /// Nodes that were last avoided because they refused the client's certificate. Only those that are still avoided count.
-    refusing: BTreeSet<PeerName>,
+    refusing_certificate: BTreeSet<PeerName>,
     /// Nodes whose last answer was that they have halted or have no cluster.
     out_of_service: BTreeSet<PeerName>,
 }
@@ -56,15 +56,15 @@ impl Nodes {
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
         Nodes {
-            configured: addresses.len(),
+            configured_count: addresses.len(),
             addresses,
             members: Vec::new(),
             local: None,
             local_retry_at: Instant::ORIGIN,
             preferred: None,
-            next: 0,
-            avoided: SortedMap::new(),
-            refusing: BTreeSet::new(),
+            next_index: 0,
+            avoided_until: SortedMap::new(),
+            refusing_certificate: BTreeSet::new(),
             out_of_service: BTreeSet::new(),
         }
     }
@@ -73,7 +73,7 @@ impl Nodes {
     ///
     /// [`Call`](super::Call) does this with each answer to [`Request::Members`](crate::node::Request::Members).
     pub fn set_members(&mut self, members: &Members) {
-        self.addresses.truncate(self.configured);
+        self.addresses.truncate(self.configured_count);
         self.members = members.members.iter().filter_map(|member| member.address.clone()).collect();
         for address in &self.members {
             if !self.addresses.contains(address) {
@@ -106,7 +106,7 @@ impl Nodes {
     }
 
     /// Returns the number of addresses.
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn address_count(&self) -> usize {
         self.addresses.len()
     }
 
@@ -125,23 +125,24 @@ impl Nodes {
         if let Some(preferred) = &self.preferred {
             return Some(preferred.clone());
         }
-        self.avoided.retain(|_, until| *until > now);
-        let count = self.addresses.len();
-        let mut indexes = (0..count).map(|step| self.next.wrapping_add(step) % count);
+        self.avoided_until.retain(|_, until| *until > now);
+        let address_count = self.addresses.len();
+        let mut indexes = (0..address_count).map(|step| self.next_index.wrapping_add(step) % address_count);
         let may_serve =
-            |address| !self.avoided.contains_key(address) && !self.out_of_service.contains(address);
-        let has_choice = self.addresses.iter().any(may_serve);
-        let is_avoided = |index: &usize| has_choice && self.avoided.contains_key(&self.addresses[*index]);
+            |address| !self.avoided_until.contains_key(address) && !self.out_of_service.contains(address);
+        let has_alternative = self.addresses.iter().any(may_serve);
+        let is_avoided =
+            |index: &usize| has_alternative && self.avoided_until.contains_key(&self.addresses[*index]);
         let index = indexes.find(|index| !is_avoided(index))?;
-        self.next = index + 1;
+        self.next_index = index + 1;
         Some(self.addresses[index].clone())
     }
 
     /// Avoids a node that could not be reached.
     pub(super) fn avoid(&mut self, now: Instant, address: &PeerName) {
         self.preferred = None;
-        self.avoided.insert(address.clone(), now + AVOID_TIME);
-        self.refusing.remove(address);
+        self.avoided_until.insert(address.clone(), now + AVOID_TIME);
+        self.refusing_certificate.remove(address);
     }
 
     /// Avoids a node that has refused the client's certificate. Once most nodes have, none of them is avoided.
@@ -149,22 +150,23 @@ impl Nodes {
     /// Concurrent requests skip the nodes that have refused one of them, so no single request may see that majority.
     pub(super) fn avoid_refusing(&mut self, now: Instant, address: &PeerName) {
         self.avoid(now, address);
-        self.refusing.insert(address.clone());
-        self.refusing.retain(|address| self.avoided.get(address).is_some_and(|until| *until > now));
-        if self.is_majority(|address| self.refusing.contains(address)) {
-            self.avoided.retain(|address, _| !self.refusing.contains(address));
+        self.refusing_certificate.insert(address.clone());
+        self.refusing_certificate
+            .retain(|address| self.avoided_until.get(address).is_some_and(|until| *until > now));
+        if self.is_majority(|address| self.refusing_certificate.contains(address)) {
+            self.avoided_until.retain(|address, _| !self.refusing_certificate.contains(address));
         }
     }
 
     /// Stops avoiding a node.
     pub(super) fn stop_avoiding(&mut self, address: &PeerName) {
-        self.avoided.remove(address);
+        self.avoided_until.remove(address);
     }
 
     /// Sticks to a node that has answered.
     pub(super) fn stick_to(&mut self, address: &PeerName) {
-        if !self.avoided.is_empty() {
-            self.avoided.remove(address);
+        if !self.avoided_until.is_empty() {
+            self.avoided_until.remove(address);
         }
         self.out_of_service.remove(address);
         if self.preferred.as_ref() != Some(address) {
@@ -188,11 +190,14 @@ impl Nodes {
         match rejection {
             // A node that names its own address answers at the address of the leader: the hint does not help.
             Rejection::NotLeader { address, .. } => {
-                let has_just_failed = |hint: &PeerName| {
+                let has_just_failed = |leader: &PeerName| {
                     // The node has failed `AVOID_TIME` before `until`.
-                    self.avoided.get(hint).is_some_and(|until| *until + HINT_IGNORE_TIME > now + AVOID_TIME)
+                    self.avoided_until
+                        .get(leader)
+                        .is_some_and(|until| *until + REDIRECT_IGNORE_TIME > now + AVOID_TIME)
                 };
-                self.preferred = address.clone().filter(|hint| hint != sent_to && !has_just_failed(hint));
+                self.preferred =
+                    address.clone().filter(|leader| leader != sent_to && !has_just_failed(leader));
             }
             // A node that is cut off from the others cannot confirm reads, and another one can.
             Rejection::NotFormed | Rejection::Halted | Rejection::Unconfirmed => self.preferred = None,

@@ -51,10 +51,10 @@ pub struct PartitionCall {
     /// Time that the node may hold the request while it has no records to return.
     poll_wait: Duration,
     /// Time during which the request may be sent again once a node may have carried it out.
-    repeats_for: Duration,
-    until: Instant,
+    retry_window: Duration,
+    deadline: Instant,
     /// Minimum time left for the next attempt.
-    remaining_min: Duration,
+    remaining_time_min: Duration,
     attempt_started_at: Instant,
 }
 
@@ -62,7 +62,7 @@ impl PartitionCall {
     /// Creates the state for a request that may be retried until the deadline `until`.
     ///
     /// A batch that may have been written is retried only if it has a producer ID and a sequence number, and only for
-    /// `repeats_for`.
+    /// `retry_window`.
     #[must_use]
     pub fn new(request: &PartitionRequest, until: Instant, repeats_for: Duration) -> PartitionCall {
         let (may_retry, poll_wait, repeats_for) = match request {
@@ -77,9 +77,9 @@ impl PartitionCall {
             attempts,
             is_write,
             poll_wait,
-            repeats_for,
-            until,
-            remaining_min: Duration::ZERO,
+            retry_window: repeats_for,
+            deadline: until,
+            remaining_time_min: Duration::ZERO,
             attempt_started_at: Instant::ORIGIN,
         }
     }
@@ -93,11 +93,11 @@ impl PartitionCall {
     ///
     /// Returns the final error of the request if too little time remains before its deadline.
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
-        let remaining = self.until.saturating_since(now);
-        if remaining <= self.remaining_min {
-            return Err(self.timed_out(self.attempts.reason()));
+        let remaining = self.deadline.saturating_since(now);
+        if remaining <= self.remaining_time_min {
+            return Err(self.timed_out(self.attempts.describe_failure()));
         }
-        self.remaining_min = RETRY_TIME_MIN;
+        self.remaining_time_min = RETRY_TIME_MIN;
         self.attempt_started_at = now;
         Ok(remaining.min(ATTEMPT_TIMEOUT + self.poll_wait))
     }
@@ -114,24 +114,24 @@ impl PartitionCall {
     /// Returns the deadline of the request.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.until
+        self.deadline
     }
 
     /// Postpones the deadline of a read to `until`, unless it is later already.
     pub fn extend(&mut self, until: Instant) {
-        self.until = self.until.max(until);
+        self.deadline = self.deadline.max(until);
     }
 
     /// Returns the last failure, unless an attempt may have been carried out.
     #[cfg(feature = "quic-base")]
     pub(crate) fn certain_failure(&self) -> Option<String> {
-        (!self.attempts.may_have_happened).then(|| self.attempts.reason())
+        (!self.attempts.may_have_happened).then(|| self.attempts.describe_failure())
     }
 
     /// Handles an attempt that was not made, because the leader would have rejected it.
     #[cfg(feature = "quic-base")]
     pub(crate) fn record_not_attempted(&mut self, error: &PartitionRequestError) {
-        self.attempts.failed(error.to_string(), false);
+        self.attempts.record_failure(error.to_string(), false);
     }
 
     /// Returns the outcome after a final error of the client, such as a refused certificate.
@@ -145,7 +145,7 @@ impl PartitionCall {
     /// Returns the final error, or `None` if the client should retry after a backoff.
     pub fn not_sent(&mut self, error: PartitionError) -> Option<Unanswered> {
         if let PartitionError::Leaderless(_) | PartitionError::NodeUnknown(_) = error {
-            self.attempts.failed(error.to_string(), false);
+            self.attempts.record_failure(error.to_string(), false);
             return None;
         }
         Some(self.final_error(Unanswered::Failed(error)))
@@ -159,11 +159,11 @@ impl PartitionCall {
         address: &PeerName,
         outcome: Result<Reply, Failure>,
     ) -> Option<Result<Answer, Unanswered>> {
-        let failed = |error: ClientError| Unanswered::Failed(error.into());
+        let client_failure = |error: ClientError| Unanswered::Failed(error.into());
         let (reason, may_have_happened) = match outcome {
             Ok(Reply::Told(Ok(answer))) => return Some(Ok(answer)),
             Ok(Reply::Told(Err(PartitionRequestError::Denied(reason)))) => {
-                return Some(Err(self.final_error(failed(Rejection::Denied(reason).into()))));
+                return Some(Err(self.final_error(client_failure(Rejection::Denied(reason).into()))));
             }
             Ok(Reply::Told(Err(error))) => match may_have_written(&error) {
                 Some(may_have_written) => (error.to_string(), may_have_written),
@@ -172,16 +172,23 @@ impl PartitionCall {
             Ok(Reply::Rejected(rejection @ (Rejection::NotFormed | Rejection::Halted | Rejection::Busy))) => {
                 (rejection.to_string(), false)
             }
-            Ok(Reply::Rejected(rejection)) => return Some(Err(self.final_error(failed(rejection.into())))),
+            Ok(Reply::Rejected(rejection)) => {
+                return Some(Err(self.final_error(client_failure(rejection.into()))));
+            }
             Ok(Reply::Unknown) => ("the node had no memory for the response".to_owned(), true),
-            Ok(other) => return Some(Err(self.final_error(failed(ClientError::unexpected(&other))))),
+            Ok(unexpected_reply) => {
+                return Some(Err(
+                    self.final_error(client_failure(ClientError::unexpected(&unexpected_reply)))
+                ));
+            }
             Err(Failure::NotSent(reason)) => (reason, false),
             Err(Failure::Refused(reason)) => {
-                let refusal = self.attempts.refusal.insert(super::call::reason_at(address, &reason));
+                let refusal =
+                    self.attempts.certificate_refusal.insert(super::call::reason_at(address, &reason));
                 let error = ClientError::refused(refusal);
                 // Otherwise the fault may be the leader's own, and another one takes over.
                 if error.denial() == Some(DenialKind::Revoked) {
-                    return Some(Err(self.final_error(failed(error))));
+                    return Some(Err(self.final_error(client_failure(error))));
                 }
                 (reason, false)
             }
@@ -195,10 +202,11 @@ impl PartitionCall {
             }
         };
         if may_have_happened && !self.attempts.may_have_happened {
-            self.until = self.until.min(self.attempt_started_at + self.repeats_for);
+            self.deadline = self.deadline.min(self.attempt_started_at + self.retry_window);
         }
-        let may_retry = self.attempts.failed(super::call::reason_at(address, &reason), may_have_happened);
-        if may_retry { None } else { Some(Err(Unanswered::Unknown(self.attempts.reason()))) }
+        let may_retry =
+            self.attempts.record_failure(super::call::reason_at(address, &reason), may_have_happened);
+        if may_retry { None } else { Some(Err(Unanswered::Unknown(self.attempts.describe_failure()))) }
     }
 
     /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried

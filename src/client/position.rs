@@ -13,7 +13,7 @@ use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 /// Maximum number of leader epochs in a position. The oldest one is forgotten.
 const EPOCHS_MAX: usize = 8;
 /// An offset that no log reaches, and that JSON keeps exactly when a cluster ID is added.
-const CLUSTER_BASE: u64 = 1 << 52;
+const CLUSTER_ID_BASE: u64 = 1 << 52;
 
 /// The position of a consumer in a partition.
 ///
@@ -23,7 +23,7 @@ const CLUSTER_BASE: u64 = 1 << 52;
 ///
 /// A position that was read below feature level 5 has no cluster ID, and gains one when a consumer has validated it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(from = "Stored", into = "Stored")]
+#[serde(from = "StoredPosition", into = "StoredPosition")]
 pub struct RecordPosition {
     partition: PartitionId,
     offset: Offset,
@@ -40,26 +40,27 @@ pub struct RecordPosition {
 /// The cluster ID is a first epoch that begins beyond every log. Earlier releases ignore it.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "RecordPosition")]
-struct Stored {
+struct StoredPosition {
     partition: PartitionId,
     offset: Offset,
     epochs: Vec<(LeaderEpoch, Offset)>,
     begun_in: Option<LeaderEpoch>,
 }
 
-impl From<RecordPosition> for Stored {
-    fn from(position: RecordPosition) -> Stored {
+impl From<RecordPosition> for StoredPosition {
+    fn from(position: RecordPosition) -> StoredPosition {
         let RecordPosition { partition, offset, epochs, begun_in, cluster } = position;
-        let cluster = cluster.map(|id| (LeaderEpoch::default(), Offset::new(CLUSTER_BASE).plus(id.value())));
-        Stored { partition, offset, epochs: cluster.into_iter().chain(epochs).collect(), begun_in }
+        let cluster =
+            cluster.map(|id| (LeaderEpoch::default(), Offset::new(CLUSTER_ID_BASE).plus(id.value())));
+        StoredPosition { partition, offset, epochs: cluster.into_iter().chain(epochs).collect(), begun_in }
     }
 }
 
-impl From<Stored> for RecordPosition {
-    fn from(stored: Stored) -> RecordPosition {
-        let Stored { partition, offset, mut epochs, begun_in } = stored;
+impl From<StoredPosition> for RecordPosition {
+    fn from(stored: StoredPosition) -> RecordPosition {
+        let StoredPosition { partition, offset, mut epochs, begun_in } = stored;
         let first = epochs.first().filter(|(epoch, _)| *epoch == LeaderEpoch::default());
-        let cluster = first.and_then(|(_, id)| id.value().checked_sub(CLUSTER_BASE)).map(ClusterId::new);
+        let cluster = first.and_then(|(_, id)| id.value().checked_sub(CLUSTER_ID_BASE)).map(ClusterId::new);
         if cluster.is_some() {
             epochs.remove(0);
         }
@@ -99,7 +100,7 @@ impl RecordPosition {
     /// An `offset` beyond this position returns this position.
     #[must_use]
     pub fn before(&self, offset: Offset) -> RecordPosition {
-        let epochs = self.epochs.iter().copied().filter(|(_, first)| *first < offset).collect();
+        let epochs = self.epochs.iter().copied().filter(|(_, first_offset)| *first_offset < offset).collect();
         RecordPosition { offset: offset.min(self.offset), epochs, ..*self }
     }
 
@@ -109,7 +110,7 @@ impl RecordPosition {
     }
 
     /// Ties the position to the cluster in which it was validated.
-    pub(super) fn bind(&mut self, cluster: Option<ClusterId>) {
+    pub(super) fn bind_to_cluster(&mut self, cluster: Option<ClusterId>) {
         self.cluster = cluster.or(self.cluster);
     }
 
@@ -123,7 +124,7 @@ impl RecordPosition {
         if end <= self.offset {
             return;
         }
-        if self.epochs.last().is_none_or(|(last, _)| *last != epoch) {
+        if self.epochs.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch) {
             self.epochs.push((epoch, self.offset));
         }
         if self.epochs.len() > EPOCHS_MAX {
@@ -135,8 +136,8 @@ impl RecordPosition {
 
     /// Returns whether a record before this position is certainly not the one that was read or left out there.
     pub(super) fn contradicts(&self, offset: Offset, epoch: LeaderEpoch) -> bool {
-        match self.epochs.iter().rfind(|(_, first)| *first <= offset) {
-            Some((read, _)) => *read != epoch,
+        match self.epochs.iter().rfind(|(_, first_offset)| *first_offset <= offset) {
+            Some((epoch_read, _)) => *epoch_read != epoch,
             None => self.begun_in.is_some_and(|begun_in| begun_in < epoch),
         }
     }
@@ -221,10 +222,10 @@ mod tests {
     #[test]
     fn cluster_is_stored_where_earlier_releases_ignore_it() {
         let mut bound = position();
-        bound.bind(Some(ClusterId::new(7)));
+        bound.bind_to_cluster(Some(ClusterId::new(7)));
         let bytes = codec::encode(&bound);
         assert_eq!(codec::decode(&bytes), Ok(bound));
-        let Stored { epochs, .. } = codec::decode(&bytes).unwrap();
+        let StoredPosition { epochs, .. } = codec::decode(&bytes).unwrap();
         let as_released = RecordPosition { epochs, ..position() };
         assert!(!as_released.contradicts(Offset::new(99), LeaderEpoch::new(1)));
         assert!(as_released.contradicts(Offset::new(99), LeaderEpoch::new(2)));

@@ -14,9 +14,9 @@ pub(crate) struct ProducerState {
     /// Sequence number of the next batch, in any lane.
     sequence: u64,
     /// The [lanes](crate::partition::replica::producers#fencing) without a batch in flight. The last one is used next.
-    idle: Vec<ProducerId>,
+    idle_ids: Vec<ProducerId>,
     /// Unrelated IDs without a batch in flight, for a cluster below the feature level of fencing.
-    unfenced: Vec<Stamps>,
+    idle_unfenced: Vec<Stamps>,
     id_rng: Stream,
 }
 
@@ -28,21 +28,21 @@ pub(crate) enum ProducerSlot {
 
 impl ProducerState {
     pub(crate) fn new(mut id_rng: Stream) -> ProducerState {
-        let first = id_rng.draw() / PRODUCER_SLOTS * PRODUCER_SLOTS;
-        let idle = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first + slot)).collect();
-        ProducerState { sequence: 0, idle, unfenced: Vec::new(), id_rng }
+        let first_id = id_rng.draw() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let idle = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first_id + slot)).collect();
+        ProducerState { sequence: 0, idle_ids: idle, idle_unfenced: Vec::new(), id_rng }
     }
 
-    /// Returns the slot for a batch of `count` records. At most [`PRODUCER_SLOTS`] batches may be in flight.
-    pub(crate) fn begin(&mut self, count: u32, has_fencing: bool) -> ProducerSlot {
-        if has_fencing && let Some(producer) = self.idle.pop() {
+    /// Returns the slot for a batch of `record_count` records. At most [`PRODUCER_SLOTS`] batches may be in flight.
+    pub(crate) fn begin(&mut self, record_count: u32, has_fencing: bool) -> ProducerSlot {
+        if has_fencing && let Some(producer) = self.idle_ids.pop() {
             let sequence = self.sequence;
-            self.sequence += u64::from(count);
+            self.sequence += u64::from(record_count);
             return ProducerSlot::Fencing(Stamp { producer, sequence });
         }
-        let stamps = self.unfenced.pop().unwrap_or_else(|| {
-            let later_ids = Seed::new(self.id_rng.draw()).stream("producer of a partition", 0);
-            Stamps::new(ProducerId::new(self.id_rng.draw()), later_ids)
+        let stamps = self.idle_unfenced.pop().unwrap_or_else(|| {
+            let later_id_rng = Seed::new(self.id_rng.draw()).stream("producer of a partition", 0);
+            Stamps::new(ProducerId::new(self.id_rng.draw()), later_id_rng)
         });
         ProducerSlot::Unfenced(Box::new(stamps))
     }
@@ -50,19 +50,24 @@ impl ProducerState {
     /// Takes back the slot of a batch that no leader has written, or ever will.
     pub(crate) fn abandon(&mut self, slot: ProducerSlot) {
         match slot {
-            ProducerSlot::Fencing(stamp) => self.idle.push(stamp.producer),
+            ProducerSlot::Fencing(stamp) => self.idle_ids.push(stamp.producer),
             // A batch in flight may wait for this sequence number, so no other one may get it.
             ProducerSlot::Unfenced(_) => {}
         }
     }
 
-    /// Takes back the slot of a batch of `count` records that is not sent again.
-    pub(crate) fn end(&mut self, slot: ProducerSlot, outcome: &Result<Answer, Unanswered>, count: u32) {
+    /// Takes back the slot of a batch of `record_count` records that is not sent again.
+    pub(crate) fn end(
+        &mut self,
+        slot: ProducerSlot,
+        outcome: &Result<Answer, Unanswered>,
+        record_count: u32,
+    ) {
         match slot {
-            ProducerSlot::Fencing(stamp) => self.idle.push(stamp.producer),
+            ProducerSlot::Fencing(stamp) => self.idle_ids.push(stamp.producer),
             ProducerSlot::Unfenced(mut stamps) => {
-                stamps.ended(outcome, count);
-                self.unfenced.push(*stamps);
+                stamps.ended(outcome, record_count);
+                self.idle_unfenced.push(*stamps);
             }
         }
     }

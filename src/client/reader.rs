@@ -54,11 +54,11 @@ impl Consumed {
     ///
     /// Fails if a batch is corrupt.
     pub fn decode(batches: &[Batch], from: Offset) -> Result<Vec<Consumed>, RecordsError> {
-        let mut all = Vec::new();
+        let mut consumed = Vec::new();
         for batch in batches.iter().filter(|batch| from < batch.end()) {
-            all.extend(Consumed::place(batch, records::decode(&batch.records, batch.count)?, from));
+            consumed.extend(Consumed::place(batch, records::decode(&batch.records, batch.count)?, from));
         }
-        Ok(all)
+        Ok(consumed)
     }
 
     /// Gives the decoded records of a batch their offsets, and omits those before `from`.
@@ -98,17 +98,17 @@ pub struct Reader {
     /// Where reading was to begin, until there are records.
     start: Option<StartAt>,
     position: Option<RecordPosition>,
-    check: Check,
+    validation: Validation,
 }
 
 /// Progress of the comparison between the position and the leader's log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Check {
+enum Validation {
     Unchecked,
     /// The record before the position is not committed. A read at the position shows whether the leader knows its end.
     MayBeShorter,
     /// The first record that differs in the log of this leader has an offset from `low` to `high`.
-    Search {
+    Bisecting {
         epoch: LeaderEpoch,
         low: u64,
         high: u64,
@@ -120,13 +120,13 @@ impl Reader {
     /// Creates a reader that has read nothing yet.
     #[must_use]
     pub fn new(start: StartAt) -> Reader {
-        Reader { start: Some(start), position: None, check: Check::Unchecked }
+        Reader { start: Some(start), position: None, validation: Validation::Unchecked }
     }
 
     /// Creates a reader that continues at a position.
     #[must_use]
     pub fn resume(position: RecordPosition) -> Reader {
-        Reader { start: None, position: Some(position), check: Check::Unchecked }
+        Reader { start: None, position: Some(position), validation: Validation::Unchecked }
     }
 
     /// Returns the position after the last records, or `None` before the first answer.
@@ -138,13 +138,13 @@ impl Reader {
     /// Returns whether the position has been validated against the log of the last leader that answered.
     #[must_use]
     pub fn is_checked(&self) -> bool {
-        matches!(self.check, Check::Checked(_))
+        matches!(self.validation, Validation::Checked(_))
     }
 
     /// Returns the leader epoch in which the position was validated.
     #[cfg(feature = "quic-base")]
     pub(crate) fn checked_in(&self) -> Option<LeaderEpoch> {
-        if let Check::Checked(epoch) = self.check { Some(epoch) } else { None }
+        if let Validation::Checked(epoch) = self.validation { Some(epoch) } else { None }
     }
 
     /// Returns the next request, for up to `bytes` of records. Send it with the leader epoch of its route.
@@ -155,7 +155,7 @@ impl Reader {
             None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
             None => return PartitionRequest::Consume(Consume::FINDS_START),
         };
-        let bytes = if matches!(self.check, Check::Search { .. }) { 1 } else { bytes };
+        let bytes = if matches!(self.validation, Validation::Bisecting { .. }) { 1 } else { bytes };
         PartitionRequest::Consume(Consume { from, bytes, wait, from_anybody: false })
     }
 
@@ -168,12 +168,12 @@ impl Reader {
         let Some(position) = &self.position else {
             return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
         };
-        Some(match self.check {
-            Check::Unchecked if !position.has_no_epochs() => {
+        Some(match self.validation {
+            Validation::Unchecked if !position.has_no_epochs() => {
                 Offset::new(position.offset().value().saturating_sub(1))
             }
-            Check::Search { low, high, .. } => Offset::new(low.midpoint(high)),
-            Check::Unchecked | Check::MayBeShorter | Check::Checked(_) => position.offset(),
+            Validation::Bisecting { low, high, .. } => Offset::new(low.midpoint(high)),
+            Validation::Unchecked | Validation::MayBeShorter | Validation::Checked(_) => position.offset(),
         })
     }
 
@@ -184,9 +184,9 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let mut next = self.clone();
+        let mut next_reader = self.clone();
         let cluster = self.position.as_ref().and_then(RecordPosition::cluster);
-        let step = match (next.advance(cluster, partition, epoch, &answer), &answer, self.offset()) {
+        let step = match (next_reader.advance(cluster, partition, epoch, &answer), &answer, self.offset()) {
             (ReaderStep::Records(_), Ok(Answer::Consumed { batches, .. }), Some(from)) => {
                 match Consumed::decode(batches, from) {
                     Ok(records) => ReaderStep::Records(records),
@@ -195,7 +195,7 @@ impl Reader {
             }
             (step, _, _) => step,
         };
-        *self = next;
+        *self = next_reader;
         step
     }
 
@@ -216,16 +216,16 @@ impl Reader {
         {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
-        let step = self.compare(partition, epoch, answer);
+        let step = self.compare_with_log(partition, epoch, answer);
         if self.is_checked()
             && let Some(position) = &mut self.position
         {
-            position.bind(cluster);
+            position.bind_to_cluster(cluster);
         }
         step
     }
 
-    fn compare(
+    fn compare_with_log(
         &mut self,
         partition: PartitionId,
         epoch: LeaderEpoch,
@@ -236,9 +236,9 @@ impl Reader {
         if position.partition() != partition {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
-        if matches!(self.check, Check::Checked(checked_epoch) | Check::Search { epoch: checked_epoch, .. } if checked_epoch != epoch)
+        if matches!(self.validation, Validation::Checked(checked_epoch) | Validation::Bisecting { epoch: checked_epoch, .. } if checked_epoch != epoch)
         {
-            self.check = Check::Unchecked;
+            self.validation = Validation::Unchecked;
             return ReaderStep::Again;
         }
         match answer {
@@ -248,7 +248,7 @@ impl Reader {
                 self.on_deleted(&position, epoch, *start)
             }
             Err(PartitionRequestError::OutOfRange { end, .. }) if !position.has_no_epochs() => {
-                self.search(&position, epoch, 0, end.value())
+                self.bisect(&position, epoch, 0, end.value())
             }
             Err(error) => ReaderStep::Refused(error.clone()),
         }
@@ -269,7 +269,7 @@ impl Reader {
         match (offset, answer) {
             (Some(offset), _) => {
                 self.position = Some(RecordPosition::begin(partition, offset, epoch));
-                self.check = Check::Checked(epoch);
+                self.validation = Validation::Checked(epoch);
                 ReaderStep::Again
             }
             (None, Ok(_)) => ReaderStep::Records(Vec::new()),
@@ -285,25 +285,25 @@ impl Reader {
         batches: &[Batch],
     ) -> ReaderStep {
         let is_probe = from < position.offset();
-        let differs = batches.first().map(|first| is_probe && position.contradicts(from, first.epoch));
-        match (self.check, differs) {
-            (Check::Search { .. }, None) => return ReaderStep::Records(Vec::new()),
-            (Check::Search { high, .. }, Some(false)) => {
-                return self.search(&position, epoch, from.value() + 1, high);
+        let diverges = batches.first().map(|first| is_probe && position.contradicts(from, first.epoch));
+        match (self.validation, diverges) {
+            (Validation::Bisecting { .. }, None) => return ReaderStep::Records(Vec::new()),
+            (Validation::Bisecting { high, .. }, Some(false)) => {
+                return self.bisect(&position, epoch, from.value() + 1, high);
             }
-            (Check::Search { low, .. }, Some(true)) => {
-                return self.search(&position, epoch, low, from.value());
+            (Validation::Bisecting { low, .. }, Some(true)) => {
+                return self.bisect(&position, epoch, low, from.value());
             }
-            (Check::Unchecked, Some(true)) => return self.search(&position, epoch, 0, from.value()),
-            (Check::Unchecked, None) if is_probe => {
-                self.check = Check::MayBeShorter;
+            (Validation::Unchecked, Some(true)) => return self.bisect(&position, epoch, 0, from.value()),
+            (Validation::Unchecked, None) if is_probe => {
+                self.validation = Validation::MayBeShorter;
                 return ReaderStep::Again;
             }
-            (Check::MayBeShorter, _) => {
-                self.check = Check::Unchecked;
+            (Validation::MayBeShorter, _) => {
+                self.validation = Validation::Unchecked;
                 return if batches.is_empty() { ReaderStep::Records(Vec::new()) } else { ReaderStep::Again };
             }
-            (Check::Unchecked | Check::Checked(_), _) => {}
+            (Validation::Unchecked | Validation::Checked(_), _) => {}
         }
         let has_records = batches.last().is_some_and(|last| position.offset() < last.end());
         if position.has_no_epochs() {
@@ -313,7 +313,7 @@ impl Reader {
             position.advance(batch.epoch, batch.end());
         }
         self.position = Some(position);
-        self.check = Check::Checked(epoch);
+        self.validation = Validation::Checked(epoch);
         if has_records {
             self.start = None;
         }
@@ -322,37 +322,40 @@ impl Reader {
 
     /// Handles that the log starts after the record that was asked for.
     fn on_deleted(&mut self, position: &RecordPosition, epoch: LeaderEpoch, start: Offset) -> ReaderStep {
-        if let Check::Search { high, .. } = self.check {
-            return self.search(position, epoch, start.value(), high);
+        if let Validation::Bisecting { high, .. } = self.validation {
+            return self.bisect(position, epoch, start.value(), high);
         }
-        let had = position.offset();
-        let next = RecordPosition::begin(position.partition(), start, epoch);
-        if had < start && self.start != Some(StartAt::Earliest) {
-            return ReaderStep::Stopped(Discontinuity::Deleted { had, start }, Reader::resume(next));
+        let read_until = position.offset();
+        let log_start = RecordPosition::begin(position.partition(), start, epoch);
+        if read_until < start && self.start != Some(StartAt::Earliest) {
+            return ReaderStep::Stopped(
+                Discontinuity::Deleted { had: read_until, start },
+                Reader::resume(log_start),
+            );
         }
         // Nothing is left to compare, and no record that exists is skipped.
-        self.position = Some(next);
-        self.check = Check::Checked(epoch);
+        self.position = Some(log_start);
+        self.validation = Validation::Checked(epoch);
         ReaderStep::Again
     }
 
-    fn search(&mut self, position: &RecordPosition, epoch: LeaderEpoch, low: u64, high: u64) -> ReaderStep {
+    fn bisect(&mut self, position: &RecordPosition, epoch: LeaderEpoch, low: u64, high: u64) -> ReaderStep {
         if low < high {
-            self.check = Check::Search { epoch, low, high };
+            self.validation = Validation::Bisecting { epoch, low, high };
             return ReaderStep::Again;
         }
-        self.check = Check::Unchecked;
-        let had = position.offset();
-        let common = position.before(Offset::new(high));
-        if common.has_no_epochs() {
+        self.validation = Validation::Unchecked;
+        let read_until = position.offset();
+        let common_prefix = position.before(Offset::new(high));
+        if common_prefix.has_no_epochs() {
             return ReaderStep::Stopped(
-                Discontinuity::Differs { had, from: None },
+                Discontinuity::Differs { had: read_until, from: None },
                 Reader::new(StartAt::Earliest),
             );
         }
         ReaderStep::Stopped(
-            Discontinuity::Differs { had, from: Some(common.offset()) },
-            Reader::resume(common),
+            Discontinuity::Differs { had: read_until, from: Some(common_prefix.offset()) },
+            Reader::resume(common_prefix),
         )
     }
 }
@@ -368,7 +371,7 @@ mod tests {
     fn position_of_another_cluster_stops_the_reader() {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let mut position = RecordPosition::new(partition, Offset::new(5));
-        position.bind(Some(ClusterId::new(1)));
+        position.bind_to_cluster(Some(ClusterId::new(1)));
         let nothing = Ok(Answer::Consumed { batches: Vec::new(), high_watermark: Offset::new(5) });
         let step = Reader::resume(position).advance(
             Some(ClusterId::new(2)),

@@ -11,7 +11,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::node::Rejection;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Verdict {
+enum NodeVerdict {
     Accepts,
     Refuses,
     Unreachable,
@@ -21,61 +21,75 @@ enum Verdict {
 /// What the nodes have said about the certificate during one request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusals {
-    verdicts: SortedMap<PeerName, Verdict>,
-    last_error: Option<ClientError>,
+    verdicts: SortedMap<PeerName, NodeVerdict>,
+    last_refusal: Option<ClientError>,
     /// Number of refused attempts.
-    attempts: usize,
+    refusal_count: usize,
     /// Number of addresses that the client knows.
-    nodes: usize,
+    node_count: usize,
     /// Whether most nodes refuse.
-    is_majority: bool,
+    majority_refuses: bool,
 }
 
 impl Refusals {
-    pub(super) fn refused(&mut self, address: &PeerName, error: ClientError, nodes: &Nodes) {
-        self.record(address, Verdict::Refuses, nodes);
-        self.last_error = Some(error);
-        self.attempts += 1;
+    pub(super) fn record_certificate_refusal(
+        &mut self,
+        address: &PeerName,
+        error: ClientError,
+        nodes: &Nodes,
+    ) {
+        self.record_verdict(address, NodeVerdict::Refuses, nodes);
+        self.last_refusal = Some(error);
+        self.refusal_count += 1;
     }
 
     /// Records that a node has rejected the request for another reason.
     ///
     /// A node that has no cluster or has halted does not follow the policy, so it cannot dispute a revocation.
-    pub(super) fn rejected(&mut self, address: &PeerName, rejection: &Rejection, nodes: &Nodes) {
+    pub(super) fn record_other_rejection(
+        &mut self,
+        address: &PeerName,
+        rejection: &Rejection,
+        nodes: &Nodes,
+    ) {
         let is_out_of_service = matches!(rejection, Rejection::NotFormed | Rejection::Halted);
-        let verdict = if is_out_of_service { Verdict::OutOfService } else { Verdict::Accepts };
-        self.record(address, verdict, nodes);
+        let verdict = if is_out_of_service { NodeVerdict::OutOfService } else { NodeVerdict::Accepts };
+        self.record_verdict(address, verdict, nodes);
     }
 
-    fn record(&mut self, address: &PeerName, verdict: Verdict, nodes: &Nodes) {
+    fn record_verdict(&mut self, address: &PeerName, verdict: NodeVerdict, nodes: &Nodes) {
         self.verdicts.insert(address.clone(), verdict);
-        self.nodes = nodes.count();
-        self.is_majority = nodes.is_majority(|address| self.verdicts.get(address) == Some(&Verdict::Refuses));
+        self.node_count = nodes.address_count();
+        self.majority_refuses =
+            nodes.is_majority(|address| self.verdicts.get(address) == Some(&NodeVerdict::Refuses));
     }
 
     pub(super) fn record_unreachable(&mut self, address: &PeerName) {
-        self.verdicts.entry(address.clone()).or_insert(Verdict::Unreachable);
+        self.verdicts.entry(address.clone()).or_insert(NodeVerdict::Unreachable);
     }
 
     /// Returns the error of the request if it ends now, and is denied.
     pub(super) fn denial(&self) -> Option<&ClientError> {
         let is_undisputed = |error: &ClientError| {
             error.denial() == Some(DenialKind::Revoked)
-                && self.verdicts.values().all(|verdict| *verdict != Verdict::Accepts)
+                && self.verdicts.values().all(|verdict| *verdict != NodeVerdict::Accepts)
         };
-        self.last_error.as_ref().filter(|error| self.is_majority || is_undisputed(error))
+        self.last_refusal.as_ref().filter(|error| self.majority_refuses || is_undisputed(error))
     }
 
     /// Iterates over the nodes that refuse like most others, and so have no fault.
-    pub(super) fn refusing_with_majority(&self) -> impl Iterator<Item = &PeerName> {
-        let refusing =
-            self.verdicts.iter().filter(|(_, verdict)| self.is_majority && **verdict == Verdict::Refuses);
+    pub(super) fn refusing_nodes_if_majority(&self) -> impl Iterator<Item = &PeerName> {
+        let refusing = self
+            .verdicts
+            .iter()
+            .filter(|(_, verdict)| self.majority_refuses && **verdict == NodeVerdict::Refuses);
         refusing.map(|(address, _)| address)
     }
 
     /// Returns whether the request is denied, and each node has had its turn.
-    pub(super) fn are_final(&self) -> bool {
+    pub(super) fn is_denial_final(&self) -> bool {
         self.denial().is_some()
-            && (self.attempts >= self.nodes || (self.is_majority && self.verdicts.len() >= self.nodes))
+            && (self.refusal_count >= self.node_count
+                || (self.majority_refuses && self.verdicts.len() >= self.node_count))
     }
 }

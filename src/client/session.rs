@@ -37,16 +37,16 @@ use crate::node::Reply;
 #[doc(alias = "SequenceNumbers")]
 pub struct Numbers {
     session: LogIndex,
-    next: u64,
+    next_number: u64,
     in_flight: BTreeSet<u64>,
     /// Highest number that was answered.
-    answered: u64,
+    highest_answered: u64,
     /// Length of the longest answer so far, in bytes.
-    answer_bytes: usize,
+    longest_answer_bytes: usize,
     /// Number of a retry, which must be answered before the next one is assigned.
     pending_retry: Option<u64>,
     /// Whether the session has certainly ended.
-    has_ended: bool,
+    is_finished: bool,
     /// Each command that is answered renews the session.
     time: LeaseTime,
 }
@@ -62,12 +62,12 @@ impl Numbers {
     pub fn new(session: LogIndex, time: LeaseTime) -> Numbers {
         Numbers {
             session,
-            next: 1,
+            next_number: 1,
             in_flight: BTreeSet::new(),
-            answered: 0,
-            answer_bytes: 0,
+            highest_answered: 0,
+            longest_answer_bytes: 0,
             pending_retry: None,
-            has_ended: false,
+            is_finished: false,
             time,
         }
     }
@@ -81,14 +81,14 @@ impl Numbers {
     ///
     /// Returns [`ClientError::SessionExpired`] if the session is known to have ended.
     pub fn begin(&mut self, is_again: bool) -> Result<Option<u64>, ClientError> {
-        if self.has_ended {
+        if self.is_finished {
             return Err(ClientError::SessionExpired);
         }
-        let number = self.next;
-        if self.pending_retry.is_some() || number - self.oldest() >= self.window() {
+        let number = self.next_number;
+        if self.pending_retry.is_some() || number - self.oldest() >= self.in_flight_max() {
             return Ok(None);
         }
-        self.next += 1;
+        self.next_number += 1;
         self.in_flight.insert(number);
         self.pending_retry = is_again.then_some(number);
         Ok(Some(number))
@@ -119,9 +119,9 @@ impl Numbers {
             return Ok(Some(reply));
         }
         if let Reply::Done { answer, .. } = &reply {
-            self.answered = self.answered.max(number);
-            self.answer_bytes = self.answer_bytes.max(answer.len());
-            self.time.renewed(call.sent(), now);
+            self.highest_answered = self.highest_answered.max(number);
+            self.longest_answer_bytes = self.longest_answer_bytes.max(answer.len());
+            self.time.record_renewal(call.sent(), now);
         }
         if reply != Reply::Expired {
             return Ok(Some(reply));
@@ -134,7 +134,7 @@ impl Numbers {
             return Ok(None);
         }
         // If a later command was answered, the session is alive and has only forgotten this answer.
-        Err(if self.answered < number {
+        Err(if self.highest_answered < number {
             ClientError::SessionExpired
         } else {
             let reason = "its answer was lost, and the session remembers only the last 4 MiB of answers";
@@ -145,30 +145,30 @@ impl Numbers {
     /// Releases a number, whatever the outcome of its command. An unanswered command may still reach a node.
     pub fn end(&mut self, number: u64) {
         self.in_flight.remove(&number);
-        self.pending_retry.take_if(|last| *last == number);
+        self.pending_retry.take_if(|retry_number| *retry_number == number);
     }
 
     /// Records that the session has ended, or will.
     pub(crate) fn finish(&mut self) {
-        self.has_ended = true;
-        self.time.end();
+        self.is_finished = true;
+        self.time.mark_lost();
     }
 
     /// Records that the lease is lost, although the session may still be open.
     #[cfg(feature = "quic-base")]
     pub(crate) fn abandon(&mut self) {
-        self.time.end();
+        self.time.mark_lost();
     }
 
     /// Returns whether the session is known to have ended. One whose lease is lost may still be open.
     #[cfg(feature = "quic-base")]
     pub(crate) fn is_finished(&self) -> bool {
-        self.has_ended
+        self.is_finished
     }
 
     /// Returns whether the session has ended, and no command waits for an answer.
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended && self.in_flight.is_empty()
+    pub(super) fn is_drained(&self) -> bool {
+        self.is_finished && self.in_flight.is_empty()
     }
 
     /// Returns when the session must be renewed, and until when it is certainly alive.
@@ -178,20 +178,20 @@ impl Numbers {
     }
 
     /// Returns the next number, which is above those of all commands so far.
-    pub(super) fn next(&self) -> u64 {
-        self.next
+    pub(super) fn next_number(&self) -> u64 {
+        self.next_number
     }
 
     /// Returns the lowest number in flight. The client waits for no answer below it. Once a command with this ticket
     /// was executed, none with a lower number ever is.
     pub(super) fn oldest(&self) -> u64 {
-        self.in_flight.first().copied().unwrap_or(self.next)
+        self.in_flight.first().copied().unwrap_or(self.next_number)
     }
 
     /// Returns how many answers the session remembers if none is longer than the longest so far.
-    fn window(&self) -> u64 {
-        let fit = ANSWER_BYTES_MAX / self.answer_bytes.max(1);
-        to_u64(fit.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX)))
+    fn in_flight_max(&self) -> u64 {
+        let fitting_answers = ANSWER_BYTES_MAX / self.longest_answer_bytes.max(1);
+        to_u64(fitting_answers.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX)))
     }
 }
 

@@ -47,8 +47,8 @@ impl WatchPosition {
     /// Checks that a node which has applied the log up to `applied` can know the position. If not, the position is of
     /// another log, because each query sees everything that was answered before.
     pub(crate) fn check(&self, applied: LogIndex) -> Result<(), ClientError> {
-        let unknown = Compacted { after: self.after, kept: applied };
-        if self.after > applied { Err(Refusal::from(unknown).into()) } else { Ok(()) }
+        let compacted = Compacted { after: self.after, kept: applied };
+        if self.after > applied { Err(Refusal::from(compacted).into()) } else { Ok(()) }
     }
 
     /// Returns the index up to which the client has all changes.

@@ -35,7 +35,7 @@ pub struct MachineStatus {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the state machines of node {node} and node {leader} have diverged {}: node {node} supports {}, node {leader} supports {}, and version {version} is active",
-    index_range(*.after, *.until), versions(*.supports), versions(*.leader_supports)
+    describe_index_range(*.after, *.until), describe_versions(*.supports), describe_versions(*.leader_supports)
 )]
 #[non_exhaustive]
 #[doc(alias = "Divergence")]
@@ -56,13 +56,13 @@ pub struct Difference {
     pub until: LogIndex,
 }
 
-fn index_range(after: Option<LogIndex>, until: LogIndex) -> String {
+fn describe_index_range(after: Option<LogIndex>, until: LogIndex) -> String {
     match after {
         Some(after) => format!("between index {after} and {until}"),
         None => format!("up to index {until}"),
     }
 }
 
-fn versions((oldest, latest): (u16, u16)) -> String {
+fn describe_versions((oldest, latest): (u16, u16)) -> String {
     if oldest == latest { format!("version {latest}") } else { format!("versions {oldest} to {latest}") }
 }

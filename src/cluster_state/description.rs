@@ -6,7 +6,7 @@ use crate::base::codec;
 use crate::base::id::PeerName;
 
 /// Format version, the first byte of the encoding. Other versions are rejected.
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The gossip metadata of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -19,7 +19,7 @@ impl Description {
     /// Encodes the description.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![FORMAT];
+        let mut bytes = vec![FORMAT_VERSION];
         bytes.extend(codec::encode(self));
         bytes
     }
@@ -29,7 +29,7 @@ impl Description {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Description> {
         let (format, bytes) = bytes.split_first()?;
-        if *format != FORMAT {
+        if *format != FORMAT_VERSION {
             return None;
         }
         codec::decode(bytes).ok()
@@ -49,6 +49,6 @@ mod tests {
         assert_eq!(Description::decode(&bytes[1..]), None);
         assert_eq!(Description::decode(&bytes[..bytes.len() - 1]), None);
         // An invalid address.
-        assert_eq!(Description::decode(&[FORMAT, 1, b' ']), None);
+        assert_eq!(Description::decode(&[FORMAT_VERSION, 1, b' ']), None);
     }
 }

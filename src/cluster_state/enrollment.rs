@@ -21,10 +21,10 @@ use crate::base::sorted_map::SortedMap;
 /// Maximum number of valid tokens, and of open admissions. Further ones are rejected.
 const OPEN_MAX: usize = 64;
 /// How long an admission stays open, and how long an expired token is remembered in order to report why it is invalid.
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const RETENTION_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Number of bytes of its public key that identify a token.
-const ID_BYTES: usize = 4;
+const TOKEN_ID_BYTES: usize = 4;
 
 /// An Ed25519 public key.
 pub(crate) type PublicKey = [u8; 32];
@@ -34,16 +34,16 @@ pub(crate) type AuthorityHash = [u8; 20];
 /// All tokens and open admissions.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Enrollment {
-    tokens: SortedMap<PublicKey, Token>,
+    tokens: SortedMap<PublicKey, JoinToken>,
     pub(crate) admissions: SortedMap<NodeId, Admission>,
     /// Highest node ID that has ever been assigned.
     pub(crate) last: Option<NodeId>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Token {
+struct JoinToken {
     authority: AuthorityHash,
-    expires: Duration,
+    expires_at: Duration,
     uses_left: u32,
     admitted: Vec<NodeId>,
     is_revoked: bool,
@@ -64,7 +64,7 @@ pub(crate) struct Admission {
     pub(crate) joiner: JoiningNode,
     pub(crate) authority: AuthorityHash,
     pub(crate) certificate: Option<Vec<u8>>,
-    expires: Duration,
+    expires_at: Duration,
 }
 
 /// A change, as an entry of the log.
@@ -154,7 +154,7 @@ pub enum JoinStage {
 impl fmt::Display for PendingJoin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} at {}", self.node, self.address)?;
-        self.replaces.iter().try_for_each(|former| write!(f, ", replacing node {former},"))?;
+        self.replaces.iter().try_for_each(|former_member| write!(f, ", replacing node {former_member},"))?;
         f.write_str(match self.stage {
             JoinStage::Certificate => " waits for its certificate",
             JoinStage::Start => " has not started yet, or does not reach the leader",
@@ -226,17 +226,17 @@ pub enum JoinRefusal {
 
 /// Returns the ID of the token with this key.
 pub(crate) fn token_id(key: &PublicKey) -> String {
-    key[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+    key[..TOKEN_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns an ID for messages. A longer text may be a whole token, with its secret.
 pub(crate) fn displayable_id(id: &str) -> String {
-    if id.len() <= 2 * ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
+    if id.len() <= 2 * TOKEN_ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
 }
 
-impl Token {
+impl JoinToken {
     fn is_valid(&self, now: Duration) -> bool {
-        !self.is_revoked && self.uses_left > 0 && now < self.expires
+        !self.is_revoked && self.uses_left > 0 && now < self.expires_at
     }
 }
 
@@ -264,7 +264,7 @@ impl JoiningNode {
 
 impl Admission {
     pub(crate) fn expires_soon(&self, now: Duration) -> bool {
-        self.expires < now.saturating_add(DAY / 2)
+        self.expires_at < now.saturating_add(RETENTION_TIME / 2)
     }
 }
 
@@ -276,11 +276,12 @@ impl Enrollment {
             Change::Create { .. } if self.expiries(now).count() >= OPEN_MAX => Err(JoinRefusal::Full),
             Change::Create { .. } | Change::Tick => Ok(true),
             Change::Revoke(id) => {
-                let mut matching = self.tokens.iter().filter(|(key, _)| token_id(key) == *id).peekable();
-                if matching.peek().is_none() {
+                let mut matching_tokens =
+                    self.tokens.iter().filter(|(key, _)| token_id(key) == *id).peekable();
+                if matching_tokens.peek().is_none() {
                     return Err(JoinRefusal::Unknown(displayable_id(id)));
                 }
-                Ok(matching.any(|(_, token)| !token.is_revoked))
+                Ok(matching_tokens.any(|(_, token)| !token.is_revoked))
             }
             Change::Admit(node, joiner)
                 if Some(*node) <= self.last || self.admission_of(joiner).is_some() =>
@@ -304,7 +305,7 @@ impl Enrollment {
         match self.tokens.get(key) {
             None => Err(JoinRefusal::Unknown(token_id(key))),
             Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(key))),
-            Some(token) if token.expires <= now => Err(JoinRefusal::Expired(token_id(key))),
+            Some(token) if token.expires_at <= now => Err(JoinRefusal::Expired(token_id(key))),
             Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(key))),
             Some(_) if self.admissions.len() >= OPEN_MAX => Err(JoinRefusal::Full),
             Some(_) => Ok(()),
@@ -312,22 +313,24 @@ impl Enrollment {
     }
 
     pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
-        self.tokens.retain(|_, token| now < token.expires.saturating_add(DAY));
-        self.admissions.retain(|_, admission| now < admission.expires);
+        self.tokens.retain(|_, token| now < token.expires_at.saturating_add(RETENTION_TIME));
+        self.admissions.retain(|_, admission| now < admission.expires_at);
         if self.is_needed(now, change) != Ok(true) {
             return;
         }
         match change.clone() {
             Change::Create { key, authority, uses, lifetime } => {
-                let expires = now.saturating_add(lifetime);
+                let expires_at = now.saturating_add(lifetime);
                 let admitted = Vec::new();
-                self.tokens
-                    .insert(key, Token { authority, expires, uses_left: uses, admitted, is_revoked: false });
+                self.tokens.insert(
+                    key,
+                    JoinToken { authority, expires_at, uses_left: uses, admitted, is_revoked: false },
+                );
             }
             Change::Revoke(id) => {
                 for (key, token) in self.tokens.iter_mut().filter(|(key, _)| token_id(key) == id) {
                     token.is_revoked = true;
-                    token.expires = now;
+                    token.expires_at = now;
                     self.admissions.retain(|_, admission| {
                         admission.joiner.token != *key || admission.certificate.is_some()
                     });
@@ -338,8 +341,8 @@ impl Enrollment {
                 token.uses_left -= 1;
                 token.admitted.push(node);
                 let authority = token.authority;
-                let expires = now.saturating_add(DAY);
-                self.admissions.insert(node, Admission { joiner, authority, certificate: None, expires });
+                let expires_at = now.saturating_add(RETENTION_TIME);
+                self.admissions.insert(node, Admission { joiner, authority, certificate: None, expires_at });
                 self.last = Some(node);
             }
             Change::Certify(node, certificate) => {
@@ -350,7 +353,7 @@ impl Enrollment {
             Change::Amend(node, joiner) => {
                 let amend = |admission: &mut Admission| {
                     admission.joiner = joiner;
-                    admission.expires = now.saturating_add(DAY);
+                    admission.expires_at = now.saturating_add(RETENTION_TIME);
                 };
                 self.admissions.entry(node).and_modify(amend);
             }
@@ -369,20 +372,21 @@ impl Enrollment {
     /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
     /// predecessor, the next one replaces both.
     pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
-        let replaced =
-            |node: &NodeId| self.admissions.get(node)?.joiner.replaces.filter(|former| former < node);
-        core::iter::successors(replaced(&node), replaced)
+        let predecessor_of = |node: &NodeId| {
+            self.admissions.get(node)?.joiner.replaces.filter(|former_member| former_member < node)
+        };
+        core::iter::successors(predecessor_of(&node), predecessor_of)
     }
 
     /// Returns the times at which the tokens expire that are valid at `now`.
     pub(crate) fn expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
-        self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires)
+        self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires_at)
     }
 
     pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
-        let status = |(key, token): (_, &Token)| TokenStatus {
+        let status = |(key, token): (_, &JoinToken)| TokenStatus {
             id: token_id(key),
-            seconds_left: token.expires.saturating_sub(now).as_secs(),
+            seconds_left: token.expires_at.saturating_sub(now).as_secs(),
             uses_left: token.uses_left,
             admitted: token.admitted.clone(),
         };

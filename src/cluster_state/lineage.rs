@@ -30,7 +30,7 @@ pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
 /// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
 const NODES_PER_SECOND: u64 = 10;
 /// Cluster time for which the survivor of a recovery dials the former members.
-const SEARCH_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const FORMER_MEMBER_DIAL_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The identity of a cluster: a random ID, and a generation that each recovery and restore raises.
 ///
@@ -136,8 +136,8 @@ impl Lineage {
     }
 
     /// Returns whether this is a cluster that `--independent` has made: it has another ID, and did not begin with a bootstrap.
-    pub(crate) fn is_independent_of(&self, own: &Lineage) -> bool {
-        self.cluster != own.cluster && self.generation.seconds > 0
+    pub(crate) fn is_independent_of(&self, own_lineage: &Lineage) -> bool {
+        self.cluster != own_lineage.cluster && self.generation.seconds > 0
     }
 }
 
@@ -201,23 +201,26 @@ impl Descent {
 
     /// Returns the generation of a log that continues at `index`.
     pub(super) fn next_generation(&self, index: LogIndex, succession: &Succession, nonce: u32) -> Generation {
-        let known = self.generation.max(succession.after).seconds;
-        Generation { seconds: known.saturating_add(1).max(seconds_of_leap(index).unwrap_or_default()), nonce }
+        let latest_known_seconds = self.generation.max(succession.after).seconds;
+        Generation {
+            seconds: latest_known_seconds.saturating_add(1).max(seconds_of_leap(index).unwrap_or_default()),
+            nonce,
+        }
     }
 }
 
 impl Loss {
     /// Records the members that are lost. Those of an earlier loss may still run, too.
     pub(super) fn new(
-        earlier: Option<Loss>,
+        earlier_loss: Option<Loss>,
         survivor: NodeId,
         at: ClusterTime,
         mut former: SortedMap<NodeId, PeerName>,
         last_assigned: Option<NodeId>,
     ) -> Loss {
-        if let Some(earlier) = earlier {
-            let excess = earlier.former.len().saturating_sub(MEMBERS_MAX);
-            former.extend(earlier.former.into_iter().skip(excess));
+        if let Some(earlier_loss) = earlier_loss {
+            let excess_count = earlier_loss.former.len().saturating_sub(MEMBERS_MAX);
+            former.extend(earlier_loss.former.into_iter().skip(excess_count));
         }
         former.remove(&survivor);
         Loss { survivor, at, former, last_assigned }
@@ -229,7 +232,7 @@ impl Loss {
         node: NodeId,
         now: ClusterTime,
     ) -> impl Iterator<Item = &PeerName> {
-        let is_searching = node == self.survivor && now < self.at.after(SEARCH_TIME);
+        let is_searching = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_TIME);
         let former = if is_searching { Some(&self.former) } else { None };
         former.into_iter().flat_map(SortedMap::values)
     }
@@ -273,8 +276,8 @@ mod tests {
         let start = ClusterTime::default();
         let former = SortedMap::from([(lost, "node2:1".parse().unwrap())]);
         let loss = Loss::new(None, survivor, start, former, None);
-        assert_eq!(loss.addresses_to_dial(survivor, start.after(SEARCH_TIME / 2)).count(), 1);
-        assert_eq!(loss.addresses_to_dial(survivor, start.after(SEARCH_TIME)).count(), 0);
+        assert_eq!(loss.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME / 2)).count(), 1);
+        assert_eq!(loss.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME)).count(), 0);
     }
 
     #[test]

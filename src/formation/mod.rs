@@ -60,7 +60,7 @@
 //!
 //! # Reading the source
 //!
-//! All transitions of the bootstrap are in one `match`, in `Formation::assess`. This protocol only tracks the bootstrap
+//! All transitions of the bootstrap are in one `match`, in `Formation::next_state`. This protocol only tracks the bootstrap
 //! state. `node/membership/join/mod.rs` explains how a cluster admits a node that is `Joining`.
 
 mod refusal;
@@ -213,8 +213,8 @@ pub struct Formation {
     /// Current state, which is durable.
     state: FormationState,
     /// Next state, which is being written to disk.
-    recording: Option<FormationState>,
-    identified: SortedMap<PeerName, NodeId>,
+    pending_state: Option<FormationState>,
+    identified_peers: SortedMap<PeerName, NodeId>,
     /// Last report of each identified peer.
     reports: SortedMap<NodeId, PeerReport>,
     /// Member of a cluster that is not a listed peer, and the initial voters of its cluster. It contacted this node, so
@@ -226,10 +226,10 @@ pub struct Formation {
     /// Whether a fresh node may pledge to bootstrap a cluster.
     may_pledge: bool,
     /// Time for which the node listens after its address has failed.
-    cache_time: Duration,
+    dns_cache_time: Duration,
     listening_time: Duration,
     /// End of the wait for members of an earlier cluster.
-    listens_until: Instant,
+    listening_deadline: Instant,
     /// Number of pauses that may still restart that wait.
     pauses_left: u8,
     refusal: Option<Refusal>,
@@ -260,16 +260,16 @@ impl Formation {
             address,
             peers,
             state,
-            recording: None,
-            identified: SortedMap::new(),
+            pending_state: None,
+            identified_peers: SortedMap::new(),
             reports: SortedMap::new(),
             claimed_by: None,
             addressed_by: None,
             own_address: OwnAddress::Assumed,
             may_pledge: true,
-            cache_time: Duration::ZERO,
+            dns_cache_time: Duration::ZERO,
             listening_time: LISTENING_TIME,
-            listens_until: now + LISTENING_TIME,
+            listening_deadline: now + LISTENING_TIME,
             pauses_left: 0,
             refusal: None,
             now,
@@ -287,10 +287,10 @@ impl Formation {
     /// Reports again why the node cannot form a cluster, if an earlier process was rejected because its disk was
     /// empty.
     fn repeat_earlier_refusal(&mut self) {
-        if let FormationState::Joining { cluster: theirs, repairs: false, .. } = &self.state
-            && theirs.contains(self.id)
+        if let FormationState::Joining { cluster: their_voters, repairs: false, .. } = &self.state
+            && their_voters.contains(self.id)
         {
-            self.refuse(Refusal::WasWiped { theirs: theirs.clone() });
+            self.report_refusal(Refusal::WasWiped { theirs: their_voters.clone() });
         }
     }
 
@@ -303,7 +303,7 @@ impl Formation {
     #[must_use]
     pub fn listening_for(mut self, time: Duration) -> Formation {
         self.listening_time = time;
-        self.listens_until = self.now + time;
+        self.listening_deadline = self.now + time;
         self.advance();
         self
     }
@@ -311,11 +311,11 @@ impl Formation {
     /// Requires a node without peers to reach itself at its advertised address before it bootstraps a cluster.
     ///
     /// The driver reports success with [`Input::Identified`]. If an attempt fails first, the node waits for
-    /// `cache_time` after the successful one, because other hosts may still have its old address in their DNS caches.
+    /// `dns_cache_time` after the successful one, because other hosts may still have its old address in their DNS caches.
     /// This has no effect unless the node has no peers and is [`Fresh`](FormationState::Fresh).
     #[must_use]
     pub fn proving_address(mut self, cache_time: Duration) -> Formation {
-        self.cache_time = cache_time;
+        self.dns_cache_time = cache_time;
         if self.peers.is_empty() && self.state == FormationState::Fresh {
             self.own_address = OwnAddress::Unproved { has_failed: false };
         }
@@ -342,7 +342,7 @@ impl Formation {
         self.set_time(now);
         if self.state == FormationState::Fresh {
             self.addressed_by = Some(from);
-            self.listens_until = self.listens_until.max(now + self.listening_time);
+            self.listening_deadline = self.listening_deadline.max(now + self.listening_time);
             self.advance();
         }
     }
@@ -361,15 +361,17 @@ impl Formation {
     ///
     /// DNS caches expire during a pause, too, so the wait for them does not restart.
     pub(crate) fn on_timer_lateness(&mut self, now: Instant, lateness: Duration) {
-        let until = now + self.listening_time;
-        if self.watches_for_pauses() && lateness > LATENESS_MAX && until > self.listens_until {
+        let new_deadline = now + self.listening_time;
+        if self.watches_for_pauses() && lateness > LATENESS_MAX && new_deadline > self.listening_deadline {
             self.pauses_left -= 1;
-            self.listens_until = until;
+            self.listening_deadline = new_deadline;
         }
     }
 
     fn is_listening(&self) -> bool {
-        self.state == FormationState::Fresh && self.recording.is_none() && self.now < self.listens_until
+        self.state == FormationState::Fresh
+            && self.pending_state.is_none()
+            && self.now < self.listening_deadline
     }
 
     /// Returns the persisted bootstrap state.
@@ -395,45 +397,49 @@ impl Formation {
     ///
     /// Panics if an invariant is violated, which indicates a bug in this crate.
     pub fn assert_invariants(&self) {
-        assert!(self.identified.keys().all(|name| self.peers.contains(name)), "only listed peers count");
-        if let Some(recording) = &self.recording {
-            assert_ne!(recording, &FormationState::Fresh, "a pledge is never taken back");
-            let stays = self.state.cluster().is_none() || *recording == FormationState::Removed;
-            assert!(stays, "a cluster is left only for good");
+        assert!(
+            self.identified_peers.keys().all(|address| self.peers.contains(address)),
+            "only listed peers count"
+        );
+        if let Some(pending_state) = &self.pending_state {
+            assert_ne!(pending_state, &FormationState::Fresh, "a pledge is never taken back");
+            let keeps_cluster_or_is_removed =
+                self.state.cluster().is_none() || *pending_state == FormationState::Removed;
+            assert!(keeps_cluster_or_is_removed, "a cluster is left only for good");
         }
     }
 
     /// Moves to the next state if the rules allow it. Otherwise reports what prevents it, if anything does.
     fn advance(&mut self) {
-        if self.recording.is_some() {
+        if self.pending_state.is_some() {
             return;
         }
-        match self.assess() {
-            Ok(Some(next)) => self.record(next),
+        match self.next_state() {
+            Ok(Some(next_state)) => self.persist(next_state),
             // The reason for a rejection remains until the cluster sends another one.
             Ok(None) if matches!(self.state, FormationState::Joining { .. }) => {}
             Ok(None) => self.refusal = None,
             Err(refusal) => {
-                if let Refusal::DiskWiped { theirs, .. } = &refusal {
+                if let Refusal::DiskWiped { theirs: their_voters, .. } = &refusal {
                     // This must be durable. Otherwise the node would bootstrap a second cluster if it restarted without a
                     // connection to the first. The leader rejects a joining node that has a member's ID and another
                     // disk.
-                    let cluster = theirs.clone();
+                    let cluster = their_voters.clone();
                     let token = self.random_token();
-                    self.record(FormationState::Joining { cluster, token, repairs: false });
+                    self.persist(FormationState::Joining { cluster, token, repairs: false });
                 }
-                self.refuse(refusal);
+                self.report_refusal(refusal);
             }
         }
     }
 
-    fn record(&mut self, next: FormationState) {
-        self.recording = Some(next.clone());
-        self.outputs.push_back(Output::Record(next));
+    fn persist(&mut self, next_state: FormationState) {
+        self.pending_state = Some(next_state.clone());
+        self.outputs.push_back(Output::Record(next_state));
         self.refusal = None;
     }
 
-    fn refuse(&mut self, refusal: Refusal) {
+    fn report_refusal(&mut self, refusal: Refusal) {
         if self.refusal.as_ref() != Some(&refusal) {
             self.refusal = Some(refusal.clone());
             self.outputs.push_back(Output::Refused(refusal));
@@ -441,7 +447,7 @@ impl Formation {
     }
 
     /// Applies the rules: returns the next state, or `None` if the node has to wait.
-    fn assess(&mut self) -> Result<Option<FormationState>, Refusal> {
+    fn next_state(&mut self) -> Result<Option<FormationState>, Refusal> {
         if self.state.cluster().is_some()
             || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
         {
@@ -472,8 +478,8 @@ impl Formation {
                 if !self.may_pledge {
                     return Ok(None);
                 }
-                let agreed = self.all_list_same_voters(&initial_voters)?;
-                if self.now < self.listens_until {
+                let do_all_agree = self.all_list_same_voters(&initial_voters)?;
+                if self.now < self.listening_deadline {
                     return match self.addressed_by {
                         Some(peer) => Err(Refusal::KnownAsMember { peer }),
                         None => Ok(None),
@@ -486,11 +492,13 @@ impl Formation {
                         return Err(Refusal::NotAtItsAddress { address: self.address.clone() });
                     }
                 }
-                Ok(agreed.then_some(FormationState::Pledged(initial_voters)))
+                Ok(do_all_agree.then_some(FormationState::Pledged(initial_voters)))
             }
             (FormationState::Pledged(_), Err(refusal)) => Err(refusal),
-            (FormationState::Pledged(pledged), Ok(Some(found))) if *pledged != found => {
-                Err(Refusal::PledgedToOthers { pledged: pledged.clone(), found })
+            (FormationState::Pledged(pledged), Ok(Some(configured_voters)))
+                if *pledged != configured_voters =>
+            {
+                Err(Refusal::PledgedToOthers { pledged: pledged.clone(), found: configured_voters })
             }
             (FormationState::Pledged(pledged), _) => {
                 Ok(self.all_pledged_same_voters(pledged)?.then(|| FormationState::Formed(pledged.clone())))
@@ -507,31 +515,31 @@ impl Formation {
 
     /// Returns the voters according to the list of peers; `None` until all of them are identified.
     fn initial_voters(&self) -> Result<Option<VoterSet>, Refusal> {
-        let mut names: SortedMap<NodeId, &PeerName> = SortedMap::new();
-        for (name, node) in &self.identified {
+        let mut address_by_node: SortedMap<NodeId, &PeerName> = SortedMap::new();
+        for (address, node) in &self.identified_peers {
             if *node == self.id {
-                return Err(Refusal::PeerIsSelf { name: name.clone(), node: *node });
+                return Err(Refusal::PeerIsSelf { name: address.clone(), node: *node });
             }
-            if let Some(first) = names.insert(*node, name) {
+            if let Some(first) = address_by_node.insert(*node, address) {
                 return Err(Refusal::SamePeerTwice {
                     first: first.clone(),
-                    second: name.clone(),
+                    second: address.clone(),
                     node: *node,
                 });
             }
         }
-        if self.identified.len() < self.peers.len() {
+        if self.identified_peers.len() < self.peers.len() {
             return Ok(None);
         }
-        Ok(VoterSet::new(names.into_keys().chain([self.id]).collect()))
+        Ok(VoterSet::new(address_by_node.into_keys().chain([self.id]).collect()))
     }
 
     /// Returns a peer that belongs to a cluster, and the initial voters of that cluster. The peer is a listed one, or a
     /// member that knows this node from before.
     fn cluster_of_peers(&self) -> Option<(NodeId, VoterSet)> {
         let mut peers = self.reports.iter();
-        let listed = peers.find_map(|(peer, report)| Some((*peer, report.state.cluster()?.clone())));
-        listed.or_else(|| self.claimed_by.clone())
+        let listed_member = peers.find_map(|(peer, report)| Some((*peer, report.state.cluster()?.clone())));
+        listed_member.or_else(|| self.claimed_by.clone())
     }
 
     /// Draws the token that identifies this disk. It is never 0, which is the initial voters' token.
@@ -540,11 +548,11 @@ impl Formation {
     }
 
     /// Checks that all other initial voters list the same voters, or have pledged to them.
-    fn all_list_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
-        let mut agreed = BTreeSet::from([self.id]);
+    fn all_list_same_voters(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
+        let mut agreeing_voters = BTreeSet::from([self.id]);
         for (peer, report) in &self.reports {
-            let theirs = match &report.state {
-                FormationState::Pledged(theirs) => Some(theirs),
+            let their_voters = match &report.state {
+                FormationState::Pledged(their_voters) => Some(their_voters),
                 FormationState::Fresh => report.voters.as_ref(),
                 // The peer is or was part of another cluster, or is joining one, so it bootstraps none.
                 FormationState::Formed(_)
@@ -553,41 +561,42 @@ impl Formation {
                 | FormationState::Damaged
                 | FormationState::Removed => None,
             };
-            match theirs {
-                Some(theirs) if theirs == ours => {
-                    agreed.insert(*peer);
+            match their_voters {
+                Some(their_voters) if their_voters == our_voters => {
+                    agreeing_voters.insert(*peer);
                 }
-                Some(theirs) => {
-                    let theirs = theirs.clone();
-                    let ours = ours.clone();
-                    return Err(Refusal::OtherVoters { peer: *peer, theirs, ours });
+                Some(their_voters) => {
+                    let their_voters = their_voters.clone();
+                    let our_voters = our_voters.clone();
+                    return Err(Refusal::OtherVoters { peer: *peer, theirs: their_voters, ours: our_voters });
                 }
                 None => {}
             }
         }
-        Ok(ours.voters().iter().all(|voter| agreed.contains(voter)))
+        Ok(our_voters.voters().iter().all(|voter| agreeing_voters.contains(voter)))
     }
 
     /// Checks that all initial voters have pledged the same voters as this node, or that one of them has formed the
     /// cluster.
-    fn all_pledged_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
-        let mut pledged = BTreeSet::from([self.id]);
+    fn all_pledged_same_voters(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
+        let mut pledged_voters = BTreeSet::from([self.id]);
         for (peer, report) in &self.reports {
             match &report.state {
-                FormationState::Formed(theirs) | FormationState::Joined { cluster: theirs, .. }
-                    if theirs == ours =>
+                FormationState::Formed(their_voters)
+                | FormationState::Joined { cluster: their_voters, .. }
+                    if their_voters == our_voters =>
                 {
                     return Ok(true);
                 }
-                FormationState::Pledged(theirs) if theirs == ours => {
-                    pledged.insert(*peer);
+                FormationState::Pledged(their_voters) if their_voters == our_voters => {
+                    pledged_voters.insert(*peer);
                 }
-                FormationState::Formed(theirs)
-                | FormationState::Joined { cluster: theirs, .. }
-                | FormationState::Pledged(theirs) => {
-                    let theirs = theirs.clone();
-                    let ours = ours.clone();
-                    return Err(Refusal::OtherVoters { peer: *peer, theirs, ours });
+                FormationState::Formed(their_voters)
+                | FormationState::Joined { cluster: their_voters, .. }
+                | FormationState::Pledged(their_voters) => {
+                    let their_voters = their_voters.clone();
+                    let our_voters = our_voters.clone();
+                    return Err(Refusal::OtherVoters { peer: *peer, theirs: their_voters, ours: our_voters });
                 }
                 FormationState::Fresh
                 | FormationState::Joining { .. }
@@ -595,20 +604,20 @@ impl Formation {
                 | FormationState::Removed => {}
             }
         }
-        Ok(ours.voters().iter().all(|voter| pledged.contains(voter)))
+        Ok(our_voters.voters().iter().all(|voter| pledged_voters.contains(voter)))
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
         let report = match message {
-            Message::Greeting { standing, names, .. } => {
+            Message::Greeting { standing: state, names: voters, .. } => {
                 let answer = Message::Answer { standing: self.state.clone(), names: self.reported_voters() };
                 self.outputs.push_back(Output::Send { to: Addressee::Node(from), message: answer });
-                PeerReport { state: standing, voters: names }
+                PeerReport { state, voters }
             }
-            Message::Answer { standing, names } => PeerReport { state: standing, voters: names },
+            Message::Answer { standing: state, names: voters } => PeerReport { state, voters },
         };
         // Only listed peers take part in the bootstrap, so their list limits the size of `reports`.
-        if self.identified.values().any(|node| *node == from) {
+        if self.identified_peers.values().any(|node| *node == from) {
             self.reports.insert(from, report);
         } else if let Some(cluster) = report.state.cluster() {
             self.claimed_by = Some((from, cluster.clone()));
@@ -632,14 +641,14 @@ impl Formation {
         }
     }
 
-    fn send_greeting(&mut self, name: PeerName) {
+    fn send_greeting(&mut self, address: PeerName) {
         let message = self.greeting();
-        self.outputs.push_back(Output::Send { to: Addressee::Address(name), message });
+        self.outputs.push_back(Output::Send { to: Addressee::Address(address), message });
     }
 
     fn send_greetings(&mut self) {
-        for name in self.peers.clone() {
-            self.send_greeting(name);
+        for address in self.peers.clone() {
+            self.send_greeting(address);
         }
         self.next_greeting_at = self.now + with_jitter(self.greeting_interval, &mut self.jitter_rng);
         self.greeting_interval = GREETING_BACKOFF.after(self.greeting_interval);
@@ -660,7 +669,7 @@ impl Formation {
             return;
         }
         if self.own_address == (OwnAddress::Unproved { has_failed: true }) {
-            self.listens_until = self.listens_until.max(self.now + self.cache_time);
+            self.listening_deadline = self.listening_deadline.max(self.now + self.dns_cache_time);
         }
         self.own_address = OwnAddress::Proved;
     }
@@ -687,36 +696,36 @@ impl Machine for Formation {
                     self.on_own_address_identified(node);
                 }
                 if self.peers.contains(&name) {
-                    self.identified.insert(name, node);
+                    self.identified_peers.insert(name, node);
                     self.greeting_interval = GREETING_BACKOFF.min;
                     self.next_greeting_at = self.next_greeting_at.min(now);
                 }
             }
             Input::Message { from, message } => self.handle_message(from, message),
             Input::TakenIn => {
-                if self.recording.is_none()
+                if self.pending_state.is_none()
                     && let FormationState::Joining { cluster, token, .. } = &self.state
                 {
                     let cluster = cluster.clone();
                     let token = *token;
-                    self.record(FormationState::Joined { cluster, token });
+                    self.persist(FormationState::Joined { cluster, token });
                 }
             }
             Input::PutOut => {
-                if self.recording.is_none() && self.state.cluster().is_some() {
-                    self.record(FormationState::Removed);
+                if self.pending_state.is_none() && self.state.cluster().is_some() {
+                    self.persist(FormationState::Removed);
                 }
             }
             Input::Refused(refusal) => {
                 let is_less_specific = matches!(refusal, Refusal::OtherDisk { .. })
                     && matches!(self.refusal, Some(Refusal::DiskWiped { .. }));
                 if matches!(self.state, FormationState::Joining { .. }) && !is_less_specific {
-                    self.refuse(refusal);
+                    self.report_refusal(refusal);
                 }
             }
             Input::Recorded => {
-                if let Some(recorded) = self.recording.take() {
-                    self.state = recorded;
+                if let Some(persisted_state) = self.pending_state.take() {
+                    self.state = persisted_state;
                     self.greeting_interval = GREETING_BACKOFF.min;
                     self.next_greeting_at = self.next_greeting_at.min(now);
                 }
@@ -730,7 +739,7 @@ impl Machine for Formation {
         if self.greeting_deadline().is_some_and(|at| at <= now) {
             self.send_greetings();
         }
-        if self.listens_until <= now {
+        if self.listening_deadline <= now {
             self.advance();
         }
     }
@@ -740,7 +749,7 @@ impl Machine for Formation {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let listening_deadline = self.is_listening().then_some(self.listens_until);
+        let listening_deadline = self.is_listening().then_some(self.listening_deadline);
         self.greeting_deadline().into_iter().chain(listening_deadline).min()
     }
 }

@@ -35,8 +35,8 @@ impl TryFrom<Vec<NodeId>> for VoterSet {
     type Error = &'static str;
 
     fn try_from(voters: Vec<NodeId>) -> Result<VoterSet, &'static str> {
-        let ascending = voters.windows(2).all(|pair| pair[0] < pair[1]);
-        if voters.is_empty() || !ascending {
+        let is_ascending = voters.windows(2).all(|pair| pair[0] < pair[1]);
+        if voters.is_empty() || !is_ascending {
             return Err("a voter set must be ascending and not empty");
         }
         Ok(VoterSet(voters))

@@ -2,7 +2,7 @@
 //!
 //! Under load, each append carries the commit index, so no extra message is needed. Once the whole log is committed,
 //! there may be no further append, so the leader sends heartbeats. It sends them immediately if it was idle before
-//! these entries, and otherwise if no new entry arrives within [`LINGER`].
+//! these entries, and otherwise if no new entry arrives within [`IDLE_TIME`].
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use super::log::Log;
 use crate::base::time::Instant;
 
 /// Time without new entries after which a leader counts as idle.
-const LINGER: Duration = Duration::from_millis(1);
+const IDLE_TIME: Duration = Duration::from_millis(1);
 
 /// Progress of the announcement.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -25,20 +25,20 @@ pub(super) enum Announcement {
     /// Some entries are not committed yet.
     Replicating { was_idle: bool },
     /// The whole log is committed, since this time. With the followers that know it, once it is announced.
-    Committed { since: Instant, informed: Option<BTreeSet<u64>> },
+    Committed { committed_at: Instant, informed_followers: Option<BTreeSet<u64>> },
 }
 
 impl Announcement {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        if let Announcement::Committed { since, informed: None } = self {
-            Some(*since + LINGER)
+        if let Announcement::Committed { committed_at, informed_followers: None } = self {
+            Some(*committed_at + IDLE_TIME)
         } else {
             None
         }
     }
 
     pub(super) fn is_unannounced(&self) -> bool {
-        !matches!(self, Announcement::Committed { informed: Some(informed), .. } if !informed.is_empty())
+        !matches!(self, Announcement::Committed { informed_followers: Some(informed_followers), .. } if !informed_followers.is_empty())
     }
 
     /// Follows the log and the time.
@@ -50,33 +50,38 @@ impl Announcement {
         let is_all_committed = raft.raft_log.committed == raft.raft_log.last_index();
         *self = match (core::mem::take(self), is_all_committed) {
             (Announcement::NotLeading, _) => Announcement::Replicating { was_idle: true },
-            (Announcement::Committed { since, .. }, false) => {
-                Announcement::Replicating { was_idle: since + LINGER <= now }
+            (Announcement::Committed { committed_at, .. }, false) => {
+                Announcement::Replicating { was_idle: committed_at + IDLE_TIME <= now }
             }
-            (Announcement::Replicating { was_idle }, true) => {
-                Announcement::Committed { since: now, informed: was_idle.then(BTreeSet::new) }
+            (Announcement::Replicating { was_idle }, true) => Announcement::Committed {
+                committed_at: now,
+                informed_followers: was_idle.then(BTreeSet::new),
+            },
+            (Announcement::Committed { committed_at, informed_followers: None }, true)
+                if committed_at + IDLE_TIME <= now =>
+            {
+                Announcement::Committed { committed_at, informed_followers: Some(BTreeSet::new()) }
             }
-            (Announcement::Committed { since, informed: None }, true) if since + LINGER <= now => {
-                Announcement::Committed { since, informed: Some(BTreeSet::new()) }
-            }
-            (same @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => same,
+            (unchanged @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => unchanged,
         };
     }
 
     /// Sends the commit index to each follower that has the whole log, once, if the time for that has come. Returns whether it
     /// has sent anything.
     pub(super) fn send(&mut self, raft: &mut raft::Raft<Log>) -> bool {
-        let Announcement::Committed { informed: Some(informed), .. } = self else { return false };
+        let Announcement::Committed { informed_followers: Some(informed_followers), .. } = self else {
+            return false;
+        };
         let commit = raft.raft_log.committed;
-        let mut uninformed = Vec::new();
+        let mut uninformed_followers = Vec::new();
         for (node, progress) in raft.prs().iter() {
             let is_caught_up = *node != raft.id && progress.matched == commit;
-            if is_caught_up && !informed.contains(node) {
-                uninformed.push(*node);
+            if is_caught_up && !informed_followers.contains(node) {
+                uninformed_followers.push(*node);
             }
         }
-        informed.extend(&uninformed);
-        for to in uninformed.iter().copied() {
+        informed_followers.extend(&uninformed_followers);
+        for to in uninformed_followers.iter().copied() {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);
             message.from = raft.id;
@@ -85,6 +90,6 @@ impl Announcement {
             message.commit = commit;
             raft.msgs.push(message);
         }
-        !uninformed.is_empty()
+        !uninformed_followers.is_empty()
     }
 }

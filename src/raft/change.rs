@@ -106,22 +106,22 @@ impl Raft {
     fn append_change(&mut self, change: &Change) -> Option<Position> {
         let index = LogIndex::new(self.raw.raft.raft_log.last_index()).next();
         let term = Term::new(self.raw.raft.term);
-        let pending = self.raw.raft.pending_conf_index;
+        let previous_pending_index = self.raw.raft.pending_conf_index;
         if self.raw.propose_conf_change(change.encode(), change.to_raft()).is_err() {
             // raft-rs marks the change as pending before it checks that there is room for it.
-            self.raw.raft.pending_conf_index = pending;
+            self.raw.raft.pending_conf_index = previous_pending_index;
             return None;
         }
         assert_eq!(self.raw.raft.pending_conf_index, index.value(), "raft-rs takes what was checked");
         // raft-rs counts the `data` of an entry as uncommitted until it reads the committed entry from the log. The log
         // stores a change without `data`, so these bytes would never be released.
-        let appended = self.raw.raft.raft_log.unstable_entries().last().cloned();
-        self.raw.raft.reduce_uncommitted_size(appended.as_slice());
+        let appended_entry = self.raw.raft.raft_log.unstable_entries().last().cloned();
+        self.raw.raft.reduce_uncommitted_size(appended_entry.as_slice());
         Some(Position { index, term })
     }
 
     /// Ends a joint membership, if this node leads and no other change is in progress.
-    pub(super) fn leave_joint(&mut self) {
+    pub(super) fn leave_joint_consensus(&mut self) {
         let is_leader = self.raw.raft.state == StateRole::Leader;
         if is_leader && self.membership().is_joint() && self.check_change(&Change::Leave).is_ok() {
             // raft-rs drops it while leadership is being transferred. The next call tries again.
@@ -193,11 +193,11 @@ impl Raft {
         self.has_pending_change(|change| change.leavers().chain(change.demoted()).any(|node| node == voter))
     }
 
-    fn has_pending_change(&self, matches: impl Fn(&Change) -> bool) -> bool {
-        let applied = self.indexes().applied.next();
-        let last = self.indexes().last;
-        self.raw.store().changes(applied, last).any(|entry| match entry.content {
-            Content::Change(change) => matches(&change),
+    fn has_pending_change(&self, predicate: impl Fn(&Change) -> bool) -> bool {
+        let first_unapplied = self.indexes().applied.next();
+        let last_index = self.indexes().last;
+        self.raw.store().changes(first_unapplied, last_index).any(|entry| match entry.content {
+            Content::Change(change) => predicate(&change),
             Content::Command(_) => false,
         })
     }

@@ -10,26 +10,26 @@ const BATCH_ENTRIES_MAX: usize = 16 * 1024;
 /// Committed entries that are still to be read.
 pub(crate) struct CommittedEntries {
     log: Log,
-    next: LogIndex,
+    next_index: LogIndex,
     last: LogIndex,
 }
 
 impl CommittedEntries {
     /// Copies the entries after `index`, unless the log lacks some of them.
     pub(super) fn after(log: &Log, index: LogIndex, commit: LogIndex) -> Option<CommittedEntries> {
-        let last = commit.min(LogIndex::new(log.last()));
+        let last = commit.min(LogIndex::new(log.last_entry_index()));
         let has_all_entries = log.start().index <= index && index <= last;
-        has_all_entries.then(|| CommittedEntries { log: log.clone(), next: index.next(), last })
+        has_all_entries.then(|| CommittedEntries { log: log.clone(), next_index: index.next(), last })
     }
 
     pub(crate) fn last(&self) -> LogIndex {
         self.last
     }
 
-    /// Takes the next entries, up to about `bytes` bytes. Returns `None` at the end.
-    pub(crate) fn take(&mut self, bytes: usize) -> Option<Vec<Entry>> {
-        let entries = self.log.read(self.next, self.last, BATCH_ENTRIES_MAX, bytes);
-        self.next = entries.last()?.at.index.next();
+    /// Takes the next entries, up to about `bytes_max` bytes. Returns `None` at the end.
+    pub(crate) fn take(&mut self, bytes_max: usize) -> Option<Vec<Entry>> {
+        let entries = self.log.read(self.next_index, self.last, BATCH_ENTRIES_MAX, bytes_max);
+        self.next_index = entries.last()?.at.index.next();
         Some(entries)
     }
 }

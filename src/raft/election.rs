@@ -53,36 +53,44 @@ const SYNC_TIMEOUTS_MAX: u64 = 2;
 pub(super) struct ClockImage {
     rng: Stream,
     timeout_range: Range<u64>,
-    timeout: usize,
+    timeout_ticks: usize,
     ticked_until: Instant,
     vote_sync: VoteSync,
-    transfer_began: Instant,
-    round: HeartbeatRound,
+    transfer_started_at: Instant,
+    heartbeat_round: HeartbeatRound,
 }
 
 /// The last write of a term or a vote.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct VoteSync {
     /// Its start, while it is not durable.
-    began: Option<Instant>,
+    started_at: Option<Instant>,
     /// Time until which its election may still succeed.
-    awaited_until: Instant,
+    election_grace_until: Instant,
 }
 
 impl ClockImage {
     /// Restores the clock. `raw` must have the same term, role and leader as when the image was taken.
     pub(super) fn restore(self, raw: &mut RawNode<Log>) -> ElectionClock {
-        let ClockImage { rng, timeout_range, timeout, ticked_until, vote_sync, transfer_began, round } = self;
+        let ClockImage {
+            rng,
+            timeout_range,
+            timeout_ticks,
+            ticked_until,
+            vote_sync,
+            transfer_started_at,
+            heartbeat_round,
+        } = self;
         let timeout_chosen_for = soft_state(raw);
         let mut clock = ElectionClock {
             rng,
             timeout_range,
-            timeout,
+            timeout_ticks,
             timeout_chosen_for,
             ticked_until,
             vote_sync,
-            transfer_began,
-            round,
+            transfer_started_at,
+            heartbeat_round,
         };
         clock.override_timeout(raw);
         clock
@@ -96,15 +104,15 @@ pub(super) struct ElectionClock {
     /// Range of election timeouts, in ticks.
     timeout_range: Range<u64>,
     /// Current election timeout, in ticks.
-    timeout: usize,
+    timeout_ticks: usize,
     /// Term, role and leader for which the timeout was drawn.
     timeout_chosen_for: SoftState,
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
     vote_sync: VoteSync,
     /// Time of the tick before the last leadership transfer.
-    transfer_began: Instant,
-    pub(super) round: HeartbeatRound,
+    transfer_started_at: Instant,
+    pub(super) heartbeat_round: HeartbeatRound,
 }
 
 impl ElectionClock {
@@ -120,12 +128,12 @@ impl ElectionClock {
         let mut clock = ElectionClock {
             rng,
             timeout_range,
-            timeout: 0,
+            timeout_ticks: 0,
             timeout_chosen_for,
             ticked_until: now,
             vote_sync: VoteSync::default(),
-            transfer_began: now,
-            round: HeartbeatRound::default(),
+            transfer_started_at: now,
+            heartbeat_round: HeartbeatRound::default(),
         };
         clock.choose_timeout(raw);
         clock
@@ -137,41 +145,44 @@ impl ElectionClock {
         ClockImage {
             rng,
             timeout_range,
-            timeout: self.timeout,
+            timeout_ticks: self.timeout_ticks,
             ticked_until: self.ticked_until,
             vote_sync: self.vote_sync,
-            transfer_began: self.transfer_began,
-            round: self.round.clone(),
+            transfer_started_at: self.transfer_started_at,
+            heartbeat_round: self.heartbeat_round.clone(),
         }
     }
 
     /// Records that a new term or vote is being written.
     pub(super) fn on_vote_write(&mut self, now: Instant) {
-        self.vote_sync.began.get_or_insert(now);
+        self.vote_sync.started_at.get_or_insert(now);
     }
 
     /// Records that the term and the vote are durable. The random timeout spreads the waits of the nodes.
     pub(super) fn on_vote_durable(&mut self, now: Instant) {
-        let Some(began) = self.vote_sync.began.take() else { return };
-        let two_syncs =
-            in_ticks(now.saturating_since(began)).min(self.timeout_range.end * SYNC_TIMEOUTS_MAX) * 2;
-        let jitter = to_u64(self.timeout).saturating_sub(self.timeout_range.start);
-        self.vote_sync.awaited_until =
-            now + ticks(two_syncs + two_syncs * jitter / (self.timeout_range.end - self.timeout_range.start));
+        let Some(started_at) = self.vote_sync.started_at.take() else { return };
+        let two_syncs_ticks = duration_to_ticks(now.saturating_since(started_at))
+            .min(self.timeout_range.end * SYNC_TIMEOUTS_MAX)
+            * 2;
+        let jitter = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
+        self.vote_sync.election_grace_until = now
+            + ticks_to_duration(
+                two_syncs_ticks
+                    + two_syncs_ticks * jitter / (self.timeout_range.end - self.timeout_range.start),
+            );
     }
 
     /// Checks whether an election may still be waiting for disks.
     pub(super) fn awaits_disks(&self, now: Instant, raw: &RawNode<Log>) -> bool {
-        let is_writing = self
-            .vote_sync
-            .began
-            .is_some_and(|began| now < began + ticks(self.timeout_range.end * SYNC_TIMEOUTS_MAX));
-        raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.vote_sync.awaited_until)
+        let is_writing = self.vote_sync.started_at.is_some_and(|started_at| {
+            now < started_at + ticks_to_duration(self.timeout_range.end * SYNC_TIMEOUTS_MAX)
+        });
+        raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.vote_sync.election_grace_until)
     }
 
     /// Records that this leader begins to transfer its leadership.
     pub(super) fn on_transfer_start(&mut self) {
-        self.transfer_began = self.ticked_until;
+        self.transfer_started_at = self.ticked_until;
     }
 
     /// Returns the successor of a transfer, if it was told to campaign and may be doing so.
@@ -179,12 +190,13 @@ impl ElectionClock {
         let successor = raw.raft.lead_transferee?;
         let progress = raw.raft.prs().get(successor)?;
         let is_caught_up = progress.matched == raw.raft.raft_log.last_index();
-        let limit = if progress.recent_active {
+        let transfer_ticks_max = if progress.recent_active {
             self.timeout_range.start * 2
         } else {
             self.timeout_range.end * SYNC_TIMEOUTS_MAX
         };
-        (is_caught_up && self.ticked_until < self.transfer_began + ticks(limit)).then_some(successor)
+        (is_caught_up && self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max))
+            .then_some(successor)
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
@@ -193,22 +205,22 @@ impl ElectionClock {
             self.vote_sync = VoteSync::default();
         }
         if soft_state(raw) == self.timeout_chosen_for {
-            raw.raft.set_randomized_election_timeout(self.timeout);
+            raw.raft.set_randomized_election_timeout(self.timeout_ticks);
         } else {
             self.timeout_chosen_for = soft_state(raw);
-            self.round = HeartbeatRound::default();
+            self.heartbeat_round = HeartbeatRound::default();
             self.choose_timeout(raw);
         }
     }
 
     /// Delivers the pending ticks that have no effect, so that the counters of raft-rs are up to date.
-    pub(super) fn deliver_quiet_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>) {
+    pub(super) fn deliver_idle_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>) {
         if now < self.ticked_until + TICK {
             return;
         }
-        let quiet = ticks_until_event(raw, &self.round).map_or(u64::MAX, |ticks| ticks - 1);
-        let deliverable = self.due_ticks(now).min(quiet);
-        for _ in 0..self.drop_excess_ticks(deliverable) {
+        let idle_ticks = ticks_until_event(raw, &self.heartbeat_round).map_or(u64::MAX, |ticks| ticks - 1);
+        let deliverable_ticks = self.due_ticks(now).min(idle_ticks);
+        for _ in 0..self.drop_excess_ticks(deliverable_ticks) {
             self.tick(raw);
         }
     }
@@ -221,35 +233,36 @@ impl ElectionClock {
     /// to search them for changes of the membership. Returns whether such a tick was skipped.
     pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) -> bool {
         self.discount_short_pause(now, raw);
-        let mut has_skipped = false;
+        let mut has_skipped_campaign = false;
         for _ in 0..self.drop_excess_ticks(self.due_ticks(now)) {
-            let campaigns =
-                raw.raft.state != StateRole::Leader && ticks_until_event(raw, &self.round) == Some(1);
-            if campaigns && !may_campaign {
+            let starts_campaign = raw.raft.state != StateRole::Leader
+                && ticks_until_event(raw, &self.heartbeat_round) == Some(1);
+            if starts_campaign && !may_campaign {
                 self.ticked_until = self.ticked_until + TICK;
-                has_skipped = true;
+                has_skipped_campaign = true;
                 continue;
             }
             self.tick(raw);
-            if campaigns {
+            if starts_campaign {
                 self.choose_timeout(raw);
             }
         }
-        has_skipped
+        has_skipped_campaign
     }
 
     /// Makes the next tick begin a campaign.
-    pub(super) fn expire(&self, raw: &mut RawNode<Log>) {
-        raw.raft.election_elapsed = self.timeout - 1;
+    pub(super) fn expire_timeout(&self, raw: &mut RawNode<Log>) {
+        raw.raft.election_elapsed = self.timeout_ticks - 1;
     }
 
     /// Shortens the current election timeout to at most `delay`.
-    pub(super) fn shorten(&self, raw: &mut RawNode<Log>, delay: Duration) {
-        raw.raft.election_elapsed = self.timeout.saturating_sub(to_usize(in_ticks(delay)).max(1));
+    pub(super) fn shorten_timeout(&self, raw: &mut RawNode<Log>, delay: Duration) {
+        raw.raft.election_elapsed =
+            self.timeout_ticks.saturating_sub(to_usize(duration_to_ticks(delay)).max(1));
     }
 
     /// Restarts the election timeout without a leader, in place of a campaign.
-    pub(super) fn abstain(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn skip_campaign(&mut self, raw: &mut RawNode<Log>) {
         let term = raw.raft.term;
         raw.raft.become_follower(term, raft::INVALID_ID);
         self.choose_timeout(raw);
@@ -259,22 +272,26 @@ impl ElectionClock {
     ///
     /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
     fn discount_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
-        let due = self.due_ticks(now);
-        let heartbeat = to_u64(raw.raft.heartbeat_timeout() + self.round.delay(&raw.raft));
-        if raw.raft.state == StateRole::Leader && (heartbeat..self.timeout_range.end).contains(&due) {
-            self.ticked_until = self.ticked_until + ticks(due - heartbeat);
+        let due_ticks = self.due_ticks(now);
+        let heartbeat_ticks =
+            to_u64(raw.raft.heartbeat_timeout() + self.heartbeat_round.postponed_ticks(&raw.raft));
+        if raw.raft.state == StateRole::Leader
+            && (heartbeat_ticks..self.timeout_range.end).contains(&due_ticks)
+        {
+            self.ticked_until = self.ticked_until + ticks_to_duration(due_ticks - heartbeat_ticks);
         }
     }
 
     /// Returns the time of the next tick that has an effect.
     pub(super) fn deadline(&self, raw: &RawNode<Log>) -> Option<Instant> {
-        ticks_until_event(raw, &self.round).map(|count| self.ticked_until + ticks(count))
+        ticks_until_event(raw, &self.heartbeat_round)
+            .map(|count| self.ticked_until + ticks_to_duration(count))
     }
 
     /// Returns the time of the last periodic heartbeat of this leader, plus the time by which the next one was postponed.
-    pub(super) fn last_heartbeat(&self, raw: &RawNode<Log>) -> Instant {
-        let elapsed = to_u64(raw.raft.heartbeat_elapsed());
-        self.ticked_until - ticks(elapsed)
+    pub(super) fn last_heartbeat_at(&self, raw: &RawNode<Log>) -> Instant {
+        let elapsed_ticks = to_u64(raw.raft.heartbeat_elapsed());
+        self.ticked_until - ticks_to_duration(elapsed_ticks)
     }
 
     /// Delivers one tick to raft-rs.
@@ -285,14 +302,14 @@ impl ElectionClock {
         self.ticked_until = self.ticked_until + TICK;
         let log = &raw.raft.raft_log;
         // `is_singleton` of raft-rs misses a joint membership whose old and new voter are the same node.
-        let is_alone = || raw.raft.prs().conf().voters().ids().iter().all(|id| id == raw.raft.id);
-        if raw.raft.state != StateRole::Leader && log.persisted != log.last_index() && is_alone() {
+        let is_only_voter = || raw.raft.prs().conf().voters().ids().iter().all(|id| id == raw.raft.id);
+        if raw.raft.state != StateRole::Leader && log.persisted != log.last_index() && is_only_voter() {
             return;
         }
-        let is_postponed = self.round.delay(&raw.raft) > 0;
-        self.round.on_tick();
+        let is_heartbeat_postponed = self.heartbeat_round.postponed_ticks(&raw.raft) > 0;
+        self.heartbeat_round.on_tick();
         // The check for a majority is never postponed.
-        if is_postponed && raw.raft.election_elapsed + 1 < raw.raft.election_timeout() {
+        if is_heartbeat_postponed && raw.raft.election_elapsed + 1 < raw.raft.election_timeout() {
             raw.raft.election_elapsed += 1;
             return;
         }
@@ -302,16 +319,16 @@ impl ElectionClock {
             raw.raft.lead_transferee = successor;
         }
         if raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0 {
-            self.round = HeartbeatRound::default();
+            self.heartbeat_round = HeartbeatRound::default();
         }
         self.override_timeout(raw);
     }
 
     /// Drops all `due_ticks` ticks except those of the longest timeout, and returns how many are left.
     fn drop_excess_ticks(&mut self, due_ticks: u64) -> u64 {
-        let dropped = due_ticks.saturating_sub(self.timeout_range.end);
-        self.ticked_until = self.ticked_until + ticks(dropped);
-        due_ticks - dropped
+        let dropped_ticks = due_ticks.saturating_sub(self.timeout_range.end);
+        self.ticked_until = self.ticked_until + ticks_to_duration(dropped_ticks);
+        due_ticks - dropped_ticks
     }
 
     fn due_ticks(&self, now: Instant) -> u64 {
@@ -320,18 +337,18 @@ impl ElectionClock {
     }
 
     fn choose_timeout(&mut self, raw: &mut RawNode<Log>) {
-        let timeout = self.rng.between(self.timeout_range.start, self.timeout_range.end);
-        self.timeout = to_usize(timeout);
-        raw.raft.set_randomized_election_timeout(self.timeout);
+        let timeout_ticks = self.rng.between(self.timeout_range.start, self.timeout_range.end);
+        self.timeout_ticks = to_usize(timeout_ticks);
+        raw.raft.set_randomized_election_timeout(self.timeout_ticks);
     }
 }
 
 /// Converts a duration into whole ticks, rounded up.
-pub(super) fn in_ticks(time: Duration) -> u64 {
+pub(super) fn duration_to_ticks(time: Duration) -> u64 {
     saturating_u64(time.as_nanos().div_ceil(TICK.as_nanos()))
 }
 
-fn ticks(count: u64) -> Duration {
+fn ticks_to_duration(count: u64) -> Duration {
     TICK.saturating_mul(saturating_u32(count))
 }
 
@@ -342,15 +359,15 @@ fn soft_state(raw: &RawNode<Log>) -> SoftState {
 /// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.
 fn ticks_until_event(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> {
     let raft = &raw.raft;
-    let remaining = if raft.state == StateRole::Leader {
-        let to_heartbeat =
-            raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) + round.delay(raft);
-        let to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
-        to_heartbeat.min(to_quorum_check)
+    let remaining_ticks = if raft.state == StateRole::Leader {
+        let ticks_to_heartbeat =
+            raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) + round.postponed_ticks(raft);
+        let ticks_to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
+        ticks_to_heartbeat.min(ticks_to_quorum_check)
     } else if raft.promotable() || raft.leader_id != raft::INVALID_ID {
         raft.randomized_election_timeout().saturating_sub(raft.election_elapsed)
     } else {
         return None;
     };
-    Some(to_u64(remaining).max(1))
+    Some(to_u64(remaining_ticks).max(1))
 }

@@ -36,13 +36,13 @@ const REUSED_BYTES_MAX: u64 = 1024 * 1024;
 pub(super) struct Entries {
     chunks: VecDeque<Arc<Chunk>>,
     /// Number of entries at the start of the first chunk that are removed.
-    removed_prefix: usize,
+    removed_prefix_len: usize,
     /// Memory that the entries take, in bytes.
     bytes: u64,
     /// Chunks of removed entries that are still to be freed.
     garbage: Vec<Arc<Chunk>>,
     /// Number of further steps for which they are kept for reuse.
-    reuse_steps: u32,
+    reuse_steps_left: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -58,20 +58,20 @@ impl Chunk {
 }
 
 /// Size of an entry without its content. It is the same for both codecs of raft-rs, so that a node behaves the same.
-const ENTRY_BYTES: usize = 96;
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Returns the memory that an entry takes, in bytes.
 pub(super) fn size_of_entry(entry: &eraftpb::Entry) -> u64 {
-    let length = entry.data.len() + entry.context.len() + ENTRY_BYTES;
-    to_u64(length)
+    let entry_bytes = entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES;
+    to_u64(entry_bytes)
 }
 
 impl Clone for Entries {
     fn clone(&self) -> Entries {
-        let Entries { chunks, removed_prefix, bytes, garbage: _, reuse_steps: _ } = self;
+        let Entries { chunks, removed_prefix_len, bytes, garbage: _, reuse_steps_left: _ } = self;
         Entries {
             chunks: chunks.clone(),
-            removed_prefix: *removed_prefix,
+            removed_prefix_len: *removed_prefix_len,
             bytes: *bytes,
             ..Entries::default()
         }
@@ -80,19 +80,19 @@ impl Clone for Entries {
 
 impl PartialEq for Entries {
     fn eq(&self, other: &Entries) -> bool {
-        self.len() == other.len() && self.from(0).eq(other.from(0))
+        self.len() == other.len() && self.iter_from(0).eq(other.iter_from(0))
     }
 }
 
 impl Entries {
     pub(super) fn len(&self) -> usize {
         let last = self.chunks.back().map_or(0, |last| last.entries.len());
-        (self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES + last).saturating_sub(self.removed_prefix)
+        (self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES + last).saturating_sub(self.removed_prefix_len)
     }
 
     pub(super) fn get(&self, position: usize) -> Option<&eraftpb::Entry> {
         effort::spend(1);
-        let position = position + self.removed_prefix;
+        let position = position + self.removed_prefix_len;
         self.chunks.get(position / CHUNK_ENTRIES)?.entries.get(position % CHUNK_ENTRIES)
     }
 
@@ -101,7 +101,7 @@ impl Entries {
     }
 
     /// Returns the entries from position `start` on.
-    pub(super) fn from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
+    pub(super) fn iter_from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
         (start..).map_while(|position| self.get(position))
     }
 
@@ -116,7 +116,7 @@ impl Entries {
         let mut start = end;
         let mut remaining = bytes;
         while start > first {
-            let last = start - 1 + self.removed_prefix;
+            let last = start - 1 + self.removed_prefix_len;
             let Some(chunk) = self.chunks.get(last / CHUNK_ENTRIES) else { break };
             let Some(entry) = chunk.entries.get(last % CHUNK_ENTRIES) else { break };
             // A million entries would take too long one by one.
@@ -135,23 +135,26 @@ impl Entries {
     }
 
     pub(super) fn push(&mut self, entry: eraftpb::Entry) {
-        if self.chunks.back().is_none_or(|last| last.entries.len() == CHUNK_ENTRIES) {
+        if self.chunks.back().is_none_or(|last_chunk| last_chunk.entries.len() == CHUNK_ENTRIES) {
             self.add_chunk();
         }
-        let last = Arc::make_mut(self.chunks.back_mut().expect("there is room in the last one"));
-        let length = size_of_entry(&entry);
-        last.bytes += length;
-        self.bytes += length;
-        last.entries.push(entry);
+        let last_chunk = Arc::make_mut(self.chunks.back_mut().expect("there is room in the last one"));
+        let entry_bytes = size_of_entry(&entry);
+        last_chunk.bytes += entry_bytes;
+        self.bytes += entry_bytes;
+        last_chunk.entries.push(entry);
     }
 
     /// Appends an empty chunk, in the memory of a removed one if possible.
     fn add_chunk(&mut self) {
         // Large entries would add far more memory than the chunks that they replace.
-        self.reuse_steps =
-            if self.chunks.back().is_some_and(|full| full.is_reusable()) { REUSE_STEPS } else { 0 };
-        let removed = self.garbage.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
-        let mut entries = removed.unwrap_or_default().entries;
+        self.reuse_steps_left = if self.chunks.back().is_some_and(|full_chunk| full_chunk.is_reusable()) {
+            REUSE_STEPS
+        } else {
+            0
+        };
+        let reused_chunk = self.garbage.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
+        let mut entries = reused_chunk.unwrap_or_default().entries;
         entries.clear();
         entries.reserve_exact(CHUNK_ENTRIES);
         self.chunks.push_back(Arc::new(Chunk { entries, bytes: 0 }));
@@ -162,26 +165,26 @@ impl Entries {
         if count >= self.len() {
             return self.truncate(0);
         }
-        let removed_prefix = self.removed_prefix + count;
-        for chunk in self.chunks.drain(..removed_prefix / CHUNK_ENTRIES) {
+        let removed_prefix_len = self.removed_prefix_len + count;
+        for chunk in self.chunks.drain(..removed_prefix_len / CHUNK_ENTRIES) {
             self.bytes -= chunk.bytes;
             self.garbage.push(chunk);
         }
-        self.removed_prefix = removed_prefix % CHUNK_ENTRIES;
+        self.removed_prefix_len = removed_prefix_len % CHUNK_ENTRIES;
         // The removed entries of a chunk that is still needed stay, but without their content.
-        if self.removed_prefix == 0 {
+        if self.removed_prefix_len == 0 {
             return;
         }
-        let Some(first) = self.chunks.front_mut() else { return };
-        if first.bytes > FREED_BYTES_PER_STEP {
-            self.garbage.push(Arc::clone(first));
+        let Some(first_chunk) = self.chunks.front_mut() else { return };
+        if first_chunk.bytes > FREED_BYTES_PER_STEP {
+            self.garbage.push(Arc::clone(first_chunk));
         }
-        let first = Arc::make_mut(first);
-        for entry in first.entries.iter_mut().take(self.removed_prefix) {
+        let first_chunk = Arc::make_mut(first_chunk);
+        for entry in first_chunk.entries.iter_mut().take(self.removed_prefix_len) {
             let length = size_of_entry(entry);
             drop(entry.take_data());
             drop(entry.take_context());
-            first.bytes -= length - size_of_entry(entry);
+            first_chunk.bytes -= length - size_of_entry(entry);
             self.bytes -= length - size_of_entry(entry);
         }
     }
@@ -190,41 +193,44 @@ impl Entries {
     pub(super) fn truncate(&mut self, length: usize) {
         if length == 0 {
             self.garbage.extend(self.chunks.drain(..));
-            self.removed_prefix = 0;
+            self.removed_prefix_len = 0;
             self.bytes = 0;
             return;
         }
         if length >= self.len() {
             return;
         }
-        let end = length + self.removed_prefix;
+        let end = length + self.removed_prefix_len;
         for chunk in self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..) {
             self.bytes -= chunk.bytes;
             self.garbage.push(chunk);
         }
-        if let Some(last) = self.chunks.back_mut() {
-            let last = Arc::make_mut(last);
-            let removed_bytes: u64 =
-                last.entries.drain((end - 1) % CHUNK_ENTRIES + 1..).map(|entry| size_of_entry(&entry)).sum();
-            last.bytes -= removed_bytes;
+        if let Some(last_chunk) = self.chunks.back_mut() {
+            let last_chunk = Arc::make_mut(last_chunk);
+            let removed_bytes: u64 = last_chunk
+                .entries
+                .drain((end - 1) % CHUNK_ENTRIES + 1..)
+                .map(|entry| size_of_entry(&entry))
+                .sum();
+            last_chunk.bytes -= removed_bytes;
             self.bytes -= removed_bytes;
         }
     }
 
     /// Frees the memory of some removed entries.
     pub(super) fn free_garbage(&mut self) {
-        self.reuse_steps = self.reuse_steps.saturating_sub(1);
+        self.reuse_steps_left = self.reuse_steps_left.saturating_sub(1);
         let is_reusable = |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|chunk| chunk.is_reusable());
-        if self.reuse_steps > 0 && is_reusable(self.garbage.last()) && is_reusable(self.chunks.back()) {
+        if self.reuse_steps_left > 0 && is_reusable(self.garbage.last()) && is_reusable(self.chunks.back()) {
             return;
         }
-        let mut freed = 0;
+        let mut freed_bytes = 0;
         for _ in 0..FREED_CHUNKS_PER_STEP {
             let Some(chunk) = self.garbage.last_mut() else { break };
             // A chunk that an image shares is freed with the image.
             while let Some(entry) = Arc::get_mut(chunk).and_then(|chunk| chunk.entries.pop()) {
-                freed += size_of_entry(&entry);
-                if freed >= FREED_BYTES_PER_STEP {
+                freed_bytes += size_of_entry(&entry);
+                if freed_bytes >= FREED_BYTES_PER_STEP {
                     return;
                 }
             }
@@ -237,9 +243,9 @@ impl Entries {
 }
 
 impl FromIterator<eraftpb::Entry> for Entries {
-    fn from_iter<I: IntoIterator<Item = eraftpb::Entry>>(all: I) -> Entries {
+    fn from_iter<I: IntoIterator<Item = eraftpb::Entry>>(source: I) -> Entries {
         let mut entries = Entries::default();
-        for entry in all {
+        for entry in source {
             entries.push(entry);
         }
         entries
@@ -249,7 +255,7 @@ impl FromIterator<eraftpb::Entry> for Entries {
 /// Uses the format of [`Entry`], not that of raft-rs.
 impl Serialize for Entries {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let entries: Vec<Entry> = self.from(0).cloned().map(Entry::from_raft).collect();
+        let entries: Vec<Entry> = self.iter_from(0).cloned().map(Entry::from_raft).collect();
         entries.serialize(serializer)
     }
 }
@@ -287,7 +293,7 @@ mod tests {
     }
 
     fn indexes(entries: &Entries) -> Vec<u64> {
-        entries.from(0).map(|entry| entry.index).collect()
+        entries.iter_from(0).map(|entry| entry.index).collect()
     }
 
     #[test]
@@ -358,7 +364,7 @@ mod tests {
                 let room = held / 2;
                 let longest = (0..=most).rev().find(|count| {
                     let end = entries.len();
-                    entries.from(end - count).map(size_of_entry).sum::<u64>() <= room
+                    entries.iter_from(end - count).map(size_of_entry).sum::<u64>() <= room
                 });
                 prop_assert_eq!(Some(entries.count_fitting(entries.len(), most, room)), longest);
             }

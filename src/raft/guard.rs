@@ -12,7 +12,7 @@
 use raft::{RawNode, StateRole};
 
 use super::log::{BIRTH, INDEX_MAX, Log};
-use super::message::{Body, CONTEXT_BYTES, Entry, Message, Position, Verdict};
+use super::message::{Body, Entry, Message, Position, READ_CONTEXT_BYTES, Verdict};
 use crate::base::id::{LogIndex, NodeId, Term};
 
 /// The reason why Raft rejected a message from a peer. Unless noted otherwise, the message had no effect.
@@ -100,42 +100,48 @@ impl Refusal {
 }
 
 /// Maximum distance between the term of a message and the term of this node.
-pub(super) const TERM_LEAP_MAX: u64 = 1 << 20;
+pub(super) const TERM_JUMP_MAX: u64 = 1 << 20;
 
 /// Checks `message` from the peer `from`, as named by its certificate.
-pub(super) fn admit(node: &View<'_>, from: NodeId, message: &Message) -> Result<(), Refusal> {
-    let raft = &node.raw.raft;
-    node.admit_envelope(from, message)?;
+pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) -> Result<(), Refusal> {
+    let raft = &recipient.raw.raft;
+    recipient.admit_envelope(from, message)?;
     if message.term.value() < raft.term {
         // raft-rs does not trust the content of a message of an earlier term. That content may rightly
         // contradict entries that were committed since.
         return Ok(());
     }
     match &message.body {
-        Body::Append { previous, entries, .. } => node.admit_append(message.term, *previous, entries),
-        Body::AppendAccepted { index, commit } => node.admit_acknowledged(&[*index, *commit]),
+        Body::Append { previous, entries, .. } => recipient.admit_append(message.term, *previous, entries),
+        Body::AppendAccepted { index, commit } => recipient.admit_acknowledged(&[*index, *commit]),
         Body::AppendRejected { index, hint, commit } => {
             // Every log begins after `BIRTH`, so a hint before it would ask for entries that do not exist.
-            let is_valid = BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
-            require(is_valid, Refusal::AckBeyondLog)?;
-            node.admit_acknowledged(&[hint.index, *commit])
+            let is_hint_valid =
+                BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
+            require(is_hint_valid, Refusal::AckBeyondLog)?;
+            recipient.admit_acknowledged(&[hint.index, *commit])
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => {
-            require(ballot.transfer || !node.has_promised, Refusal::VotePromised)?;
-            require(is_consistent(ballot.last) && is_consistent(ballot.commit), Refusal::MalformedBallot)
+            require(ballot.transfer || !recipient.has_promised, Refusal::VotePromised)?;
+            require(
+                is_valid_position(ballot.last) && is_valid_position(ballot.commit),
+                Refusal::MalformedBallot,
+            )
         }
-        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => node.admit_verdict(*verdict),
+        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => {
+            recipient.admit_vote_response(*verdict)
+        }
         Body::Heartbeat { commit, context } => {
-            node.admit_leadership(message.term)?;
-            require(matches!(context.len(), 0 | CONTEXT_BYTES), Refusal::MalformedContext)?;
-            require(commit.value() <= node.last(), Refusal::CommitBeyondLog)
+            recipient.admit_leadership(message.term)?;
+            require(matches!(context.len(), 0 | READ_CONTEXT_BYTES), Refusal::MalformedContext)?;
+            require(commit.value() <= recipient.last_index(), Refusal::CommitBeyondLog)
         }
-        Body::HeartbeatResponse { commit, .. } => node.admit_acknowledged(&[*commit]),
+        Body::HeartbeatResponse { commit, .. } => recipient.admit_acknowledged(&[*commit]),
         Body::TimeoutNow => {
-            let is_leader = raft.leader_id == from.value() && message.term.value() == raft.term;
-            require(is_leader, Refusal::NotFromLeader)?;
+            let is_from_leader = raft.leader_id == from.value() && message.term.value() == raft.term;
+            require(is_from_leader, Refusal::NotFromLeader)?;
             // raft-rs elects the only voter at once, and panics if its log is not durable.
-            require(node.is_log_durable, Refusal::PrematureHandOver)
+            require(recipient.is_log_durable, Refusal::PrematureHandOver)
         }
     }
 }
@@ -145,7 +151,7 @@ pub(crate) fn is_well_formed(message: &Message) -> bool {
     let is_body_valid = if let Body::Append { previous, entries, .. } = &message.body {
         admit_sequence(message.term, *previous, entries).is_ok()
     } else if let Body::Heartbeat { context, .. } = &message.body {
-        matches!(context.len(), 0 | CONTEXT_BYTES)
+        matches!(context.len(), 0 | READ_CONTEXT_BYTES)
     } else {
         false
     };
@@ -154,19 +160,20 @@ pub(crate) fn is_well_formed(message: &Message) -> bool {
 
 /// Checks that entries follow `previous` without a gap, and that terms never decrease (Raft §5.3).
 fn admit_sequence(term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
-    require(is_consistent(previous) && previous.term <= term, Refusal::MalformedAppend)?;
-    let mut last = previous;
+    require(is_valid_position(previous) && previous.term <= term, Refusal::MalformedAppend)?;
+    let mut last_position = previous;
     for entry in entries {
-        let follows = last.index.value().checked_add(1) == Some(entry.at.index.value());
-        let ordered = last.term <= entry.at.term && entry.at.term <= term && entry.at.term > Term::new(0);
-        require(follows && ordered, Refusal::MalformedAppend)?;
-        last = entry.at;
+        let has_next_index = last_position.index.value().checked_add(1) == Some(entry.at.index.value());
+        let has_valid_term =
+            last_position.term <= entry.at.term && entry.at.term <= term && entry.at.term > Term::new(0);
+        require(has_next_index && has_valid_term, Refusal::MalformedAppend)?;
+        last_position = entry.at;
     }
-    require(last.index.value() <= INDEX_MAX, Refusal::MalformedAppend)
+    require(last_position.index.value() <= INDEX_MAX, Refusal::MalformedAppend)
 }
 
 /// State of the receiving node that messages are compared with.
-pub(super) struct View<'a> {
+pub(super) struct Recipient<'a> {
     pub(super) raw: &'a RawNode<Log>,
     /// Whether every entry that was ever appended is durable, including those that were replaced since.
     pub(super) is_log_durable: bool,
@@ -174,8 +181,8 @@ pub(super) struct View<'a> {
     pub(super) has_promised: bool,
 }
 
-impl View<'_> {
-    fn last(&self) -> u64 {
+impl Recipient<'_> {
+    fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
     }
 
@@ -189,8 +196,8 @@ impl View<'_> {
         require(from.value() != raft.id, Refusal::Stranger)?;
         self.admit_sender(from, &message.body)?;
         require(message.term > Term::new(0), Refusal::TermZero)?;
-        let highest = raft.term.saturating_add(TERM_LEAP_MAX);
-        require(message.term.value() <= highest, Refusal::TermTooFarAhead)
+        let term_max = raft.term.saturating_add(TERM_JUMP_MAX);
+        require(message.term.value() <= term_max, Refusal::TermTooFarAhead)
     }
 
     /// Checks that this sender may send this kind of message.
@@ -239,20 +246,20 @@ impl View<'_> {
 
     /// Checks that a peer acknowledges only entries that this leader has.
     fn admit_acknowledged(&self, indexes: &[LogIndex]) -> Result<(), Refusal> {
-        let within = indexes.iter().all(|index| index.value() <= self.last());
-        require(!self.is_leader() || within, Refusal::AckBeyondLog)
+        let is_within_log = indexes.iter().all(|index| index.value() <= self.last_index());
+        require(!self.is_leader() || is_within_log, Refusal::AckBeyondLog)
     }
 
     /// Checks the answer to a vote request. The request is sent only when the log is durable, so no answer can
     /// arrive before.
-    fn admit_verdict(&self, verdict: Verdict) -> Result<(), Refusal> {
-        require(is_consistent(verdict.commit), Refusal::MalformedBallot)?;
+    fn admit_vote_response(&self, verdict: Verdict) -> Result<(), Refusal> {
+        require(is_valid_position(verdict.commit), Refusal::MalformedBallot)?;
         require(self.is_leader() || self.is_log_durable, Refusal::PrematureVote)
     }
 }
 
 /// Returns whether index and term are both 0, which means "no entry", or both not 0.
-fn is_consistent(position: Position) -> bool {
+fn is_valid_position(position: Position) -> bool {
     (position.index == LogIndex::new(0)) == (position.term == Term::new(0))
 }
 

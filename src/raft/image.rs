@@ -17,10 +17,10 @@
 //! | appends in flight to a follower | freeing a copy, index by index | adding the same indexes |
 //! | end of the log at the election | the first entry of the term | becoming leader on a log that ends there |
 //! | uncommitted bytes | `uncommitted_size` | an entry of that length |
-//! | `Ready`s that are not durable yet | [`Outstanding`] | a `Ready` for each, over one dummy entry |
+//! | `Ready`s that are not durable yet | [`OutstandingReadies`] | a `Ready` for each, over one dummy entry |
 //! | what the last `Ready` contained | nothing is ready | a first `Ready`, which is discarded |
 //!
-//! raft-rs numbers these `Ready`s from 1 again. [`Outstanding`] keeps the original numbers.
+//! raft-rs numbers these `Ready`s from 1 again. [`OutstandingReadies`] keeps the original numbers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,14 +30,14 @@ use raft::eraftpb::{self, MessageType};
 use raft::{INVALID_ID, Inflights, ProgressState, RawNode, StateRole};
 
 use super::announce::Announcement;
-use super::config::{COMMITTED_BYTES_AT_ONCE, configure};
+use super::config::{COMMITTED_BYTES_PER_READY, configure};
 use super::election::ClockImage;
 use super::flow::Flow;
 use super::log::Log;
 use super::machine::Raft;
 use super::membership::Change;
 use super::message::Position;
-use super::outstanding::Outstanding;
+use super::outstanding::OutstandingReadies;
 use super::pending::{PendingSnapshotRecord, TermAndVote};
 use super::promise::Promise;
 use super::read::ReadRounds;
@@ -48,7 +48,7 @@ use crate::base::time::Instant;
 use crate::raft::Refusal;
 
 /// Maximum of the uncommitted bytes in an image. No leader reaches it, so a larger value is invalid.
-const UNCOMMITTED_MAX: usize = 1 << 32;
+const UNCOMMITTED_BYTES_MAX: usize = 1 << 32;
 
 /// A checkpoint of the in-memory state of a [`Raft`] whose outputs have been drained.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -68,9 +68,9 @@ pub struct Image {
     clock: ClockImage,
     now: Instant,
     term_and_vote: TermAndVote,
-    pending_vote: Option<ReadyNumber>,
-    pending_append: Option<ReadyNumber>,
-    outstanding: Outstanding,
+    pending_vote_write: Option<ReadyNumber>,
+    pending_append_write: Option<ReadyNumber>,
+    outstanding: OutstandingReadies,
     reads: ReadRounds,
     promise: Promise,
     pending_snapshot_record: Option<PendingSnapshotRecord>,
@@ -78,7 +78,7 @@ pub struct Image {
     /// Index up to which the caller may read entries, if it reads them itself.
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
-    last_answered_heartbeat: SortedMap<NodeId, Instant>,
+    answered_heartbeat_at: SortedMap<NodeId, Instant>,
     fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
@@ -128,8 +128,8 @@ impl Raft {
     /// Takes an image. Returns `None` if some outputs of the machine were not polled yet.
     #[must_use]
     pub fn image(&self) -> Option<Image> {
-        let has_output = !self.outputs.is_empty() || !self.committed.is_empty();
-        if has_output || self.installing.is_some() || self.raw.has_ready() {
+        let has_output = !self.outputs.is_empty() || !self.committed_queue.is_empty();
+        if has_output || self.installing_snapshot.is_some() || self.raw.has_ready() {
             return None;
         }
         let raft = &self.raw.raft;
@@ -165,16 +165,16 @@ impl Raft {
             clock: self.clock.image(),
             now: self.now,
             term_and_vote: self.term_and_vote,
-            pending_vote: self.pending_vote,
-            pending_append: self.pending_append,
+            pending_vote_write: self.pending_vote_write,
+            pending_append_write: self.pending_append_write,
             outstanding: self.outstanding.renumbered(),
             reads: self.reads.clone(),
             promise: self.promise,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes.clone(),
-            applicable: self.is_read_by_caller.then_some(self.returned_commit),
+            applicable: self.caller_reads_entries.then_some(self.last_returned_index),
             refusals: self.refusals.clone(),
-            last_answered_heartbeat: self.last_answered_heartbeat.clone(),
+            answered_heartbeat_at: self.answered_heartbeat_at.clone(),
             fences: self.fences.clone(),
             announcement: self.announcement.clone(),
         })
@@ -197,14 +197,14 @@ impl Image {
         log.committed = self.indexes.commit.value();
         log.persisted = self.counters.persisted;
         log.applied = self.indexes.applied.value();
-        let after = log.store.last() + 1;
+        let next_index = log.store.last_entry_index() + 1;
         log.unstable.entries = Vec::new();
         log.unstable.entries_size = 0;
-        log.unstable.offset = after;
+        log.unstable.offset = next_index;
         self.set_soft_state(&mut raw);
-        self.recreate_readies(&mut raw, after);
+        self.recreate_readies(&mut raw, next_index);
         self.set_counters(&mut raw);
-        self.set_members(&mut raw);
+        self.set_tracker_and_reads(&mut raw);
         let clock = self.clock.restore(&mut raw);
         Raft {
             raw,
@@ -213,21 +213,21 @@ impl Image {
             outputs: VecDeque::new(),
             soft_state: self.soft_state,
             term_and_vote: self.term_and_vote,
-            pending_vote: self.pending_vote,
-            pending_append: self.pending_append,
+            pending_vote_write: self.pending_vote_write,
+            pending_append_write: self.pending_append_write,
             outstanding: self.outstanding,
             reads: self.reads,
             promise: self.promise,
-            installing: None,
+            installing_snapshot: None,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes,
-            has_more_committed: false,
-            work: 0,
-            committed: VecDeque::new(),
-            returned_commit: self.applicable.unwrap_or(self.indexes.applied.value()),
-            is_read_by_caller: self.applicable.is_some(),
+            has_commit_backlog: false,
+            work_in_step: 0,
+            committed_queue: VecDeque::new(),
+            last_returned_index: self.applicable.unwrap_or(self.indexes.applied.value()),
+            caller_reads_entries: self.applicable.is_some(),
             refusals: self.refusals,
-            last_answered_heartbeat: self.last_answered_heartbeat,
+            answered_heartbeat_at: self.answered_heartbeat_at,
             fences: self.fences,
             announcement: self.announcement,
         }
@@ -237,13 +237,13 @@ impl Image {
     fn new_raw_node(&self, timing: &Timing, flow: Flow) -> RawNode<Log> {
         let is_leader = self.soft_state.role == Role::Leader;
         let first_of_term = self.log.first_index_of_term(self.soft_state.term);
-        let tail = match first_of_term {
-            Some(first) if is_leader => first - 1,
-            Some(_) | None => self.log.last(),
+        let last_index = match first_of_term {
+            Some(first_index) if is_leader => first_index - 1,
+            Some(_) | None => self.log.last_entry_index(),
         };
-        let commit = LogIndex::new(self.indexes.commit.value().min(tail));
-        let log = self.log.prefix(tail, self.soft_state.term, self.vote, commit);
-        let applied = LogIndex::new(self.indexes.applied.value().min(tail));
+        let commit = LogIndex::new(self.indexes.commit.value().min(last_index));
+        let log = self.log.copy_prefix(last_index, self.soft_state.term, self.vote, commit);
+        let applied = LogIndex::new(self.indexes.applied.value().min(last_index));
         let config = configure(self.id, timing, flow, applied);
         let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("the same configuration");
         if is_leader {
@@ -262,15 +262,15 @@ impl Image {
 
     /// Makes raft-rs return a `Ready` for each one that is not durable. A first `Ready`, with old changes, is
     /// discarded.
-    fn recreate_readies(&self, raw: &mut RawNode<Log>, after: u64) {
+    fn recreate_readies(&self, raw: &mut RawNode<Log>, next_index: u64) {
         // The original machine has already returned the committed entries, in any number of parts.
         raw.raft.set_max_committed_size_per_ready(u64::MAX);
         let ready = raw.ready();
         raw.advance_append_async(ready);
-        raw.raft.set_max_committed_size_per_ready(COMMITTED_BYTES_AT_ONCE);
-        for last in self.outstanding.ends() {
+        raw.raft.set_max_committed_size_per_ready(COMMITTED_BYTES_PER_READY);
+        for last_entry in self.outstanding.last_entries() {
             let unstable = &mut raw.raft.raft_log.unstable;
-            if let Some(Position { index, term }) = last {
+            if let Some(Position { index, term }) = last_entry {
                 let entry =
                     eraftpb::Entry { index: index.value(), term: term.value(), ..eraftpb::Entry::default() };
                 unstable.entries = vec![entry];
@@ -278,7 +278,7 @@ impl Image {
             }
             let ready = raw.ready();
             raw.advance_append_async(ready);
-            raw.raft.raft_log.unstable.offset = after;
+            raw.raft.raft_log.unstable.offset = next_index;
         }
     }
 
@@ -289,7 +289,7 @@ impl Image {
                 raw.raft.election_elapsed = 0;
                 raw.tick();
             }
-            let data = vec![0; uncommitted_size.min(UNCOMMITTED_MAX)].into();
+            let data = vec![0; uncommitted_size.min(UNCOMMITTED_BYTES_MAX)].into();
             raw.raft.maybe_increase_uncommitted_size(&[eraftpb::Entry { data, ..eraftpb::Entry::default() }]);
         }
         raw.raft.election_elapsed = election_elapsed;
@@ -297,16 +297,16 @@ impl Image {
         raw.raft.pending_conf_index = self.counters.pending_conf_index;
     }
 
-    fn set_members(&self, raw: &mut RawNode<Log>) {
-        let capacity = raw.raft.max_inflight;
-        let members = raw.raft.mut_prs();
-        members.reset_votes();
+    fn set_tracker_and_reads(&self, raw: &mut RawNode<Log>) {
+        let in_flight_max = raw.raft.max_inflight;
+        let tracker = raw.raft.mut_prs();
+        tracker.reset_votes();
         for (node, granted) in &self.votes {
-            members.record_vote(node.value(), *granted);
+            tracker.record_vote(node.value(), *granted);
         }
         for (node, image) in &self.progress {
-            let progress = members.get_mut(node.value()).expect("the log tells the same members");
-            image.write_to(progress, capacity);
+            let progress = tracker.get_mut(node.value()).expect("the log tells the same members");
+            image.write_to(progress, in_flight_max);
         }
         for PendingRead { context, index, confirmed_by } in &self.pending_reads {
             let mut request = eraftpb::Message::default();
@@ -339,7 +339,7 @@ impl ProgressImage {
         }
     }
 
-    fn write_to(&self, progress: &mut raft::Progress, capacity: usize) {
+    fn write_to(&self, progress: &mut raft::Progress, in_flight_max: usize) {
         progress.matched = self.matched;
         progress.next_idx = self.next;
         progress.state = match self.state {
@@ -351,7 +351,7 @@ impl ProgressImage {
         progress.pending_snapshot = self.pending_snapshot;
         progress.recent_active = self.recent_active;
         progress.committed_index = self.committed;
-        progress.ins = Inflights::new(capacity);
+        progress.ins = Inflights::new(in_flight_max);
         for index in &self.in_flight {
             progress.ins.add(*index);
         }
@@ -362,17 +362,17 @@ impl ProgressImage {
 ///
 /// These are the indexes at which freeing a copy of the window up to there makes it smaller.
 fn in_flight(progress: &raft::Progress) -> Vec<u64> {
-    let mut remaining = progress.ins.clone();
-    let mut found = Vec::with_capacity(remaining.count());
+    let mut window = progress.ins.clone();
+    let mut last_indexes = Vec::with_capacity(window.count());
     // Stop early: if nothing is in flight, this range can be the whole log.
     for index in progress.matched..progress.next_idx {
-        if remaining.count() == 0 {
+        if window.count() == 0 {
             break;
         }
-        let before = remaining.count();
-        remaining.free_to(index);
-        found.extend((remaining.count()..before).map(|_| index));
+        let count_before = window.count();
+        window.free_to(index);
+        last_indexes.extend((window.count()..count_before).map(|_| index));
     }
-    debug_assert_eq!(remaining.count(), 0, "what is in flight lies between what is there and what is next");
-    found
+    debug_assert_eq!(window.count(), 0, "what is in flight lies between what is there and what is next");
+    last_indexes
 }

@@ -42,7 +42,7 @@ struct ReadUsage {
     entries: Cell<usize>,
     bytes: Cell<u64>,
     /// Index at which the last append ended. The next append to the same follower begins there.
-    end: Cell<u64>,
+    next_index: Cell<u64>,
 }
 
 impl ReadUsage {
@@ -50,10 +50,10 @@ impl ReadUsage {
         self.entries.get() >= Knob::SentPerStep.or(ENTRIES_PER_STEP) || self.bytes.get() >= BYTES_PER_STEP
     }
 
-    fn record(&self, entries: usize, bytes: u64, end: u64) {
-        self.entries.set(self.entries.get().saturating_add(entries));
+    fn record(&self, entry_count: usize, bytes: u64, next_index: u64) {
+        self.entries.set(self.entries.get().saturating_add(entry_count));
         self.bytes.set(self.bytes.get().saturating_add(bytes));
-        self.end.set(end);
+        self.next_index.set(next_index);
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Log {
     hard_state: HardState,
     entries: Entries,
     #[serde(skip)]
-    usage: ReadUsage,
+    read_usage: ReadUsage,
 }
 
 impl Eq for Log {}
@@ -93,31 +93,43 @@ impl Log {
         if snapshot.at.index.value() > INDEX_MAX {
             return Err(RecoveryError::Gap { after: BIRTH, found: snapshot.at });
         }
-        let mut last = snapshot.at;
+        let mut last_position = snapshot.at;
         for entry in &entries {
-            if entry.at.index.value() != last.index.value() + 1 || entry.at.term < last.term {
-                return Err(RecoveryError::Gap { after: last, found: entry.at });
+            if entry.at.index.value() != last_position.index.value() + 1 || entry.at.term < last_position.term
+            {
+                return Err(RecoveryError::Gap { after: last_position, found: entry.at });
             }
-            last = entry.at;
+            last_position = entry.at;
         }
-        if last.index < hard_state.commit {
-            return Err(RecoveryError::EndsBelowCommit { last: last.index, commit: hard_state.commit });
+        if last_position.index < hard_state.commit {
+            return Err(RecoveryError::EndsBelowCommit {
+                last: last_position.index,
+                commit: hard_state.commit,
+            });
         }
-        if hard_state.term < last.term {
-            return Err(RecoveryError::TermBelowLog { term: hard_state.term, last: last.term });
+        if hard_state.term < last_position.term {
+            return Err(RecoveryError::TermBelowLog { term: hard_state.term, last: last_position.term });
         }
         let Snapshot { at, membership, .. } = snapshot;
         let snapshot_membership = membership.clone();
         let commit = hard_state.commit.max(at.index);
         let hard_state = HardState { commit, ..hard_state };
-        let usage = ReadUsage::default();
+        let read_usage = ReadUsage::default();
         let entries = entries.into_iter().map(Entry::into_raft).collect();
-        Ok(Log { start: at, snapshot_at: at, membership, snapshot_membership, hard_state, entries, usage })
+        Ok(Log {
+            start: at,
+            snapshot_at: at,
+            membership,
+            snapshot_membership,
+            hard_state,
+            entries,
+            read_usage,
+        })
     }
 
     /// Begins a step: resets the limit on appends, and frees some memory of removed entries.
     pub(super) fn begin_step(&mut self) {
-        self.usage = ReadUsage::default();
+        self.read_usage = ReadUsage::default();
         self.entries.free_garbage();
     }
 
@@ -148,11 +160,11 @@ impl Log {
         self.entries.remove_prefix(count);
     }
 
-    /// Returns how many of the last `count` entries up to `end` fit into `bytes`.
-    pub(super) fn count_fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
-        let end = self.offset(end.value() + 1).unwrap_or_default();
+    /// Returns how many of the last `count` entries up to `end` fit into `bytes_max`.
+    pub(super) fn count_fitting(&self, end: LogIndex, count: u64, bytes_max: u64) -> u64 {
+        let end = self.offset_of(end.value() + 1).unwrap_or_default();
         let count = to_usize(count);
-        to_u64(self.entries.count_fitting(end, count, bytes))
+        to_u64(self.entries.count_fitting(end, count, bytes_max))
     }
 
     /// Replaces the whole log by a snapshot.
@@ -179,26 +191,36 @@ impl Log {
     /// would count towards the size of an append, but not after a restart.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let keep = self.offset(first.at.index.value()).expect("raft-rs never rewrites a snapshot");
-        assert!(keep <= self.entries.len(), "raft-rs appends without gaps");
-        self.entries.truncate(keep);
+        let kept_count = self.offset_of(first.at.index.value()).expect("raft-rs never rewrites a snapshot");
+        assert!(kept_count <= self.entries.len(), "raft-rs appends without gaps");
+        self.entries.truncate(kept_count);
         for entry in entries {
             self.entries.push(entry.clone().into_raft());
         }
     }
 
-    /// Copies the entries in `from..=to` that are in memory, up to `limit` entries and `bytes`.
+    /// Copies the entries in `from..=to` that are in memory, up to `entries_max` entries and `bytes_max`.
     ///
     /// The first entry is returned whatever its size.
-    pub(super) fn read(&self, from: LogIndex, to: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
-        let skip = from.value().saturating_sub(self.first());
-        let skip = to_usize(skip);
-        let wanted = self.entries.from(skip).take_while(|entry| entry.index <= to.value()).take(limit);
+    pub(super) fn read(
+        &self,
+        from: LogIndex,
+        to: LogIndex,
+        entries_max: usize,
+        bytes_max: usize,
+    ) -> Vec<Entry> {
+        let start_offset = from.value().saturating_sub(self.first_entry_index());
+        let start_offset = to_usize(start_offset);
+        let entries_in_range = self
+            .entries
+            .iter_from(start_offset)
+            .take_while(|entry| entry.index <= to.value())
+            .take(entries_max);
         let mut total_bytes = 0_usize;
         let mut entries = Vec::new();
-        for entry in wanted.cloned().map(Entry::from_raft) {
+        for entry in entries_in_range.cloned().map(Entry::from_raft) {
             total_bytes = total_bytes.saturating_add(entry.length().max(1));
-            if !entries.is_empty() && total_bytes > bytes {
+            if !entries.is_empty() && total_bytes > bytes_max {
                 break;
             }
             entries.push(entry);
@@ -208,13 +230,15 @@ impl Log {
 
     /// Returns the changes of the membership in `from..=to` that are in memory.
     pub(super) fn changes(&self, from: LogIndex, to: LogIndex) -> impl Iterator<Item = Entry> {
-        let skip = to_usize(from.value().saturating_sub(self.first()));
-        let wanted = self.entries.from(skip).take_while(move |entry| entry.index <= to.value());
-        let changes = wanted.filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal);
+        let start_offset = to_usize(from.value().saturating_sub(self.first_entry_index()));
+        let entries_in_range =
+            self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= to.value());
+        let changes =
+            entries_in_range.filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal);
         changes.cloned().map(Entry::from_raft)
     }
 
-    fn first(&self) -> u64 {
+    fn first_entry_index(&self) -> u64 {
         self.start.index.value() + 1
     }
 
@@ -223,15 +247,21 @@ impl Log {
     /// If entries of that term may have been removed from memory, returns the first index in memory.
     pub(super) fn first_index_of_term(&self, term: Term) -> Option<u64> {
         if self.start.term == term {
-            return Some(self.first());
+            return Some(self.first_entry_index());
         }
-        self.entries.from(0).find(|entry| entry.term == term.value()).map(|entry| entry.index)
+        self.entries.iter_from(0).find(|entry| entry.term == term.value()).map(|entry| entry.index)
     }
 
-    /// Copies the log up to `last`, with this term, vote and commit index.
-    pub(super) fn prefix(&self, last: u64, term: Term, vote: Option<NodeId>, commit: LogIndex) -> Log {
+    /// Copies the log up to `last_index`, with this term, vote and commit index.
+    pub(super) fn copy_prefix(
+        &self,
+        last_index: u64,
+        term: Term,
+        vote: Option<NodeId>,
+        commit: LogIndex,
+    ) -> Log {
         let mut log = self.clone();
-        log.entries.truncate(self.offset(last + 1).unwrap_or_default());
+        log.entries.truncate(self.offset_of(last_index + 1).unwrap_or_default());
         log.hard_state = HardState { term, vote, commit };
         log
     }
@@ -243,21 +273,23 @@ impl Log {
 
     /// Returns the last command, if it is among the last entries.
     pub(super) fn last_command(&self) -> Option<Bytes> {
-        let mut last =
-            (0..self.entries.len()).rev().take(COMMAND_SEARCH_ENTRIES).filter_map(|at| self.entries.get(at));
+        let mut recent_entries = (0..self.entries.len())
+            .rev()
+            .take(COMMAND_SEARCH_ENTRIES)
+            .filter_map(|offset| self.entries.get(offset));
         let is_command = |entry: &&eraftpb::Entry| {
             entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
         };
-        last.find(is_command).map(|entry| from_field(entry.data.clone()))
+        recent_entries.find(is_command).map(|entry| from_field(entry.data.clone()))
     }
 
     /// Returns the index of the last entry.
-    pub(super) fn last(&self) -> u64 {
+    pub(super) fn last_entry_index(&self) -> u64 {
         self.entries.back().map_or(self.start.index.value(), |entry| entry.index)
     }
 
-    fn offset(&self, index: u64) -> Option<usize> {
-        usize::try_from(index.checked_sub(self.first())?).ok()
+    fn offset_of(&self, index: u64) -> Option<usize> {
+        usize::try_from(index.checked_sub(self.first_entry_index())?).ok()
     }
 }
 
@@ -279,21 +311,21 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        let start = self.offset(low).ok_or(StorageError::Compacted)?;
+        let start = self.offset_of(low).ok_or(StorageError::Compacted)?;
         let end =
-            self.offset(high).filter(|end| *end <= self.entries.len()).ok_or(StorageError::Unavailable)?;
+            self.offset_of(high).filter(|end| *end <= self.entries.len()).ok_or(StorageError::Unavailable)?;
         // raft-rs may delay only appends.
         let is_append = context.can_async();
-        let is_exhausted = is_append && self.usage.is_exhausted();
-        if is_exhausted && low == self.usage.end.get() {
+        let is_exhausted = is_append && self.read_usage.is_exhausted();
+        if is_exhausted && low == self.read_usage.next_index.get() {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
         let entries_max = if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX };
-        let wanted = end.saturating_sub(start).min(entries_max);
+        let entry_count = end.saturating_sub(start).min(entries_max);
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         let mut bytes = 0_u64;
-        for entry in self.entries.from(start).take(wanted) {
+        for entry in self.entries.iter_from(start).take(entry_count) {
             entries.push(entry.clone());
             // An approximate size, to stop early. `limit_size` below applies the exact one.
             let length = raft::util::entry_approximate_size(entry);
@@ -304,7 +336,7 @@ impl Storage for Log {
         }
         raft::util::limit_size(&mut entries, Some(bytes_max));
         if is_append {
-            self.usage.record(entries.len(), bytes, entries.last().map_or(low, |last| last.index + 1));
+            self.read_usage.record(entries.len(), bytes, entries.last().map_or(low, |last| last.index + 1));
         }
         Ok(entries)
     }
@@ -313,17 +345,17 @@ impl Storage for Log {
         if index == self.start.index.value() {
             return Ok(self.start.term.value());
         }
-        let offset = self.offset(index).ok_or(StorageError::Compacted)?;
+        let offset = self.offset_of(index).ok_or(StorageError::Compacted)?;
         let entry = self.entries.get(offset).ok_or(StorageError::Unavailable)?;
         Ok(entry.term)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.first())
+        Ok(self.first_entry_index())
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
     /// Returns the metadata of the latest snapshot. Its state is sent separately.

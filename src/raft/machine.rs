@@ -18,7 +18,7 @@ use super::io::{Decline, Indexes, Input, Output, Proposal, ReadyNumber, Role, So
 use super::log::Log;
 use super::membership::Change;
 use super::message::{Body, Entry, Message, Position, Snapshot};
-use super::outstanding::Outstanding;
+use super::outstanding::OutstandingReadies;
 use super::pending::{PendingSnapshotRecord, TermAndVote};
 use super::promise::Promise;
 use super::quiet::HeartbeatRound;
@@ -62,31 +62,31 @@ pub struct Raft {
     /// Term and vote in the last `Ready`.
     pub(super) term_and_vote: TermAndVote,
     /// Last `Ready` that changed the term or the vote, until it is durable.
-    pub(super) pending_vote: Option<ReadyNumber>,
+    pub(super) pending_vote_write: Option<ReadyNumber>,
     /// Last `Ready` that appended entries, until it is durable.
-    pub(super) pending_append: Option<ReadyNumber>,
-    pub(super) outstanding: Outstanding,
+    pub(super) pending_append_write: Option<ReadyNumber>,
+    pub(super) outstanding: OutstandingReadies,
     pub(super) reads: ReadRounds,
     pub(super) promise: Promise,
     /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
-    pub(super) installing: Option<Snapshot>,
+    pub(super) installing_snapshot: Option<Snapshot>,
     pub(super) pending_snapshot_record: Option<PendingSnapshotRecord>,
     /// Committed changes of the membership that the state machine has not reached yet.
     pub(super) unapplied_changes: VecDeque<(Position, Change)>,
     /// Whether committed entries are left after this step. The next step is then due at once.
-    pub(super) has_more_committed: bool,
+    pub(super) has_commit_backlog: bool,
     /// Work that this step has done for committed entries.
-    pub(super) work: usize,
+    pub(super) work_in_step: usize,
     /// Committed entries that raft-rs has returned, and that are still to be output. They share their content with the
     /// log.
-    pub(super) committed: VecDeque<Entry>,
+    pub(super) committed_queue: VecDeque<Entry>,
     /// Index of the last committed entry that raft-rs has returned.
-    pub(super) returned_commit: u64,
+    pub(super) last_returned_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
-    pub(super) is_read_by_caller: bool,
+    pub(super) caller_reads_entries: bool,
     pub(super) refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
-    pub(super) last_answered_heartbeat: SortedMap<NodeId, Instant>,
+    pub(super) answered_heartbeat_at: SortedMap<NodeId, Instant>,
     /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
     pub(super) fences: SortedMap<NodeId, LogIndex>,
     pub(super) announcement: Announcement,
@@ -121,8 +121,8 @@ impl Raft {
         let log = recovered.into_log(id)?;
         let config = configure(id, timing, flow, log.snapshot_at().index);
         let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("a validated configuration");
-        let timeout_range = election::in_ticks(timing.election_timeout.start)
-            ..election::in_ticks(timing.election_timeout.end);
+        let timeout_range = election::duration_to_ticks(timing.election_timeout.start)
+            ..election::duration_to_ticks(timing.election_timeout.end);
         let clock = ElectionClock::start(seed, timeout_range, now, &mut raw);
         let soft_state = SoftState { role: Role::Follower, term: hard_state.term, leader: None };
         Ok(Raft {
@@ -132,21 +132,21 @@ impl Raft {
             outputs: VecDeque::new(),
             soft_state,
             term_and_vote: TermAndVote { term: hard_state.term, vote: hard_state.vote },
-            pending_vote: None,
-            pending_append: None,
-            outstanding: Outstanding::default(),
+            pending_vote_write: None,
+            pending_append_write: None,
+            outstanding: OutstandingReadies::default(),
             reads: ReadRounds::start(id, boot),
             promise: Promise::none(timing.election_timeout.start),
-            installing: None,
+            installing_snapshot: None,
             pending_snapshot_record: None,
             unapplied_changes: VecDeque::new(),
-            has_more_committed: false,
-            work: 0,
-            committed: VecDeque::new(),
-            returned_commit: config.applied,
-            is_read_by_caller: false,
+            has_commit_backlog: false,
+            work_in_step: 0,
+            committed_queue: VecDeque::new(),
+            last_returned_index: config.applied,
+            caller_reads_entries: false,
             refusals: BTreeMap::new(),
-            last_answered_heartbeat: SortedMap::new(),
+            answered_heartbeat_at: SortedMap::new(),
             fences: SortedMap::new(),
             announcement: Announcement::default(),
         })
@@ -246,41 +246,43 @@ impl Raft {
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
-        let receiver = guard::View {
+        let recipient = guard::Recipient {
             raw: &self.raw,
             is_log_durable: self.is_log_durable(),
             has_promised: self.promise.holds(self.now),
         };
-        if let Err(refusal) = guard::admit(&receiver, from, &message) {
+        if let Err(refusal) = guard::admit(&recipient, from, &message) {
             self.count_refusal(from, refusal);
-            let is_new_leader = matches!(message.body, Body::Heartbeat { .. })
+            let may_be_unknown_leader = matches!(message.body, Body::Heartbeat { .. })
                 && !self.membership().removed().contains(&from);
-            if refusal == Refusal::TermTooFarAhead && (self.membership().contains(from) || is_new_leader) {
+            if refusal == Refusal::TermTooFarAhead
+                && (self.membership().contains(from) || may_be_unknown_leader)
+            {
                 // Each such message from a member raises the term of this node. So a member that is far ahead
                 // is not cut off for ever, even if it is a leader whose admission this node has missed.
-                let raised_term = self.raw.raft.term.saturating_add(guard::TERM_LEAP_MAX);
+                let raised_term = self.raw.raft.term.saturating_add(guard::TERM_JUMP_MAX);
                 self.raw.raft.become_follower(raised_term, raft::INVALID_ID);
             }
             return;
         }
         let Indexes { commit, applied, .. } = self.indexes();
-        let backlog = commit.value().saturating_sub(applied.value());
-        if message.body == Body::TimeoutNow && backlog > SUCCESSOR_BACKLOG_MAX {
+        let unapplied_count = commit.value().saturating_sub(applied.value());
+        if message.body == Body::TimeoutNow && unapplied_count > SUCCESSOR_BACKLOG_MAX {
             return;
         }
         self.promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
-        self.learn_commit(&message);
-        self.step(from, message);
+        self.adopt_follower_commit(&message);
+        self.step_peer_message(from, message);
     }
 
     /// Adopts the commit index of a follower that knows more than this new leader, which has every committed entry (Raft §5.4).
     ///
     /// Differs from Raft, whose leader learns that index only by committing an entry of its own. A follower that first needs
     /// the leader's state at that index could never acknowledge that entry.
-    fn learn_commit(&mut self, message: &Message) {
+    fn adopt_follower_commit(&mut self, message: &Message) {
         let raft = &mut self.raw.raft;
-        let is_own_follower = raft.state == StateRole::Leader && message.term.value() == raft.term;
-        if is_own_follower && let Body::HeartbeatResponse { commit, .. } = &message.body {
+        let is_from_own_follower = raft.state == StateRole::Leader && message.term.value() == raft.term;
+        if is_from_own_follower && let Body::HeartbeatResponse { commit, .. } = &message.body {
             raft.raft_log.commit_to(commit.value());
         }
     }
@@ -289,9 +291,9 @@ impl Raft {
     /// Entries that no `Ready` has returned yet are not durable.
     fn is_log_durable(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        let is_collected = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
-        let is_written = self.pending_append.is_none() && self.pending_snapshot_record.is_none();
-        is_written && is_collected && log.persisted == log.last_index()
+        let is_handed_out = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
+        let is_written = self.pending_append_write.is_none() && self.pending_snapshot_record.is_none();
+        is_written && is_handed_out && log.persisted == log.last_index()
     }
 
     /// Counts a message that the caller has rejected, and reports it as [`Output::Refused`].
@@ -328,7 +330,7 @@ impl Raft {
         self.raw.step(message)
     }
 
-    fn handle_notes(&mut self, command: Bytes, count: usize) {
+    fn propose_internal(&mut self, command: Bytes, count: usize) {
         if self.raw.raft.state == StateRole::Leader {
             // raft-rs drops them while too much is uncommitted. The caller then repeats them.
             let _ = self.propose(core::iter::repeat_n(command, count));
@@ -338,14 +340,14 @@ impl Raft {
     /// Works like [`Input::Note`] for one or more equal entries.
     pub(crate) fn append_notes(&mut self, now: Instant, command: Bytes, count: usize) {
         self.begin_input(now);
-        self.handle_notes(command, count);
+        self.propose_internal(command, count);
         self.end_input();
     }
 
     fn begin_input(&mut self, now: Instant) {
         self.set_time(now);
         self.raw.mut_store().begin_step();
-        self.clock.deliver_quiet_ticks(now, &mut self.raw);
+        self.clock.deliver_idle_ticks(now, &mut self.raw);
     }
 
     fn end_input(&mut self) {
@@ -357,11 +359,11 @@ impl Raft {
     fn handle_persisted(&mut self, number: ReadyNumber) {
         let raft_number = self.outstanding.mark_durable(number);
         self.raw.on_persist_ready(raft_number);
-        self.pending_vote = self.pending_vote.filter(|ready| *ready > number);
-        if self.pending_vote.is_none() {
+        self.pending_vote_write = self.pending_vote_write.filter(|ready| *ready > number);
+        if self.pending_vote_write.is_none() {
             self.clock.on_vote_durable(self.now);
         }
-        self.pending_append = self.pending_append.filter(|ready| *ready > number);
+        self.pending_append_write = self.pending_append_write.filter(|ready| *ready > number);
         self.pending_snapshot_record = self.pending_snapshot_record.filter(|pending| pending.ready > number);
     }
 
@@ -376,7 +378,7 @@ impl Raft {
             let stays_leader = soft_state.role == Role::Leader && soft_state.term == self.soft_state.term;
             self.soft_state = soft_state;
             if !stays_leader {
-                self.last_answered_heartbeat.clear();
+                self.answered_heartbeat_at.clear();
                 self.fences.clear();
                 self.outputs.extend(self.reads.abort());
             }
@@ -391,8 +393,8 @@ impl Raft {
 
     /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
     pub(crate) fn announce_commit_now(&mut self) {
-        if let Announcement::Committed { informed, .. } = &mut self.announcement {
-            informed.get_or_insert_default();
+        if let Announcement::Committed { informed_followers, .. } = &mut self.announcement {
+            informed_followers.get_or_insert_default();
             self.announce();
         }
     }
@@ -401,14 +403,14 @@ impl Raft {
     pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
         self.set_time(now);
         self.raw.mut_store().begin_step();
-        let has_more_committed = core::mem::take(&mut self.has_more_committed);
+        let has_commit_backlog = core::mem::take(&mut self.has_commit_backlog);
         let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
         let may_lead = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
-        let may_campaign = may_lead && !has_more_committed && !must_wait;
-        self.work = 0;
+        let may_campaign = may_lead && !has_commit_backlog && !must_wait;
+        self.work_in_step = 0;
         let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         if has_timed_out && !may_lead {
-            self.clock.abstain(&mut self.raw);
+            self.clock.skip_campaign(&mut self.raw);
         }
         self.update_soft_state();
         self.announcement.update(self.now, &self.raw.raft);
@@ -416,10 +418,10 @@ impl Raft {
 
     /// Sends the announcements that are due. Returns whether there were any.
     fn announce(&mut self) -> bool {
-        let is_first = self.announcement.is_unannounced();
+        let is_first_announcement = self.announcement.is_unannounced();
         let has_sent = self.announcement.send(&mut self.raw.raft);
-        if has_sent && is_first {
-            self.clock.round = HeartbeatRound::default();
+        if has_sent && is_first_announcement {
+            self.clock.heartbeat_round = HeartbeatRound::default();
         }
         has_sent
     }
@@ -427,13 +429,13 @@ impl Raft {
     /// Skips the first election timeout of a cluster's only initial voter, which has no leader or rival to wait for.
     pub(crate) fn campaign_if_alone(&mut self) {
         if self.raw.raft.prs().is_singleton() {
-            self.clock.expire(&mut self.raw);
+            self.clock.expire_timeout(&mut self.raw);
         }
     }
 
     /// Shortens the first election timeout of an initial voter.
     pub(crate) fn campaign_after(&mut self, delay: Duration) {
-        self.clock.shorten(&mut self.raw, delay);
+        self.clock.shorten_timeout(&mut self.raw, delay);
     }
 
     /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
@@ -451,7 +453,7 @@ impl Machine for Raft {
         match input {
             Input::Message { from, message } => self.handle_message(from, message),
             Input::Propose(proposals) => self.handle_proposals(proposals),
-            Input::Note(command) => self.handle_notes(command, 1),
+            Input::Note(command) => self.propose_internal(command, 1),
             Input::ReadIndex(round) => {
                 self.outputs.extend(self.reads.abort());
                 self.outputs.extend(self.reads.begin(round, &mut self.raw));
@@ -475,10 +477,10 @@ impl Machine for Raft {
 
     fn poll(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
-            self.has_more_committed = self.has_more_committed || self.must_yield();
-            if !self.has_more_committed && !self.committed.is_empty() {
-                self.commit_next();
-            } else if !self.has_more_committed || self.has_urgent_output() {
+            self.has_commit_backlog = self.has_commit_backlog || self.must_yield();
+            if !self.has_commit_backlog && !self.committed_queue.is_empty() {
+                self.output_committed();
+            } else if !self.has_commit_backlog || self.has_urgent_output() {
                 self.collect_ready();
                 self.clock.override_timeout(&mut self.raw);
             }
@@ -494,7 +496,7 @@ impl Machine for Raft {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.has_more_committed {
+        if self.has_commit_backlog {
             return Some(self.now);
         }
         self.clock.deadline(&self.raw).into_iter().chain(self.announcement.deadline()).min()

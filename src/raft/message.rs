@@ -95,7 +95,7 @@ pub enum Body {
         /// Commit index of the leader.
         commit: LogIndex,
         /// Entries to append. May be empty.
-        #[serde(deserialize_with = "decode_together")]
+        #[serde(deserialize_with = "decode_into_shared_buffer")]
         entries: Vec<Entry>,
     },
     /// The follower's log is durable and matches the leader's up to `index`.
@@ -189,7 +189,7 @@ impl Message {
     /// Estimates the encoded length of the entries, in bytes. All other content is short.
     pub(crate) fn bulk(&self) -> usize {
         let Body::Append { entries, .. } = &self.body else { return 0 };
-        entries.iter().map(|entry| entry.length() + ENVELOPE_BYTES).sum()
+        entries.iter().map(|entry| entry.length() + ENTRY_HEADER_BYTES_MAX).sum()
     }
 }
 
@@ -216,7 +216,7 @@ impl Body {
             MessageType::MsgHeartbeat => Body::Heartbeat { commit, context },
             MessageType::MsgHeartbeatResponse => Body::HeartbeatResponse { commit, context },
             MessageType::MsgTimeoutNow => Body::TimeoutNow,
-            local @ (MessageType::MsgHup
+            local_type @ (MessageType::MsgHup
             | MessageType::MsgBeat
             | MessageType::MsgPropose
             | MessageType::MsgTransferLeader
@@ -225,7 +225,7 @@ impl Body {
             | MessageType::MsgSnapStatus
             | MessageType::MsgCheckQuorum
             | MessageType::MsgReadIndex
-            | MessageType::MsgReadIndexResp) => unreachable!("{local:?} never leaves a node"),
+            | MessageType::MsgReadIndexResp) => unreachable!("{local_type:?} never leaves a node"),
         }
     }
 
@@ -389,13 +389,13 @@ enum EncodedContent<'a> {
 ///
 /// A follower keeps all of them in its log until a snapshot replaces them. Separate allocations would take more
 /// time to make, to share and to free, because they are scattered over the memory.
-fn decode_together<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
+fn decode_into_shared_buffer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
     let encoded = Vec::<EncodedEntry<'de>>::deserialize(deserializer)?;
-    let length = |entry: &EncodedEntry<'_>| match entry.content {
+    let command_bytes = |entry: &EncodedEntry<'_>| match entry.content {
         EncodedContent::Command(command) => command.len(),
         EncodedContent::Change(_) => 0,
     };
-    let mut commands = BytesMut::with_capacity(encoded.iter().map(length).sum());
+    let mut commands = BytesMut::with_capacity(encoded.iter().map(command_bytes).sum());
     let decode = |EncodedEntry { at, content }| match content {
         EncodedContent::Command(command) => {
             commands.extend_from_slice(command);
@@ -407,6 +407,6 @@ fn decode_together<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Ent
 }
 
 /// Maximum length of an encoded entry without its content, in bytes.
-const ENVELOPE_BYTES: usize = 24;
+const ENTRY_HEADER_BYTES_MAX: usize = 24;
 /// Length of a heartbeat context, in bytes.
-pub(super) const CONTEXT_BYTES: usize = 24;
+pub(super) const READ_CONTEXT_BYTES: usize = 24;

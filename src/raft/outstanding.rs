@@ -14,43 +14,43 @@ use crate::base::primitives::{to_u64, to_usize};
 
 /// The `Ready`s that raft-rs has returned and that are not known to be durable.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Outstanding {
+pub(super) struct OutstandingReadies {
     /// Number of the last `Ready` in this crate, and its number in raft-rs.
-    last: u64,
-    last_in_raft: u64,
+    last_number: u64,
+    last_raft_number: u64,
     /// Position of the last entry of each `Ready`, oldest first. `None` if it has no entries.
-    ends: VecDeque<Option<Position>>,
+    last_entries: VecDeque<Option<Position>>,
 }
 
-impl Outstanding {
+impl OutstandingReadies {
     /// Adds the next `Ready`: its number in raft-rs, and the position of its last entry.
-    pub(super) fn push(&mut self, number: u64, end: Option<Position>) -> ReadyNumber {
-        self.last += 1;
-        self.last_in_raft = number;
-        self.ends.push_back(end);
-        ReadyNumber(self.last)
+    pub(super) fn push(&mut self, raft_number: u64, last_entry: Option<Position>) -> ReadyNumber {
+        self.last_number += 1;
+        self.last_raft_number = raft_number;
+        self.last_entries.push_back(last_entry);
+        ReadyNumber(self.last_number)
     }
 
     /// Removes all `Ready`s up to `number`, which are durable.
     ///
     /// Returns the number of that `Ready` in raft-rs, or 0 if it is older than all that raft-rs knows.
     pub(super) fn mark_durable(&mut self, number: ReadyNumber) -> u64 {
-        let later = self.last.saturating_sub(number.0);
-        let remaining = to_usize(later);
-        self.ends.drain(..self.ends.len().saturating_sub(remaining));
-        self.last_in_raft.saturating_sub(later)
+        let later_count = self.last_number.saturating_sub(number.0);
+        let remaining_count = to_usize(later_count);
+        self.last_entries.drain(..self.last_entries.len().saturating_sub(remaining_count));
+        self.last_raft_number.saturating_sub(later_count)
     }
 
     /// Returns the position of the last entry of each `Ready`, oldest first.
-    pub(super) fn ends(&self) -> impl Iterator<Item = Option<Position>> + '_ {
-        self.ends.iter().copied()
+    pub(super) fn last_entries(&self) -> impl Iterator<Item = Option<Position>> + '_ {
+        self.last_entries.iter().copied()
     }
 
     /// Returns the same `Ready`s for a new raft-rs that has returned one more `Ready` than these, and no
     /// others.
-    pub(super) fn renumbered(&self) -> Outstanding {
-        let count = to_u64(self.ends.len());
-        Outstanding { last_in_raft: count.saturating_add(1), ..self.clone() }
+    pub(super) fn renumbered(&self) -> OutstandingReadies {
+        let count = to_u64(self.last_entries.len());
+        OutstandingReadies { last_raft_number: count.saturating_add(1), ..self.clone() }
     }
 }
 
@@ -65,22 +65,23 @@ mod tests {
 
     #[test]
     fn ready_numbers_continue_after_raft_rs_restarts_at_one() {
-        let mut outstanding = Outstanding::default();
-        let numbers = [end(5), None, end(7)].map(|end| outstanding.push(outstanding.last_in_raft + 1, end));
+        let mut outstanding = OutstandingReadies::default();
+        let numbers =
+            [end(5), None, end(7)].map(|end| outstanding.push(outstanding.last_raft_number + 1, end));
         assert_eq!(numbers, [ReadyNumber(1), ReadyNumber(2), ReadyNumber(3)]);
         assert_eq!(outstanding.mark_durable(numbers[0]), 1);
         let mut restored = outstanding.renumbered();
-        assert_eq!(restored.ends().collect::<Vec<_>>(), [None, end(7)]);
+        assert_eq!(restored.last_entries().collect::<Vec<_>>(), [None, end(7)]);
         // The first one in raft-rs is the one that is thrown away; then come numbers 2 and 3 of ours.
         assert_eq!(restored.push(4, None), ReadyNumber(4));
         assert_eq!(restored.mark_durable(numbers[2]), 3);
         assert_eq!(restored.mark_durable(ReadyNumber(4)), 4);
-        assert_eq!(restored.ends().count(), 0);
+        assert_eq!(restored.last_entries().count(), 0);
     }
 
     #[test]
     fn ready_number_from_before_restore_settles_nothing() {
-        let mut outstanding = Outstanding::default();
+        let mut outstanding = OutstandingReadies::default();
         for number in 1..=9 {
             outstanding.push(number, end(number));
         }
@@ -91,7 +92,7 @@ mod tests {
                 restored.mark_durable(ReadyNumber(late)) <= 1,
                 "raft-rs would take another one for durable"
             );
-            assert_eq!(restored.ends().count(), 1);
+            assert_eq!(restored.last_entries().count(), 1);
         }
     }
 }

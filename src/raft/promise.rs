@@ -30,28 +30,28 @@ use crate::base::time::Instant;
 pub(super) struct Promise {
     /// Time for which a promise holds.
     duration: Duration,
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl Promise {
     /// Returns the state of a voter that has made no promise. `duration` is the shortest election timeout.
     pub(super) fn none(duration: Duration) -> Promise {
-        Promise { duration, until: Instant::ORIGIN }
+        Promise { duration, expires_at: Instant::ORIGIN }
     }
 
     pub(super) fn holds(&self, now: Instant) -> bool {
-        now < self.until
+        now < self.expires_at
     }
 
     pub(super) fn renew(&mut self, now: Instant) {
-        self.until = now + self.duration;
+        self.expires_at = now + self.duration;
     }
 
     /// Makes a promise if `message`, which the guard has accepted, asks this node to confirm a read.
-    pub(super) fn renew_on_read_request(&mut self, now: Instant, term: u64, message: &Message) {
-        let is_current = message.term.value() >= term;
+    pub(super) fn renew_on_read_request(&mut self, now: Instant, own_term: u64, message: &Message) {
+        let is_current_term = message.term.value() >= own_term;
         if let Body::Heartbeat { context, .. } = &message.body
-            && is_current
+            && is_current_term
             && !context.is_empty()
         {
             self.renew(now);

@@ -18,42 +18,45 @@ use serde::{Deserialize, Serialize};
 use super::log::Log;
 
 /// Longest quiet interval, in heartbeat intervals.
-const HEARTBEATS_MAX: usize = 3;
+const QUIET_HEARTBEAT_INTERVALS_MAX: usize = 3;
 /// Minimum number of quiet intervals in the shortest election timeout.
-const INTERVALS_PER_TIMEOUT: usize = 4;
+const QUIET_INTERVALS_PER_TIMEOUT: usize = 4;
 
 /// The leader's last round of heartbeats.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct HeartbeatRound {
     /// Ticks since it began.
-    age: usize,
+    age_ticks: usize,
     /// Followers that have answered a heartbeat since then.
-    responded: BTreeSet<u64>,
+    responders: BTreeSet<u64>,
 }
 
 impl HeartbeatRound {
     pub(super) fn on_tick(&mut self) {
-        self.age = self.age.saturating_add(1);
+        self.age_ticks = self.age_ticks.saturating_add(1);
     }
 
     pub(super) fn record_response(&mut self, from: u64) {
-        self.responded.insert(from);
+        self.responders.insert(from);
     }
 
     /// Returns the number of ticks by which the next heartbeat of raft-rs is postponed.
-    pub(super) fn delay(&self, raft: &raft::Raft<Log>) -> usize {
+    pub(super) fn postponed_ticks(&self, raft: &raft::Raft<Log>) -> usize {
         if !self.is_quiet(raft) {
             return 0;
         }
         let heartbeat = raft.heartbeat_timeout();
-        let interval = (raft.election_timeout() / INTERVALS_PER_TIMEOUT).min(heartbeat * HEARTBEATS_MAX);
-        interval.saturating_sub(self.age).saturating_sub(heartbeat.saturating_sub(raft.heartbeat_elapsed()))
+        let interval = (raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT)
+            .min(heartbeat * QUIET_HEARTBEAT_INTERVALS_MAX);
+        interval
+            .saturating_sub(self.age_ticks)
+            .saturating_sub(heartbeat.saturating_sub(raft.heartbeat_elapsed()))
     }
 
     fn is_quiet(&self, raft: &raft::Raft<Log>) -> bool {
         let is_up_to_date = |(node, progress): (&u64, &raft::Progress)| {
             *node == raft.id
-                || self.responded.contains(node) && progress.committed_index == raft.raft_log.last_index()
+                || self.responders.contains(node) && progress.committed_index == raft.raft_log.last_index()
         };
         raft.state == StateRole::Leader
             && raft.pending_read_count() == 0

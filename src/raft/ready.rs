@@ -37,30 +37,30 @@ use crate::base::knobs::Knob;
 /// changes are [added](Raft::note_work).
 const WORK_PER_STEP: usize = 2048;
 /// Maximum number of entries in one output. They count as work even if they are postponed, so they must not fill a step.
-const ENTRIES_AT_ONCE: usize = 128;
+const ENTRIES_PER_OUTPUT: usize = 128;
 
 /// Backlog of committed entries above which a node does not campaign.
-const BACKLOG_MAX: usize = 4 * WORK_PER_STEP;
+const CANDIDATE_BACKLOG_MAX: usize = 4 * WORK_PER_STEP;
 
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
     pub(super) fn collect_ready(&mut self) {
         self.reads.request_confirmation(&mut self.raw);
-        self.leave_joint();
+        self.leave_joint_consensus();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
             let end = entries.last().map(|last| last.at);
             let number = self.outstanding.push(ready.number(), end);
-            let snapshot = self.installing.take();
+            let snapshot = self.installing_snapshot.take();
             if let Some(snapshot) = &snapshot {
                 assert_eq!(ready.snapshot().get_metadata().index, snapshot.at.index.value(), "it was taken");
                 self.replace_log(number, snapshot);
             }
-            let installed = snapshot.as_ref().map(|snapshot| snapshot.at.index);
+            let snapshot_index = snapshot.as_ref().map(|snapshot| snapshot.at.index);
             self.raw.mut_store().append(&entries);
             if !entries.is_empty() {
-                self.pending_append = Some(number);
+                self.pending_append_write = Some(number);
             }
             let hard_state = ready.hs().map(from_hard_state);
             self.track_vote_write(number, hard_state);
@@ -71,33 +71,35 @@ impl Raft {
                 hard_state,
                 must_sync: ready.must_sync(),
             }));
-            self.send_all(ready.take_messages(), self.pending_vote);
+            self.send_all(ready.take_messages(), self.pending_vote_write);
             let is_heartbeat_response =
                 |message: &eraftpb::Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
-            let (at_once, waiting) =
+            let (heartbeat_responses, after_write) =
                 ready.take_persisted_messages().into_iter().partition(is_heartbeat_response);
-            self.send_all(at_once, self.pending_vote);
-            self.send_all(waiting, Some(number));
-            for read in ready.take_read_states() {
-                self.outputs.extend(self.reads.confirm(&read.request_ctx, LogIndex::new(read.index)));
+            self.send_all(heartbeat_responses, self.pending_vote_write);
+            self.send_all(after_write, Some(number));
+            for read_state in ready.take_read_states() {
+                self.outputs
+                    .extend(self.reads.confirm(&read_state.request_ctx, LogIndex::new(read_state.index)));
             }
             let committed = ready.take_committed_entries();
             let end = committed.last().map(|last| last.index);
-            let has_more = end.is_some_and(|end| self.raw.raft.raft_log.has_next_entries_since(end));
+            let has_more_committed =
+                end.is_some_and(|end| self.raw.raft.raft_log.has_next_entries_since(end));
             if let Some(end) = end {
-                self.returned_commit = end;
-            } else if let Some(index) = installed {
-                self.returned_commit = index.value();
+                self.last_returned_index = end;
+            } else if let Some(index) = snapshot_index {
+                self.last_returned_index = index.value();
             }
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
             self.track_changes(&committed);
-            if self.is_read_by_caller {
+            if self.caller_reads_entries {
                 self.note_work(committed.len());
             } else {
-                self.committed.extend(committed);
+                self.committed_queue.extend(committed);
             }
             self.raw.advance_append_async(ready);
-            if let Some(index) = installed {
+            if let Some(index) = snapshot_index {
                 // The state of the snapshot is already durable and restored; only the record that names it is
                 // not. raft-rs may continue from the snapshot, because the gate still holds its messages back
                 // until the record is durable.
@@ -106,7 +108,7 @@ impl Raft {
                 self.raw.advance_apply_to(index.value());
             }
             self.reads.request_confirmation(&mut self.raw);
-            if has_more {
+            if has_more_committed {
                 // The work for these entries is known only after they are applied.
                 break;
             }
@@ -126,55 +128,62 @@ impl Raft {
     }
 
     /// Outputs the next committed entries, at most as many as fit into this step.
-    pub(super) fn commit_next(&mut self) {
-        let budget = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work;
-        let count = self.committed.len().min(budget).min(ENTRIES_AT_ONCE);
-        self.work += count;
-        self.outputs.push_back(Output::Commit(self.committed.drain(..count).collect()));
+    pub(super) fn output_committed(&mut self) {
+        let budget = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work_in_step;
+        let count = self.committed_queue.len().min(budget).min(ENTRIES_PER_OUTPUT);
+        self.work_in_step += count;
+        self.outputs.push_back(Output::Commit(self.committed_queue.drain(..count).collect()));
     }
 
     /// Takes back the last entries of an [`Output::Commit`], which were not applied. The next step outputs them again.
     pub(crate) fn postpone(&mut self, entries: impl DoubleEndedIterator<Item = Entry>) {
         for entry in entries.rev() {
-            self.committed.push_front(entry);
+            self.committed_queue.push_front(entry);
         }
     }
 
     /// Stops [`Output::Commit`]. The caller reads the entries with [`Raft::applicable_after`] when it is ready for them.
     pub(crate) fn enable_caller_reads(&mut self) {
-        self.is_read_by_caller = true;
-        self.committed.clear();
+        self.caller_reads_entries = true;
+        self.committed_queue.clear();
     }
 
     /// Returns the index up to which entries are committed and durable, so that they may be applied.
     pub(crate) fn applicable(&self) -> LogIndex {
-        LogIndex::new(self.returned_commit)
+        LogIndex::new(self.last_returned_index)
     }
 
-    /// Returns up to `limit` such entries after an index, with at most `bytes` bytes unless the first one is larger.
-    pub(crate) fn applicable_after(&self, index: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
-        self.raw.store().read(index.next(), self.applicable(), limit, bytes)
+    /// Returns up to `entries_max` such entries after an index, with at most `bytes_max` bytes unless the first one is larger.
+    pub(crate) fn applicable_after(
+        &self,
+        index: LogIndex,
+        entries_max: usize,
+        bytes_max: usize,
+    ) -> Vec<Entry> {
+        self.raw.store().read(index.next(), self.applicable(), entries_max, bytes_max)
     }
 
     /// Returns whether more entries wait for the caller than a step may read. raft-rs reads them before it campaigns.
     pub(super) fn is_far_behind(&self) -> bool {
-        let backlog = self.returned_commit.saturating_sub(self.raw.raft.raft_log.applied);
-        self.is_read_by_caller && usize::try_from(backlog).is_ok_and(|backlog| backlog > BACKLOG_MAX)
+        let unapplied_count = self.last_returned_index.saturating_sub(self.raw.raft.raft_log.applied);
+        self.caller_reads_entries
+            && usize::try_from(unapplied_count)
+                .is_ok_and(|unapplied_count| unapplied_count > CANDIDATE_BACKLOG_MAX)
     }
 
     /// Begins a step: resets its count of work.
     pub(crate) fn begin_turn(&mut self) {
-        self.work = 0;
+        self.work_in_step = 0;
     }
 
     /// Adds the work that applying a committed entry has caused, beyond 1 for the entry.
     pub(crate) fn note_work(&mut self, work: usize) {
-        self.work = self.work.saturating_add(work);
+        self.work_in_step = self.work_in_step.saturating_add(work);
     }
 
     /// Returns whether the committed entries that are not applied yet have to wait for the next step.
     pub(crate) fn is_step_full(&self) -> bool {
-        self.work > Knob::AppliedPerStep.or(WORK_PER_STEP)
+        self.work_in_step > Knob::AppliedPerStep.or(WORK_PER_STEP)
     }
 
     /// Returns whether anything but committed entries is ready.
@@ -182,17 +191,19 @@ impl Raft {
     /// Such outputs of a leader must not wait until they add up to a long step and a long write.
     pub(super) fn has_urgent_output(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_durable =
+        let has_no_writes =
             raft.raft_log.unstable_entries().is_empty() && raft.raft_log.unstable_snapshot().is_none();
         let is_vote_unchanged =
             self.term_and_vote == TermAndVote { term: Term::new(raft.term), vote: NodeId::new(raft.vote) };
-        !is_durable || !is_vote_unchanged || !raft.msgs.is_empty() || !raft.read_states.is_empty()
+        !has_no_writes || !is_vote_unchanged || !raft.msgs.is_empty() || !raft.read_states.is_empty()
     }
 
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
     pub(super) fn must_yield(&self) -> bool {
-        let has_next = || self.raw.raft.raft_log.has_next_entries_since(self.returned_commit);
-        self.work >= Knob::AppliedPerStep.or(WORK_PER_STEP) && (!self.committed.is_empty() || has_next())
+        let has_unreturned_entries =
+            || self.raw.raft.raft_log.has_next_entries_since(self.last_returned_index);
+        self.work_in_step >= Knob::AppliedPerStep.or(WORK_PER_STEP)
+            && (!self.committed_queue.is_empty() || has_unreturned_entries())
     }
 
     /// Remembers committed changes of the membership until they are applied.
@@ -210,7 +221,7 @@ impl Raft {
         let term_and_vote = TermAndVote { term: hard_state.term, vote: hard_state.vote };
         if term_and_vote != self.term_and_vote {
             self.term_and_vote = term_and_vote;
-            self.pending_vote = Some(number);
+            self.pending_vote_write = Some(number);
             self.clock.on_vote_write(self.now);
         }
     }

@@ -35,39 +35,41 @@ use crate::base::id::{LogIndex, NodeId};
 
 impl Raft {
     /// Passes a message to raft-rs that the guard has accepted.
-    pub(super) fn step(&mut self, from: NodeId, message: Message) {
-        let is_heartbeat = matches!(message.body, Body::HeartbeatResponse { .. });
-        let is_first = if is_heartbeat { self.record_heartbeat_response(from) } else { false };
-        if is_heartbeat && message.term.value() == self.raw.raft.term {
-            self.clock.round.record_response(from.value());
+    pub(super) fn step_peer_message(&mut self, from: NodeId, message: Message) {
+        let is_heartbeat_response = matches!(message.body, Body::HeartbeatResponse { .. });
+        let is_first_response =
+            if is_heartbeat_response { self.record_heartbeat_response(from) } else { false };
+        if is_heartbeat_response && message.term.value() == self.raw.raft.term {
+            self.clock.heartbeat_round.record_response(from.value());
         }
-        if !self.passes_fence(from, &message) {
+        if !self.admit_through_fence(from, &message) {
             return;
         }
         // The fence or its answer may be lost.
-        if is_first && let Some(fence) = self.fences.get(&from).copied() {
-            let is_sent = self.send_empty(from, fence.value());
+        if is_first_response && let Some(fence) = self.fences.get(&from).copied() {
+            let is_sent = self.send_empty_append(from, fence.value());
             if !is_sent {
                 self.fences.remove(&from);
             }
         }
-        let end = if let Body::AppendAccepted { index, .. } = message.body { Some(index) } else { None };
-        let withheld = if is_heartbeat { self.withhold_entries(from) } else { None };
+        let accepted_index =
+            if let Body::AppendAccepted { index, .. } = message.body { Some(index) } else { None };
+        let state_to_restore = if is_heartbeat_response { self.withhold_entries(from) } else { None };
         // The only error is a message from a non-member, and the guard has rejected those.
         let _ = self.raw.step(message.into_raft(from));
-        if let Some(state) = withheld {
+        if let Some(state) = state_to_restore {
             self.resume_sending(from, state);
-            if is_first {
+            if is_first_response {
                 self.probe_log_end(from);
             }
         }
-        if let Some(end) = end {
-            self.resend_if_lost(from, end);
+        if let Some(accepted_index) = accepted_index {
+            self.resend_if_lost(from, accepted_index);
         }
     }
 
     /// Returns `false` for a rejection of an append that was replaced already. Sets a fence at any other that interrupts appends.
-    fn passes_fence(&mut self, from: NodeId, message: &Message) -> bool {
+    fn admit_through_fence(&mut self, from: NodeId, message: &Message) -> bool {
         let (Body::AppendAccepted { index, .. } | Body::AppendRejected { index, .. }) = message.body else {
             return true;
         };
@@ -83,11 +85,11 @@ impl Raft {
         if !is_rejection || progress.state != ProgressState::Replicate || index.value() <= progress.matched {
             return true;
         }
-        let sent = progress.next_idx - 1;
-        if fence.is_none() && index.value() < sent {
-            let is_sent = self.send_empty(from, sent);
+        let last_sent_index = progress.next_idx - 1;
+        if fence.is_none() && index.value() < last_sent_index {
+            let is_sent = self.send_empty_append(from, last_sent_index);
             if is_sent {
-                self.fences.insert(from, LogIndex::new(sent));
+                self.fences.insert(from, LogIndex::new(last_sent_index));
             }
         }
         fence.is_none()
@@ -102,9 +104,9 @@ impl Raft {
 
     /// Records a follower's response. Returns whether it is the first since the last periodic heartbeat.
     fn record_heartbeat_response(&mut self, from: NodeId) -> bool {
-        let heartbeat = self.clock.last_heartbeat(&self.raw);
-        let previous = self.last_answered_heartbeat.insert(from, heartbeat);
-        previous != Some(heartbeat)
+        let heartbeat_at = self.clock.last_heartbeat_at(&self.raw);
+        let previous_heartbeat_at = self.answered_heartbeat_at.insert(from, heartbeat_at);
+        previous_heartbeat_at != Some(heartbeat_at)
     }
 
     /// Keeps raft-rs from sending entries to a follower that owes an answer. Returns the state to restore
@@ -113,9 +115,9 @@ impl Raft {
     /// raft-rs sends no entries to a follower that waits for a snapshot, so the follower is put into that
     /// state.
     fn withhold_entries(&mut self, from: NodeId) -> Option<ProgressState> {
-        let first = self.raw.raft.raft_log.first_index();
+        let first_index = self.raw.raft.raft_log.first_index();
         let progress = self.progress_of(from)?;
-        let needs_snapshot = progress.next_idx < first;
+        let needs_snapshot = progress.next_idx < first_index;
         let awaits_response = progress.is_paused() && progress.state != ProgressState::Snapshot;
         if !awaits_response || needs_snapshot {
             return None;
@@ -132,13 +134,13 @@ impl Raft {
 
     /// Sends an append without entries, which arrives after those in flight.
     fn probe_log_end(&mut self, to: NodeId) {
-        if let Some(next) = self.progress_of(to).map(|progress| progress.next_idx) {
-            self.send_empty(to, next - 1);
+        if let Some(next_index) = self.progress_of(to).map(|progress| progress.next_idx) {
+            self.send_empty_append(to, next_index - 1);
         }
     }
 
     /// Sends an append without entries after this index. Returns `false` if the log no longer has that entry.
-    fn send_empty(&mut self, to: NodeId, index: u64) -> bool {
+    fn send_empty_append(&mut self, to: NodeId, index: u64) -> bool {
         let raft = &mut self.raw.raft;
         let Ok(log_term) = raft.raft_log.term(index) else { return false };
         if log_term == 0 || raft.state != StateRole::Leader {
@@ -157,9 +159,10 @@ impl Raft {
     }
 
     /// Sends a single probing append again, if the follower's log ends before it.
-    fn resend_if_lost(&mut self, to: NodeId, end: LogIndex) {
+    fn resend_if_lost(&mut self, to: NodeId, accepted_index: LogIndex) {
         let Some(progress) = self.progress_of(to) else { return };
-        let is_lost = progress.state == ProgressState::Probe && progress.next_idx == end.value() + 1;
+        let is_lost =
+            progress.state == ProgressState::Probe && progress.next_idx == accepted_index.value() + 1;
         if is_lost && progress.paused {
             progress.paused = false;
             self.raw.raft.send_append(to.value());

@@ -45,8 +45,8 @@ impl Raft {
         membership: &Membership,
     ) -> Result<(), Refusal> {
         let raft = &self.raw.raft;
-        let is_leader = raft.leader_id == from.value() && term.value() == raft.term;
-        if !is_leader || raft.state != StateRole::Follower {
+        let is_from_leader = raft.leader_id == from.value() && term.value() == raft.term;
+        if !is_from_leader || raft.state != StateRole::Follower {
             return Err(Refusal::NotFromLeader);
         }
         admit_contents(self.id(), term, at, membership)?;
@@ -63,17 +63,17 @@ impl Raft {
     ///
     /// If [`Raft::admit_snapshot`] does not admit it.
     pub(super) fn handle_install(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
-        let admitted = self.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
-        assert_eq!(admitted, Ok(()), "the caller asks first");
+        let admission = self.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
+        assert_eq!(admission, Ok(()), "the caller asks first");
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
         message.from = from.value();
         message.to = self.raw.raft.id;
         message.term = term.value();
         message.set_snapshot(into_raft(&snapshot));
-        self.installing = Some(snapshot);
+        self.installing_snapshot = Some(snapshot);
         // The snapshot contains them: it is admitted only if it ends after all that is committed.
-        self.committed.clear();
+        self.committed_queue.clear();
         self.raw.step(message).expect("raft-rs knows its leader");
     }
 
@@ -87,8 +87,9 @@ impl Raft {
     /// A leader has every entry that was committed in an earlier term (Raft §5.4). A follower's entry at that index may differ.
     pub(crate) fn restore_commit(&mut self, index: LogIndex) {
         let raft = &mut self.raw.raft;
-        let is_inherited = raft.raft_log.term(index.value()).is_ok_and(|term| (1..raft.term).contains(&term));
-        if raft.state == StateRole::Leader && is_inherited {
+        let is_of_earlier_term =
+            raft.raft_log.term(index.value()).is_ok_and(|term| (1..raft.term).contains(&term));
+        if raft.state == StateRole::Leader && is_of_earlier_term {
             raft.raft_log.commit_to(index.value());
         }
     }
@@ -105,8 +106,8 @@ impl Raft {
     pub(super) fn handle_compact(&mut self, at: Position, membership: &Membership, retained: u64) {
         self.raw.mut_store().record_snapshot(at, membership);
         let applied = self.raw.raft.raft_log.applied;
-        let end = LogIndex::new(at.index.value().min(applied).saturating_sub(retained));
-        self.raw.mut_store().compact(end);
+        let last_removed = LogIndex::new(at.index.value().min(applied).saturating_sub(retained));
+        self.raw.mut_store().compact(last_removed);
     }
 
     /// Returns the position of the last applied entry.
@@ -145,10 +146,10 @@ pub fn admit_first_snapshot(
     if is_learner { admit_contents(own, term, at, membership) } else { Err(Refusal::MalformedSnapshot) }
 }
 
-fn admit_contents(own: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {
+fn admit_contents(own_id: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {
     let is_position_valid = BIRTH.index < at.index && Term::new(1) <= at.term && at.term <= term;
     // raft-rs ignores a snapshot whose members do not include this node.
-    let is_member = membership.contains(own) && membership.is_sound();
+    let is_member = membership.contains(own_id) && membership.is_sound();
     if is_position_valid && at.index.value() <= INDEX_MAX && is_member {
         Ok(())
     } else {
@@ -157,10 +158,10 @@ fn admit_contents(own: NodeId, term: Term, at: Position, membership: &Membership
 }
 
 fn into_raft(snapshot: &Snapshot) -> eraftpb::Snapshot {
-    let mut converted = eraftpb::Snapshot::default();
-    let metadata = converted.mut_metadata();
+    let mut raft_snapshot = eraftpb::Snapshot::default();
+    let metadata = raft_snapshot.mut_metadata();
     metadata.index = snapshot.at.index.value();
     metadata.term = snapshot.at.term.value();
     metadata.set_conf_state(snapshot.membership.to_raft());
-    converted
+    raft_snapshot
 }

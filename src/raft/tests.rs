@@ -132,7 +132,7 @@ fn rejection_of_compacted_entries_starts_a_snapshot_and_sets_no_fence() {
 fn snapshot_is_postponed_until_the_term_is_durable() {
     let mut raft = compacted_leader();
     // The next write that completes makes the term durable.
-    raft.pending_vote = Some(ReadyNumber::default());
+    raft.pending_vote_write = Some(ReadyNumber::default());
     receive(&mut raft, 3, rejection_after_entry_4());
     assert_eq!(drain(&mut raft), []);
     receive(&mut raft, 3, Body::HeartbeatResponse { commit: BIRTH.index, context: Bytes::new() });

@@ -16,7 +16,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::election::{TICK, in_ticks};
+use super::election::{TICK, duration_to_ticks};
 
 /// Upper bound of the longest election timeout.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_hours(1);
@@ -84,7 +84,7 @@ impl Timing {
         if longest > ELECTION_TIMEOUT_MAX {
             return Err(TimingError::TooLong(longest));
         }
-        if in_ticks(shortest) >= in_ticks(longest) {
+        if duration_to_ticks(shortest) >= duration_to_ticks(longest) {
             return Err(TimingError::EmptyRange(self.election_timeout.clone()));
         }
         if shortest < heartbeat.saturating_mul(2) {

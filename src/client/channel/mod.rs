@@ -45,7 +45,7 @@ const WRITE_WAIT: Duration = Duration::from_millis(100);
 /// Delay of the next poll after a failure.
 const POLL_BACKOFF: Duration = Duration::from_millis(30);
 /// Maximum number of exchanges of a producer in flight.
-const WRITES_MAX: usize = 64;
+const WRITE_EXCHANGES_MAX: usize = 64;
 /// Maximum window of a consumer on a link without latency. A larger one would only take the node's memory.
 const READ_WINDOW_BYTES: usize = 2 * 1024 * 1024;
 
@@ -66,32 +66,32 @@ pub(crate) struct Channel {
     /// Last tag of a question, or number of an exchange.
     last_number: u64,
     /// Questions that are not sent yet, and their turns by their tags.
-    queued: FairQueue<PartitionId, Queued>,
-    turns: SortedMap<u64, Turn>,
+    queued: FairQueue<PartitionId, QueuedQuestion>,
+    turns_by_tag: SortedMap<u64, Turn>,
     /// Questions that were sent and have no answer.
-    open: SortedMap<u64, OpenQuestion>,
+    open_questions: SortedMap<u64, OpenQuestion>,
     /// Number of the urgent ones among them.
-    urgent: usize,
+    urgent_count: usize,
     /// Bytes of records that the queued and open questions ask for without waiting.
     backlog: usize,
-    calls: SortedMap<u64, Call>,
+    exchanges: SortedMap<u64, ExchangeInFlight>,
     window: Window,
     /// Bytes of records in the longest recent reply. After a short one, surplus polls would keep questions out of the window.
-    replied_bytes: usize,
+    recent_reply_bytes_max: usize,
     /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
-    is_behind: bool,
+    has_exhausted_grant: bool,
     next_poll_at: Instant,
     outcomes: VecDeque<(u64, Outcome)>,
 }
 
 #[derive(Debug)]
-struct Queued {
+struct QueuedQuestion {
     tag: u64,
     addressed: Addressed,
     payload: Option<Payload>,
 }
 
-impl Queued {
+impl QueuedQuestion {
     fn bytes(&self) -> usize {
         self.payload.as_ref().map_or(0, Payload::bytes)
     }
@@ -99,17 +99,17 @@ impl Queued {
 
 #[derive(Debug)]
 struct OpenQuestion {
-    call: u64,
+    exchange_number: u64,
     is_urgent: bool,
     backlog: usize,
 }
 
 /// An exchange in flight.
 #[derive(Debug)]
-struct Call {
+struct ExchangeInFlight {
     session: u64,
     bytes: usize,
-    grant: usize,
+    granted_bytes: usize,
     has_questions: bool,
     sent_at: Instant,
 }
@@ -123,14 +123,14 @@ impl Channel {
             mailbox: None,
             last_number: 0,
             queued: FairQueue::default(),
-            turns: SortedMap::new(),
-            open: SortedMap::new(),
-            urgent: 0,
+            turns_by_tag: SortedMap::new(),
+            open_questions: SortedMap::new(),
+            urgent_count: 0,
             backlog: 0,
-            calls: SortedMap::new(),
+            exchanges: SortedMap::new(),
             window: Window::default(),
-            replied_bytes: 0,
-            is_behind: false,
+            recent_reply_bytes_max: 0,
+            has_exhausted_grant: false,
             next_poll_at: Instant::ORIGIN,
             outcomes: VecDeque::new(),
         }
@@ -140,8 +140,8 @@ impl Channel {
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
         self.last_number += 1;
         self.backlog += addressed.question.backlog();
-        let queued = Queued { tag: self.last_number, addressed, payload };
-        self.turns
+        let queued = QueuedQuestion { tag: self.last_number, addressed, payload };
+        self.turns_by_tag
             .insert(self.last_number, self.queued.push(queued.addressed.partition, queued.bytes(), queued));
         self.last_number
     }
@@ -153,44 +153,44 @@ impl Channel {
 
     /// Returns the records of a batch, if it is not sent yet.
     pub(crate) fn unsent_payload(&mut self, tag: u64) -> Option<&mut Payload> {
-        self.queued.get_mut(*self.turns.get(&tag)?)?.payload.as_mut()
+        self.queued.get_mut(*self.turns_by_tag.get(&tag)?)?.payload.as_mut()
     }
 
     /// Drops a question, so that it gets no outcome. Returns whether it certainly was not sent.
     pub(crate) fn withdraw(&mut self, tag: u64) -> bool {
-        self.close(tag);
-        let Some(turn) = self.turns.remove(&tag) else { return false };
-        let Some(unsent) = self.queued.remove(turn) else { return false };
-        self.backlog -= unsent.addressed.question.backlog();
+        self.close_question(tag);
+        let Some(turn) = self.turns_by_tag.remove(&tag) else { return false };
+        let Some(unsent_question) = self.queued.remove(turn) else { return false };
+        self.backlog -= unsent_question.addressed.question.backlog();
         true
     }
 
     /// Fails the questions that are not sent yet, because the node cannot be reached.
     pub(crate) fn fail_queued(&mut self, failure: &Failure) {
-        while let Some(tag) = self.turns.keys().next().copied() {
+        while let Some(tag) = self.turns_by_tag.keys().next().copied() {
             self.withdraw(tag);
             self.outcomes.push_back((tag, (None, Err(failure.clone()))));
         }
     }
 
     /// Removes an open question, and returns whether there was one.
-    fn close(&mut self, tag: u64) -> bool {
-        let Some(open) = self.open.remove(&tag) else { return false };
-        if open.is_urgent {
-            self.urgent -= 1;
+    fn close_question(&mut self, tag: u64) -> bool {
+        let Some(question) = self.open_questions.remove(&tag) else { return false };
+        if question.is_urgent {
+            self.urgent_count -= 1;
         }
-        self.backlog -= open.backlog;
+        self.backlog -= question.backlog;
         true
     }
 
     /// Returns the size of the window in bytes.
     pub(crate) fn limit(&self) -> usize {
-        let millis = usize::try_from(self.window.round_trip().as_millis()).unwrap_or(usize::MAX);
+        let round_trip_ms = usize::try_from(self.window.round_trip().as_millis()).unwrap_or(usize::MAX);
         match self.direction {
             Direction::Write => self.window.limit(),
             Direction::Read => {
                 let bytes_max =
-                    READ_WINDOW_BYTES_PER_MS.saturating_mul(millis).saturating_add(READ_WINDOW_BYTES);
+                    READ_WINDOW_BYTES_PER_MS.saturating_mul(round_trip_ms).saturating_add(READ_WINDOW_BYTES);
                 self.window.limit().min(bytes_max)
             }
         }
@@ -203,20 +203,20 @@ impl Channel {
 
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
-        let limit = self.limit();
+        let window_bytes = self.limit();
         let chunk_bytes = self.limit().div_ceil(CHUNKS_PER_WINDOW);
-        let current = self.calls.values().filter(|call| call.session == self.session);
+        let current = self.exchanges.values().filter(|call| call.session == self.session);
         let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
         let has_capacity = match self.direction {
-            Direction::Write => calls < WRITES_MAX && bytes < limit,
-            Direction::Read => calls < (limit / chunk_bytes.max(self.replied_bytes)).max(2),
+            Direction::Write => calls < WRITE_EXCHANGES_MAX && bytes < window_bytes,
+            Direction::Read => calls < (window_bytes / chunk_bytes.max(self.recent_reply_bytes_max)).max(2),
         };
         let polls_wanted = match self.direction {
             Direction::Write => 1,
-            Direction::Read if self.is_behind => self.open.len(),
-            Direction::Read => self.urgent.max(1),
+            Direction::Read if self.has_exhausted_grant => self.open_questions.len(),
+            Direction::Read => self.urgent_count.max(1),
         };
-        let is_poll_due = !self.open.is_empty() && calls < polls_wanted && self.next_poll_at <= now;
+        let is_poll_due = !self.open_questions.is_empty() && calls < polls_wanted && self.next_poll_at <= now;
         if !has_capacity || (self.queued.is_empty() && !is_poll_due) {
             return None;
         }
@@ -228,23 +228,26 @@ impl Channel {
             && let Some(next) = self.queued.pop_if(|next| bytes == 0 || bytes + next.bytes() <= chunk_bytes)
         {
             bytes += next.bytes();
-            let Queued { tag, mut addressed, payload } = next;
+            let QueuedQuestion { tag, mut addressed, payload } = next;
             if let Some(payload) = payload {
                 payload.fill(&mut addressed.question);
             }
             let is_urgent = addressed.question.is_urgent();
             let backlog = addressed.question.backlog();
             if is_urgent {
-                self.urgent += 1;
+                self.urgent_count += 1;
             }
-            self.turns.remove(&tag);
-            self.open.insert(tag, OpenQuestion { call, is_urgent, backlog });
+            self.turns_by_tag.remove(&tag);
+            self.open_questions.insert(tag, OpenQuestion { exchange_number: call, is_urgent, backlog });
             questions.push((tag, addressed));
         }
         let has_batch = questions.iter().any(|(_, addressed)| addressed.question.produce().is_some());
         let session = self.session;
         let has_questions = !questions.is_empty();
-        self.calls.insert(call, Call { session, bytes, grant: chunk_bytes, has_questions, sent_at: now });
+        self.exchanges.insert(
+            call,
+            ExchangeInFlight { session, bytes, granted_bytes: chunk_bytes, has_questions, sent_at: now },
+        );
         let wait = if has_batch { WRITE_WAIT } else { IDLE_WAIT };
         let exchange = Exchange { session, bytes: saturating_u32(chunk_bytes), wait, questions };
         Some((call, Request::of_exchange(self.direction, &exchange)))
@@ -252,29 +255,36 @@ impl Channel {
 
     /// Handles the outcome of an exchange.
     pub(crate) fn answered(&mut self, now: Instant, number: u64, outcome: Result<Reply, Failure>) {
-        let Some(call) = self.calls.remove(&number).filter(|call| call.session == self.session) else {
+        let Some(exchange) =
+            self.exchanges.remove(&number).filter(|exchange| exchange.session == self.session)
+        else {
             return;
         };
-        let failure = match outcome {
+        let failed_outcome = match outcome {
             Ok(reply) if let Some(exchanged) = reply.exchanged() => {
-                return self.handle_answers(now, &call, exchanged);
+                return self.handle_answers(now, &exchange, exchanged);
             }
             Ok(rejected @ Reply::Rejected(_)) => Ok(rejected),
             Ok(Reply::Unknown) => Err(Failure::Lost("the node had no memory for the response".to_owned())),
             // The cluster was restored to a lower feature level, and the client's metadata does not show that yet.
             Ok(_) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
-            Err(failure) => Err(failure),
+            Err(failed_outcome) => Err(failed_outcome),
         };
         self.next_poll_at = now + POLL_BACKOFF;
-        let is_busy = failure == Ok(Reply::Rejected(Rejection::Busy));
-        let keeps_session = is_busy || (call.has_questions && !matches!(failure, Err(Failure::Lost(_))));
-        let tags = self.open.iter().filter(|(_, open)| open.call == number).map(|(tag, _)| *tag);
-        for tag in tags.collect::<Vec<u64>>() {
-            self.close(tag);
-            self.outcomes.push_back((tag, (None, failure.clone())));
+        let is_busy = failed_outcome == Ok(Reply::Rejected(Rejection::Busy));
+        let keeps_session =
+            is_busy || (exchange.has_questions && !matches!(failed_outcome, Err(Failure::Lost(_))));
+        let failed_tags = self
+            .open_questions
+            .iter()
+            .filter(|(_, question)| question.exchange_number == number)
+            .map(|(tag, _)| *tag);
+        for tag in failed_tags.collect::<Vec<u64>>() {
+            self.close_question(tag);
+            self.outcomes.push_back((tag, (None, failed_outcome.clone())));
         }
         if !keeps_session {
-            self.reset(match failure {
+            self.reset_session(match failed_outcome {
                 Err(Failure::Lost(reason) | Failure::NotSent(reason) | Failure::Refused(reason)) => reason,
                 Ok(Reply::Rejected(rejection)) => rejection.to_string(),
                 Ok(_) | Err(Failure::TooLarge(_)) => "the exchange has failed".to_owned(),
@@ -282,35 +292,36 @@ impl Channel {
         }
     }
 
-    fn handle_answers(&mut self, now: Instant, call: &Call, exchanged: Exchanged) {
+    fn handle_answers(&mut self, now: Instant, exchange: &ExchangeInFlight, exchanged: Exchanged) {
         let Exchanged { cluster, mailbox, answers } = exchanged;
-        self.window.record_round_trip(now.saturating_since(call.sent_at));
-        let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
-        self.window.acknowledge(now, call.bytes + bytes);
-        if bytes > 0 {
+        self.window.record_round_trip(now.saturating_since(exchange.sent_at));
+        let reply_bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
+        self.window.acknowledge(now, exchange.bytes + reply_bytes);
+        if reply_bytes > 0 {
             // The maximum decays by a sixteenth with each reply.
-            self.replied_bytes = bytes.max(self.replied_bytes - self.replied_bytes / 16);
+            self.recent_reply_bytes_max =
+                reply_bytes.max(self.recent_reply_bytes_max - self.recent_reply_bytes_max / 16);
         }
-        self.is_behind = bytes >= call.grant;
+        self.has_exhausted_grant = reply_bytes >= exchange.granted_bytes;
         for (tag, answer) in answers {
-            if self.close(tag) {
+            if self.close_question(tag) {
                 self.outcomes.push_back((tag, (Some(cluster), Ok(Reply::Told(answer)))));
             }
         }
         let expected_mailbox = *self.mailbox.get_or_insert(mailbox);
         if mailbox != expected_mailbox {
-            self.reset("the node has restarted, or has dropped an idle session".to_owned());
+            self.reset_session("the node has restarted, or has dropped an idle session".to_owned());
         }
         // An idle node drops the mailbox, which loses nothing then.
-        if self.open.is_empty() && self.calls.is_empty() {
+        if self.open_questions.is_empty() && self.exchanges.is_empty() {
             self.mailbox = None;
         }
     }
 
     /// Fails all open questions, whose answers may be lost, and begins a new session.
-    fn reset(&mut self, reason: String) {
-        while let Some(tag) = self.open.keys().next().copied() {
-            self.close(tag);
+    fn reset_session(&mut self, reason: String) {
+        while let Some(tag) = self.open_questions.keys().next().copied() {
+            self.close_question(tag);
             self.outcomes.push_back((tag, (None, Err(Failure::Lost(reason.clone())))));
         }
         self.session = self.session_rng.draw();
@@ -324,7 +335,7 @@ impl Channel {
 
     /// Returns the time at which [`next_exchange`](Self::next_exchange) may have a poll that it has delayed.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        (now < self.next_poll_at && !self.open.is_empty()).then_some(self.next_poll_at)
+        (now < self.next_poll_at && !self.open_questions.is_empty()).then_some(self.next_poll_at)
     }
 }
 

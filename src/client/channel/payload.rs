@@ -16,9 +16,9 @@ use crate::partition::replicas::io::PartitionRequest;
 #[derive(Clone, Debug)]
 pub(crate) enum Payload {
     Records {
-        all: Arc<[Record]>,
+        original_records: Arc<[Record]>,
         /// Number of records at the start that have left the batch.
-        dropped: usize,
+        dropped_count: usize,
         /// Encoded size of the others.
         bytes: usize,
     },
@@ -26,13 +26,19 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    pub(crate) fn of(all: Vec<Record>) -> Payload {
-        Payload::Records { bytes: all.iter().map(records::length).sum(), all: all.into(), dropped: 0 }
+    pub(crate) fn of(original_records: Vec<Record>) -> Payload {
+        Payload::Records {
+            bytes: original_records.iter().map(records::length).sum(),
+            original_records: original_records.into(),
+            dropped_count: 0,
+        }
     }
 
     pub(crate) fn count(&self) -> u32 {
         match self {
-            Payload::Records { all, dropped, .. } => saturating_u32(all.len() - dropped),
+            Payload::Records { original_records, dropped_count, .. } => {
+                saturating_u32(original_records.len() - dropped_count)
+            }
             Payload::Opaque(batch) => batch.count,
         }
     }
@@ -45,18 +51,20 @@ impl Payload {
         }
     }
 
-    /// Drops all but the last `kept` records. An opaque batch stays whole.
-    pub(crate) fn keep_last(&mut self, kept: usize) {
-        if let Payload::Records { all, dropped, bytes } = self {
-            let first = all.len().saturating_sub(kept).max(*dropped);
-            *bytes -= all[*dropped..first].iter().map(records::length).sum::<usize>();
-            *dropped = first;
+    /// Drops all but the last `kept_count` records. An opaque batch stays whole.
+    pub(crate) fn keep_last(&mut self, kept_count: usize) {
+        if let Payload::Records { original_records, dropped_count, bytes } = self {
+            let first_kept = original_records.len().saturating_sub(kept_count).max(*dropped_count);
+            *bytes -= original_records[*dropped_count..first_kept].iter().map(records::length).sum::<usize>();
+            *dropped_count = first_kept;
         }
     }
 
     fn encode(&self) -> Bytes {
         match self {
-            Payload::Records { all, dropped, .. } => records::encode(&all[*dropped..]),
+            Payload::Records { original_records, dropped_count, .. } => {
+                records::encode(&original_records[*dropped_count..])
+            }
             Payload::Opaque(batch) => batch.encode(),
         }
     }

@@ -52,7 +52,7 @@ fn idle_reads_of_5000_partitions_hold_one_exchange() {
         channel.answered(NOW, held.pop_front().unwrap(), Ok(empty(1)));
         held.extend(sent(&mut channel));
     }
-    assert_eq!((held.len(), channel.open.len(), channel.poll()), (1, 5000, None));
+    assert_eq!((held.len(), channel.open_questions.len(), channel.poll()), (1, 5000, None));
 }
 
 /// Returns a reply with this many bytes of records for one question.
@@ -134,12 +134,12 @@ fn small_exchanges_of_a_producer_are_limited_in_number() {
     let partition = PartitionId { topic: TopicId::new(1), number: 0 };
     let epoch = LeaderEpoch::new(1);
     let mut in_flight = Vec::new();
-    for _ in 0..=WRITES_MAX {
+    for _ in 0..=WRITE_EXCHANGES_MAX {
         let question = Question::Plain(PartitionRequest::Offsets);
         channel.submit(Addressed { partition, epoch, question }, None);
         in_flight.extend(sent(&mut channel));
     }
-    assert_eq!(in_flight.len(), WRITES_MAX);
+    assert_eq!(in_flight.len(), WRITE_EXCHANGES_MAX);
     channel.answered(NOW, in_flight[0], Ok(empty(1)));
     assert_eq!(sent(&mut channel).len(), 1);
 }

@@ -21,16 +21,16 @@ pub struct GroupRecords {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deliveries {
     /// Records that wait for the application. Partitions take turns.
-    ready: VecDeque<Run>,
+    ready: VecDeque<RecordRun>,
     /// The unfinished records that the application has taken.
-    in_progress: Option<Run>,
+    in_progress: Option<RecordRun>,
     /// Whether the application has finished or committed only a part of them. It then gets the rest again.
-    is_partial: bool,
+    is_partly_finished: bool,
 }
 
 /// Consecutive records of one partition.
 #[derive(Clone, Debug)]
-struct Run {
+struct RecordRun {
     records: VecDeque<Consumed>,
     /// Position after the last record.
     position: RecordPosition,
@@ -39,13 +39,13 @@ struct Run {
     blocks_reader: bool,
 }
 
-impl Run {
+impl RecordRun {
     fn partition_number(&self) -> u32 {
         self.position.partition().number
     }
 
     /// Returns the position before the first record.
-    fn start(&self) -> RecordPosition {
+    fn start_position(&self) -> RecordPosition {
         self.records.front().map_or_else(|| self.position.clone(), |first| self.position.before(first.offset))
     }
 }
@@ -53,17 +53,17 @@ impl Run {
 impl Deliveries {
     pub(super) fn push(&mut self, batch: GroupRecords) {
         let GroupRecords { records, position, token } = batch;
-        self.ready.push_back(Run { records: records.into(), position, token, blocks_reader: true });
+        self.ready.push_back(RecordRun { records: records.into(), position, token, blocks_reader: true });
     }
 
     /// Queues the rest of a partly finished batch before all other records, if its partition `is_wanted`.
     pub(super) fn put_back(&mut self, is_wanted: impl Fn(u32) -> bool) {
-        if self.is_partial
-            && let Some(rest) = self.in_progress.take()
-            && !rest.records.is_empty()
-            && is_wanted(rest.partition_number())
+        if self.is_partly_finished
+            && let Some(unfinished_run) = self.in_progress.take()
+            && !unfinished_run.records.is_empty()
+            && is_wanted(unfinished_run.partition_number())
         {
-            self.ready.push_front(rest);
+            self.ready.push_front(unfinished_run);
         }
     }
 
@@ -74,19 +74,23 @@ impl Deliveries {
         }
         let mut run = self.ready.pop_front()?;
         let records: Vec<Consumed> = run.records.drain(..run.records.len().min(records_max.max(1))).collect();
-        let position = run.start();
+        let position = run.start_position();
         let token = run.token;
-        let may_read_on = run.blocks_reader && run.records.is_empty();
+        let may_reader_continue = run.blocks_reader && run.records.is_empty();
         match (run.records.is_empty(), run.blocks_reader) {
             (true, _) => {}
             (false, true) => self.ready.push_back(run),
             (false, false) => self.ready.push_front(run),
         }
-        let taken =
-            Run { records: records.clone().into(), position: position.clone(), token, blocks_reader: false };
-        self.in_progress = Some(taken);
-        self.is_partial = false;
-        Some((GroupRecords { records, position, token }, may_read_on))
+        let taken_run = RecordRun {
+            records: records.clone().into(),
+            position: position.clone(),
+            token,
+            blocks_reader: false,
+        };
+        self.in_progress = Some(taken_run);
+        self.is_partly_finished = false;
+        Some((GroupRecords { records, position, token }, may_reader_continue))
     }
 
     /// Returns the position after the taken records.
@@ -98,8 +102,8 @@ impl Deliveries {
     pub(super) fn busy_partition(&self) -> Option<u32> {
         self.in_progress
             .as_ref()
-            .filter(|run| !self.is_partial || !run.records.is_empty())
-            .map(Run::partition_number)
+            .filter(|run| !self.is_partly_finished || !run.records.is_empty())
+            .map(RecordRun::partition_number)
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -109,8 +113,8 @@ impl Deliveries {
     /// Returns the position before the taken record at `offset`, but not before a finished one.
     pub(super) fn split_at(&mut self, offset: Offset) -> Option<RecordPosition> {
         let run = self.in_progress.as_ref()?;
-        self.is_partial = true;
-        Some(run.position.before(offset.max(run.start().offset())))
+        self.is_partly_finished = true;
+        Some(run.position.before(offset.max(run.start_position().offset())))
     }
 
     /// Drops the records before a position that were taken, even if they were put back. Returns whether there were any.
@@ -120,10 +124,10 @@ impl Deliveries {
         if run.partition_number() != position.partition().number {
             return false;
         }
-        let count = run.records.partition_point(|record| record.offset < position.offset());
-        run.records.drain(..count);
+        let dropped_count = run.records.partition_point(|record| record.offset < position.offset());
+        run.records.drain(..dropped_count);
         self.ready.pop_front_if(|run| run.records.is_empty());
-        count > 0
+        dropped_count > 0
     }
 
     /// Ends the work on the taken records. Returns the position after them, unless it is finished or committed already.
@@ -137,7 +141,7 @@ impl Deliveries {
     }
 
     /// Forgets the taken records if they belong to this partition.
-    pub(super) fn release(&mut self, number: u32) {
-        self.in_progress.take_if(|run| run.partition_number() == number);
+    pub(super) fn release(&mut self, partition_number: u32) {
+        self.in_progress.take_if(|run| run.partition_number() == partition_number);
     }
 }

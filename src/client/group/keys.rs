@@ -21,12 +21,12 @@ use crate::base::id::LogIndex;
 use crate::client::outcome::ClientError;
 use crate::client::position::RecordPosition;
 
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// A member of a consumer group, as other members and operators see it.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupMember {
-    /// The member's name, from [`GroupSettings::member`](super::GroupSettings::member).
+    /// The member's name, from [`GroupSettings::member_key`](super::GroupSettings::member_key).
     pub name: String,
     /// The numbers of the partitions that the member owns.
     pub partitions: BTreeSet<u32>,
@@ -75,7 +75,7 @@ impl GroupKeys {
         format!("{SYSTEM_PREFIX}position/{}{number:05}", self.0).into()
     }
 
-    pub(super) fn member(&self, session: LogIndex) -> Bytes {
+    pub(super) fn member_key(&self, session: LogIndex) -> Bytes {
         format!("{SYSTEM_PREFIX}group/{}{session}", self.0).into()
     }
 
@@ -112,7 +112,7 @@ impl GroupKeys {
     }
 
     fn decode<T: DeserializeOwned>(&self, value: &[u8]) -> Result<T, ClientError> {
-        value.strip_prefix(&[FORMAT]).and_then(|rest| codec::decode(rest).ok()).ok_or_else(|| {
+        value.strip_prefix(&[FORMAT_VERSION]).and_then(|rest| codec::decode(rest).ok()).ok_or_else(|| {
             let group = &self.0;
             ClientError::Answer(format!(
                 "a key of group {group} has an unknown format: upgrade this client, or reset the group"
@@ -122,7 +122,7 @@ impl GroupKeys {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    codec::encode(&(FORMAT, value)).into()
+    codec::encode(&(FORMAT_VERSION, value)).into()
 }
 
 #[cfg(test)]

@@ -161,23 +161,23 @@ pub struct Group {
     member_key: Bytes,
     settings: GroupSettings,
     now: Instant,
-    partitions: u32,
+    partition_count: u32,
     /// All members, as of the index `watched_until`.
     members: SortedMap<Bytes, KnownMember>,
     watched_until: LogIndex,
-    watch: Watch,
-    share: Option<Rebalance>,
-    owned: SortedMap<u32, Owned>,
+    watch: WatchState,
+    rebalance: Option<Rebalance>,
+    owned: SortedMap<u32, OwnedPartition>,
     /// Revoked partitions, each with the deadline for the application to finish its records.
-    revoked: SortedMap<u32, Instant>,
+    revocation_deadlines: SortedMap<u32, Instant>,
     deliveries: Deliveries,
-    /// Positions after processed records that are not committed yet. They are committed at `commit_at`.
-    finished: SortedMap<u32, RecordPosition>,
-    commit_at: Instant,
+    /// Positions after processed records that are not committed yet. They are committed at `next_commit_at`.
+    uncommitted_positions: SortedMap<u32, RecordPosition>,
+    next_commit_at: Instant,
     /// Whether the transaction in flight has such positions.
-    is_storing: bool,
+    is_storing_positions: bool,
     /// Partition at which a commit continues that needs several transactions.
-    commit_from: u32,
+    next_partition_to_commit: u32,
     requested_commit: Option<RequestedCommit>,
     is_leaving: bool,
     step: Step,
@@ -199,13 +199,13 @@ struct RequestedCommit {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Owned {
+struct OwnedPartition {
     token: LogIndex,
     is_at_end: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Watch {
+enum WatchState {
     /// The members must be read before their changes can be watched.
     NeedsScan,
     Idle,
@@ -239,28 +239,30 @@ impl Group {
         now: Instant,
     ) -> Group {
         let mut group = Group {
-            member_key: keys.member(session),
+            member_key: keys.member_key(session),
             keys,
             settings,
             now,
-            partitions,
+            partition_count: partitions,
             members: SortedMap::new(),
             watched_until: LogIndex::default(),
-            watch: Watch::NeedsScan,
-            share: None,
+            watch: WatchState::NeedsScan,
+            rebalance: None,
             owned: SortedMap::new(),
-            revoked: SortedMap::new(),
+            revocation_deadlines: SortedMap::new(),
             deliveries: Deliveries::default(),
-            finished: SortedMap::new(),
-            commit_at: now,
-            is_storing: false,
-            commit_from: 0,
+            uncommitted_positions: SortedMap::new(),
+            next_commit_at: now,
+            is_storing_positions: false,
+            next_partition_to_commit: 0,
             requested_commit: None,
             is_leaving: false,
             step: Step::Writing,
             outputs: VecDeque::new(),
         };
-        group.outputs.push_back(GroupOutput::Transact(Transaction::new().then(group.write_member_key([]))));
+        group
+            .outputs
+            .push_back(GroupOutput::Transact(Transaction::new().then(group.put_member_operation([]))));
         group
     }
 
@@ -276,11 +278,11 @@ impl Group {
         if self.is_committing() {
             return None;
         }
-        let (next, may_read_on) = self.deliveries.take(records)?;
-        if may_read_on {
-            self.outputs.push_back(GroupOutput::Continue(next.position.partition().number));
+        let (batch, may_reader_continue) = self.deliveries.take(records)?;
+        if may_reader_continue {
+            self.outputs.push_back(GroupOutput::Continue(batch.position.partition().number));
         }
-        Some(next)
+        Some(batch)
     }
 
     /// Marks the taken records before `offset` as processed. Poll the machine afterwards.
@@ -289,7 +291,7 @@ impl Group {
         if let Some(position) = self.deliveries.split_at(offset) {
             let has_advanced = self.deliveries.drop_before(&position);
             if has_advanced {
-                self.finish(position);
+                self.mark_processed(position);
             }
         }
         self.handle_timeout(now);
@@ -304,7 +306,8 @@ impl Group {
     /// Ends the work on records that were finished or committed in part, so that the rest is taken again. It does nothing after
     /// any other use of the taken records.
     pub fn put_back(&mut self) {
-        self.deliveries.put_back(|number| !self.is_leaving && !self.revoked.contains_key(&number));
+        self.deliveries
+            .put_back(|number| !self.is_leaving && !self.revocation_deadlines.contains_key(&number));
     }
 
     /// Returns whether the member still reads the partition under which it has received this token.
@@ -312,13 +315,13 @@ impl Group {
     pub fn reads(&self, number: u32, token: LogIndex) -> bool {
         let is_owned = self.owned.get(&number).is_some_and(|owned| owned.token == token);
         let is_active = !self.is_leaving && !matches!(self.step, Step::Ended);
-        is_owned && is_active && !self.revoked.contains_key(&number)
+        is_owned && is_active && !self.revocation_deadlines.contains_key(&number)
     }
 
     /// Returns whether records were processed whose commit is not confirmed.
     #[must_use]
     pub fn has_uncommitted(&self) -> bool {
-        self.is_storing || !self.finished.is_empty()
+        self.is_storing_positions || !self.uncommitted_positions.is_empty()
     }
 
     /// Returns whether the application has taken unfinished records of a partition that the member still owns.
@@ -336,7 +339,7 @@ impl Group {
     /// Returns whether the member owns its full share of partitions, and has reached the end of each.
     #[must_use]
     pub fn is_at_end(&self) -> bool {
-        let has_full_share = self.share.as_ref().is_some_and(|share| share.count == self.owned.len());
+        let has_full_share = self.rebalance.as_ref().is_some_and(|share| share.quota == self.owned.len());
         if !has_full_share || self.is_leaving {
             return false;
         }
@@ -351,35 +354,35 @@ impl Group {
     fn on_input(&mut self, input: GroupInput) -> Result<(), ClientError> {
         match input {
             GroupInput::Partitions(count) => {
-                self.partitions = count;
-                self.share = None;
+                self.partition_count = count;
+                self.rebalance = None;
             }
             GroupInput::Scanned(page) => self.on_page(page)?,
-            GroupInput::Watched(None) => self.watch = Watch::NeedsScan,
+            GroupInput::Watched(None) => self.watch = WatchState::NeedsScan,
             GroupInput::Watched(Some(Changes { changes, until })) => {
                 let watched_until = self.watched_until;
                 for change in changes.into_iter().filter(|change| watched_until < change.at) {
                     self.update_member(change.key, change.after)?;
                 }
                 self.watched_until = watched_until.max(until);
-                self.watch = Watch::Idle;
+                self.watch = WatchState::Idle;
             }
-            GroupInput::Transacted(done) => self.on_transacted(done)?,
-            GroupInput::Read(read) => {
-                let number = read.position.partition().number;
+            GroupInput::Transacted(transacted) => self.on_transacted(transacted)?,
+            GroupInput::Read(batch) => {
+                let number = batch.position.partition().number;
                 if let Some(owned) = self.owned.get_mut(&number)
-                    && owned.token == read.token
-                    && !self.revoked.contains_key(&number)
+                    && owned.token == batch.token
+                    && !self.revocation_deadlines.contains_key(&number)
                 {
-                    owned.is_at_end = read.records.is_empty();
+                    owned.is_at_end = batch.records.is_empty();
                     if !owned.is_at_end && !self.is_leaving {
-                        self.deliveries.push(read);
+                        self.deliveries.push(batch);
                     }
                 }
             }
             GroupInput::Finished => {
                 if let Some(position) = self.deliveries.finish() {
-                    self.finish(position);
+                    self.mark_processed(position);
                 }
             }
             GroupInput::Commit(changes) => {
@@ -394,15 +397,15 @@ impl Group {
         Ok(())
     }
 
-    fn finish(&mut self, position: RecordPosition) {
-        if self.finished.is_empty() {
-            self.commit_at = self.now + self.settings.commit_interval;
+    fn mark_processed(&mut self, position: RecordPosition) {
+        if self.uncommitted_positions.is_empty() {
+            self.next_commit_at = self.now + self.settings.commit_interval;
         }
-        self.finished.insert(position.partition().number, position);
+        self.uncommitted_positions.insert(position.partition().number, position);
     }
 
     fn update_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
-        self.share = None;
+        self.rebalance = None;
         if let Some(entry) = entry {
             let member = self.keys.decode_member(&entry.value)?;
             self.members.insert(key, KnownMember { joined_at: entry.created, member });
@@ -416,83 +419,94 @@ impl Group {
         if let Step::ReadingPositions(numbers) = &self.step {
             let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
             let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
-            let read = keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next| key < next));
-            let read = read.map(|(number, key)| (number, entries.remove(&key))).collect();
-            self.scan(self.keys.members(), Step::ReadingMembers(read, None));
-        } else if let Step::ReadingMembers(read, earlier) = core::mem::replace(&mut self.step, Step::Idle) {
-            if let Some(earlier) = earlier {
+            let position_entries =
+                keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next_key| key < next_key));
+            let position_entries =
+                position_entries.map(|(number, key)| (number, entries.remove(&key))).collect();
+            self.scan(self.keys.members(), Step::ReadingMembers(position_entries, None));
+        } else if let Step::ReadingMembers(position_entries, earlier_pages) =
+            core::mem::replace(&mut self.step, Step::Idle)
+        {
+            if let Some(earlier_pages) = earlier_pages {
                 // The watch continues after the first page, so it also reports what has changed between the pages.
-                page.at = earlier.at;
-                page.entries.extend(earlier.entries);
+                page.at = earlier_pages.at;
+                page.entries.extend(earlier_pages.entries);
             }
-            if let Some(next) = page.next.take() {
-                self.scan(self.keys.members().starting_at(next), Step::ReadingMembers(read, Some(page)));
+            if let Some(next_key) = page.next.take() {
+                self.scan(
+                    self.keys.members().starting_at(next_key),
+                    Step::ReadingMembers(position_entries, Some(page)),
+                );
                 return Ok(());
             }
             if self.watched_until <= page.at {
                 self.members = SortedMap::new();
                 self.watched_until = page.at;
-                self.share = None;
+                self.rebalance = None;
                 for (key, entry) in page.entries {
                     self.update_member(key, Some(entry))?;
                 }
             }
-            if self.watch == Watch::NeedsScan {
-                self.watch = Watch::Idle;
+            if self.watch == WatchState::NeedsScan {
+                self.watch = WatchState::Idle;
             }
-            self.acquire_free(read)?;
+            self.acquire_unowned(position_entries)?;
         }
         Ok(())
     }
 
     /// Acquires those partitions that still have no owner, now that the members were read after their positions.
-    fn acquire_free(&mut self, mut read: Vec<(u32, Option<Entry>)>) -> Result<(), ClientError> {
-        let free = &self.update_share()?.free;
-        read.retain(|(number, _)| free.binary_search(number).is_ok());
-        if read.is_empty() {
+    fn acquire_unowned(
+        &mut self,
+        mut position_entries: Vec<(u32, Option<Entry>)>,
+    ) -> Result<(), ClientError> {
+        let to_acquire = &self.update_rebalance()?.to_acquire;
+        position_entries.retain(|(number, _)| to_acquire.binary_search(number).is_ok());
+        if position_entries.is_empty() {
             return Ok(());
         }
-        let mut transaction =
-            Transaction::new().then(self.write_member_key(read.iter().map(|(number, _)| *number)));
+        let mut transaction = Transaction::new()
+            .then(self.put_member_operation(position_entries.iter().map(|(number, _)| *number)));
         let mut acquired = Vec::new();
-        for (number, entry) in read {
+        for (number, entry) in position_entries {
             let key = self.keys.position(number);
-            let is_unchanged = entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
+            let unchanged_test =
+                entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
             let value = entry.map(|entry| entry.value).unwrap_or_default();
             acquired.push((number, self.keys.decode_position(&value)?));
-            transaction = transaction.when(key.clone(), is_unchanged).then(Operation::put(key, value));
+            transaction = transaction.when(key.clone(), unchanged_test).then(Operation::put(key, value));
         }
         self.transact(transaction, Step::Acquiring(acquired));
         Ok(())
     }
 
-    fn on_transacted(&mut self, mut done: Transacted) -> Result<(), ClientError> {
+    fn on_transacted(&mut self, mut transacted: Transacted) -> Result<(), ClientError> {
         // A transaction whose conditions fail reads the key of this member.
         let has_read_own_key =
-            matches!(&done.outcomes[..], [Outcome::Scanned(page)] if !page.entries.is_empty());
-        if !done.is_met && !has_read_own_key {
+            matches!(&transacted.outcomes[..], [Outcome::Scanned(page)] if !page.entries.is_empty());
+        if !transacted.is_met && !has_read_own_key {
             return Err(ClientError::LeaseLost);
         }
-        self.is_storing = false;
+        self.is_storing_positions = false;
         match core::mem::replace(&mut self.step, Step::Idle) {
-            Step::Acquiring(acquired) if done.is_met => {
-                self.share = None;
+            Step::Acquiring(acquired) if transacted.is_met => {
+                self.rebalance = None;
                 for (number, position) in acquired {
-                    self.owned.insert(number, Owned { token: done.at, is_at_end: false });
-                    self.outputs.push_back(GroupOutput::Start { number, token: done.at, position });
+                    self.owned.insert(number, OwnedPartition { token: transacted.at, is_at_end: false });
+                    self.outputs.push_back(GroupOutput::Start { number, token: transacted.at, position });
                 }
             }
-            Step::Committing(operations, positions) => {
-                if done.is_met {
+            Step::Committing(operation_count, positions) => {
+                if transacted.is_met {
                     for position in &positions {
-                        self.finished.remove(&position.partition().number);
+                        self.uncommitted_positions.remove(&position.partition().number);
                         self.deliveries.drop_before(position);
                     }
-                    done.outcomes.truncate(operations);
+                    transacted.outcomes.truncate(operation_count);
                 } else {
-                    done.outcomes.clear();
+                    transacted.outcomes.clear();
                 }
-                self.outputs.push_back(GroupOutput::Committed(done));
+                self.outputs.push_back(GroupOutput::Committed(transacted));
             }
             Step::Leaving => self.end(Ok(())),
             Step::Idle
@@ -506,116 +520,132 @@ impl Group {
     }
 
     /// Returns the share of this member, and stops reading what is beyond it.
-    fn update_share(&mut self) -> Result<&Rebalance, ClientError> {
-        if self.share.is_none() {
-            let own = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
+    fn update_rebalance(&mut self) -> Result<&Rebalance, ClientError> {
+        if self.rebalance.is_none() {
+            let this_member = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
             // The watch may lag behind the transactions of this member.
-            own.member.partitions = self.owned.keys().copied().collect();
-            let joined_at = own.joined_at;
-            let by_age: SortedMap<_, _> =
+            this_member.member.partitions = self.owned.keys().copied().collect();
+            let joined_at = this_member.joined_at;
+            let partitions_by_join_index: SortedMap<_, _> =
                 self.members.values().map(|known| (known.joined_at, &known.member.partitions)).collect();
-            let owned: Vec<&BTreeSet<u32>> = by_age.values().copied().collect();
-            let share = share(self.partitions, &owned, by_age.range(..joined_at).count());
-            for number in &share.surplus {
-                self.revoked.entry(*number).or_insert_with(|| {
+            let partitions_by_rank: Vec<&BTreeSet<u32>> =
+                partitions_by_join_index.values().copied().collect();
+            let share = share(
+                self.partition_count,
+                &partitions_by_rank,
+                partitions_by_join_index.range(..joined_at).count(),
+            );
+            for number in &share.to_revoke {
+                self.revocation_deadlines.entry(*number).or_insert_with(|| {
                     self.outputs.push_back(GroupOutput::Stop(*number));
                     self.now + self.settings.hand_over_within
                 });
             }
-            self.deliveries.retain(|number| !self.revoked.contains_key(&number));
-            self.share = Some(share);
+            self.deliveries.retain(|number| !self.revocation_deadlines.contains_key(&number));
+            self.rebalance = Some(share);
         }
-        Ok(self.share.get_or_insert_default())
+        Ok(self.rebalance.get_or_insert_default())
     }
 
     /// Begins the most urgent request, unless one is in progress.
-    fn proceed(&mut self) -> Result<(), ClientError> {
+    fn begin_next_request(&mut self) -> Result<(), ClientError> {
         if !matches!(self.step, Step::Idle) {
             return Ok(());
         }
         match self.watch {
-            Watch::NeedsScan => {
+            WatchState::NeedsScan => {
                 self.scan(self.keys.members(), Step::ReadingMembers(Vec::new(), None));
                 return Ok(());
             }
-            Watch::Idle => {
+            WatchState::Idle => {
                 self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.watched_until))
             }
-            Watch::Waiting => {}
+            WatchState::Waiting => {}
         }
-        self.watch = Watch::Waiting;
-        let free: Vec<u32> = self.update_share()?.free.iter().take(positions_max()).copied().collect();
-        let busy = self.deliveries.busy_partition();
-        let releasable =
-            self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
+        self.watch = WatchState::Waiting;
+        let to_acquire: Vec<u32> =
+            self.update_rebalance()?.to_acquire.iter().take(positions_max()).copied().collect();
+        let busy_partition = self.deliveries.busy_partition();
+        let releasable = self
+            .revocation_deadlines
+            .iter()
+            .filter(|(number, until)| Some(**number) != busy_partition || **until <= self.now);
         let releasable: Vec<u32> = releasable.take(positions_max()).map(|(number, _)| *number).collect();
         if let Some(RequestedCommit { changes, position }) = self.requested_commit.take() {
-            self.commit_with(changes, position);
+            self.commit_with_changes(changes, position);
         } else if !releasable.is_empty() {
             self.release(&releasable);
-        } else if !self.finished.is_empty() && (self.commit_at <= self.now || self.is_leaving) {
-            self.commit_finished(None);
+        } else if !self.uncommitted_positions.is_empty()
+            && (self.next_commit_at <= self.now || self.is_leaving)
+        {
+            self.commit_positions(None);
         } else if self.is_leaving {
             self.transact(Transaction::new().then(Operation::delete(self.member_key.clone())), Step::Leaving);
-        } else if let Some(first) = free.first()
-            && let Some(last) = free.last()
+        } else if let Some(first) = to_acquire.first()
+            && let Some(last) = to_acquire.last()
         {
             let range = Range::between(self.keys.position(*first), self.keys.position(last + 1));
-            self.scan(range, Step::ReadingPositions(free));
+            self.scan(range, Step::ReadingPositions(to_acquire));
         }
         Ok(())
     }
 
     /// Commits the application's changes and the position after its records in one transaction.
-    fn commit_with(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
-        let own_partition = position.as_ref().map(|position| position.partition().number);
-        let others = self.finished.iter().filter(|(number, _)| Some(**number) != own_partition);
+    fn commit_with_changes(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
+        let committed_partition = position.as_ref().map(|position| position.partition().number);
+        let other_partitions =
+            self.uncommitted_positions.iter().filter(|(number, _)| Some(**number) != committed_partition);
         let mut positions: Vec<RecordPosition> =
-            others.take(OPERATIONS_MAX).map(|(_, other)| other.clone()).collect();
-        let operations = changes.then.len();
-        if !positions.is_empty() && operations + positions.len() > positions_max() {
+            other_partitions.take(OPERATIONS_MAX).map(|(_, other_position)| other_position.clone()).collect();
+        let operation_count = changes.then.len();
+        if !positions.is_empty() && operation_count + positions.len() > positions_max() {
             self.requested_commit = Some(RequestedCommit { changes, position });
-            return self.commit_finished(own_partition);
+            return self.commit_positions(committed_partition);
         }
         positions.extend(position);
         changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
-        self.transact(changes, Step::Committing(operations, positions));
+        self.transact(changes, Step::Committing(operation_count, positions));
     }
 
-    fn commit_finished(&mut self, except: Option<u32>) {
-        let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != except;
-        let due: Vec<_> =
-            self.finished.extract_if(self.commit_from.., is_due).take(positions_max()).collect();
-        match due.get(positions_max() - 1) {
-            Some((last, _)) => self.commit_from = last + 1,
+    fn commit_positions(&mut self, skipped_partition: Option<u32>) {
+        let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != skipped_partition;
+        let due_positions: Vec<_> = self
+            .uncommitted_positions
+            .extract_if(self.next_partition_to_commit.., is_due)
+            .take(positions_max())
+            .collect();
+        match due_positions.get(positions_max() - 1) {
+            Some((last, _)) => self.next_partition_to_commit = last + 1,
             None => {
-                self.commit_from = 0;
-                self.commit_at = self.now + self.settings.commit_interval;
+                self.next_partition_to_commit = 0;
+                self.next_commit_at = self.now + self.settings.commit_interval;
             }
         }
-        self.is_storing = !due.is_empty();
-        let then = due.iter().map(|(_, position)| self.keys.store(position)).collect();
-        self.transact(Transaction { then, ..Transaction::new() }, Step::Writing);
+        self.is_storing_positions = !due_positions.is_empty();
+        let put_operations = due_positions.iter().map(|(_, position)| self.keys.store(position)).collect();
+        self.transact(Transaction { then: put_operations, ..Transaction::new() }, Step::Writing);
     }
 
     fn release(&mut self, numbers: &[u32]) {
         let mut transaction = Transaction::new();
         for number in numbers {
             self.owned.remove(number);
-            self.revoked.remove(number);
+            self.revocation_deadlines.remove(number);
             self.deliveries.release(*number);
-            transaction.then.extend(self.finished.remove(number).map(|position| self.keys.store(&position)));
+            transaction
+                .then
+                .extend(self.uncommitted_positions.remove(number).map(|position| self.keys.store(&position)));
         }
-        self.share = None;
-        self.is_storing = !transaction.then.is_empty();
-        self.transact(transaction.then(self.write_member_key([])), Step::Writing);
+        self.rebalance = None;
+        self.is_storing_positions = !transaction.then.is_empty();
+        self.transact(transaction.then(self.put_member_operation([])), Step::Writing);
     }
 
-    /// Returns the operation that writes the key of this member, with its partitions and `more`.
-    fn write_member_key(&self, more: impl IntoIterator<Item = u32>) -> Operation {
+    /// Returns the operation that writes the key of this member, with its partitions and `acquired_partitions`.
+    fn put_member_operation(&self, acquired_partitions: impl IntoIterator<Item = u32>) -> Operation {
         let member = GroupMember {
             name: self.settings.member.clone(),
-            partitions: self.partitions().chain(more).collect(),
+            partitions: self.partitions().chain(acquired_partitions).collect(),
         };
         Operation::hold(self.member_key.clone(), keys::encode(&member))
     }
@@ -627,16 +657,16 @@ impl Group {
 
     /// Executes a transaction, unless this member was removed.
     fn transact(&mut self, transaction: Transaction, step: Step) {
-        let fenced = transaction.when(self.member_key.clone(), Test::Present);
+        let fenced_transaction = transaction.when(self.member_key.clone(), Test::Present);
         let otherwise = vec![Operation::get(self.member_key.clone())];
         self.step = step;
-        self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced }));
+        self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced_transaction }));
     }
 
     fn end(&mut self, result: Result<(), ClientError>) {
         self.step = Step::Ended;
         self.deliveries = Deliveries::default();
-        self.share = None;
+        self.rebalance = None;
         self.outputs.push_back(GroupOutput::Ended(result));
     }
 }
@@ -650,14 +680,14 @@ impl Machine for Group {
         if matches!(self.step, Step::Ended) {
             return;
         }
-        if let Err(error) = self.on_input(input).and_then(|()| self.proceed()) {
+        if let Err(error) = self.on_input(input).and_then(|()| self.begin_next_request()) {
             self.end(Err(error));
         }
     }
 
     fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
-        if let Err(error) = self.proceed() {
+        if let Err(error) = self.begin_next_request() {
             self.end(Err(error));
         }
     }
@@ -670,7 +700,7 @@ impl Machine for Group {
         if !matches!(self.step, Step::Idle) {
             return None;
         }
-        let commit = (!self.finished.is_empty()).then_some(self.commit_at);
-        self.revoked.values().copied().chain(commit).min()
+        let commit_deadline = (!self.uncommitted_positions.is_empty()).then_some(self.next_commit_at);
+        self.revocation_deadlines.values().copied().chain(commit_deadline).min()
     }
 }

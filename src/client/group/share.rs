@@ -11,26 +11,27 @@ use crate::base::primitives::to_usize;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Rebalance {
     /// Number of partitions that it is to own.
-    pub(super) count: usize,
-    pub(super) surplus: Vec<u32>,
+    pub(super) quota: usize,
+    pub(super) to_revoke: Vec<u32>,
     /// Partitions without an owner that it is to take, in ascending order.
-    pub(super) free: Vec<u32>,
+    pub(super) to_acquire: Vec<u32>,
 }
 
-/// Returns the share of the member at `rank`. `owned` has the partitions of all members, the oldest member first.
-pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], rank: usize) -> Rebalance {
-    let total = to_usize(partitions);
+/// Returns the share of the member at `rank`. `owned_by_rank` has the partitions of all members, the oldest member first.
+pub(super) fn share(partition_count: u32, owned_by_rank: &[&BTreeSet<u32>], rank: usize) -> Rebalance {
+    let total = to_usize(partition_count);
     let quota = |rank: usize| {
-        let base = total / owned.len();
-        if rank < total % owned.len() { base + 1 } else { base }
+        let smaller_quota = total / owned_by_rank.len();
+        if rank < total % owned_by_rank.len() { smaller_quota + 1 } else { smaller_quota }
     };
-    let missing = |rank: usize| quota(rank).saturating_sub(owned[rank].range(..partitions).count());
-    let taken: BTreeSet<u32> = owned.iter().copied().flatten().copied().collect();
-    let free = (0..partitions).filter(|number| !taken.contains(number));
+    let shortfall =
+        |rank: usize| quota(rank).saturating_sub(owned_by_rank[rank].range(..partition_count).count());
+    let owned_by_anyone: BTreeSet<u32> = owned_by_rank.iter().copied().flatten().copied().collect();
+    let unowned = (0..partition_count).filter(|number| !owned_by_anyone.contains(number));
     Rebalance {
-        count: quota(rank),
-        surplus: owned[rank].iter().skip(quota(rank) - missing(rank)).copied().collect(),
-        free: free.skip((0..rank).map(missing).sum()).take(missing(rank)).collect(),
+        quota: quota(rank),
+        to_revoke: owned_by_rank[rank].iter().skip(quota(rank) - shortfall(rank)).copied().collect(),
+        to_acquire: unowned.skip((0..rank).map(shortfall).sum()).take(shortfall(rank)).collect(),
     }
 }
 
@@ -41,7 +42,10 @@ mod tests {
     fn changes(partitions: u32, owned: &[&[u32]]) -> Vec<(Vec<u32>, Vec<u32>)> {
         let owned: Vec<BTreeSet<u32>> = owned.iter().map(|own| own.iter().copied().collect()).collect();
         let owned: Vec<_> = owned.iter().collect();
-        (0..owned.len()).map(|rank| share(partitions, &owned, rank)).map(|it| (it.surplus, it.free)).collect()
+        (0..owned.len())
+            .map(|rank| share(partitions, &owned, rank))
+            .map(|it| (it.to_revoke, it.to_acquire))
+            .collect()
     }
 
     #[test]

@@ -124,8 +124,9 @@ impl Rule {
                 None => WaitCondition::Ready,
             },
             Rule::Shared => {
-                let exclusive = entries[..position].iter().rfind(|(key, entry)| !is_shared_entry(key, entry));
-                exclusive.map_or(WaitCondition::Ready, |(key, _)| WaitCondition::KeyDeleted(key.clone()))
+                let last_exclusive =
+                    entries[..position].iter().rfind(|(key, entry)| !is_shared_entry(key, entry));
+                last_exclusive.map_or(WaitCondition::Ready, |(key, _)| WaitCondition::KeyDeleted(key.clone()))
             }
             Rule::Permits(count) if position < count => WaitCondition::Ready,
             Rule::Participants(count) if entries.len() >= count => WaitCondition::Ready,
@@ -155,7 +156,7 @@ pub struct Place {
     /// Index of the entry, once it was answered.
     token: Option<LogIndex>,
     /// Last place for which the barrier was open, once it was.
-    last: Option<LogIndex>,
+    last_token_of_round: Option<LogIndex>,
     /// The queue in its order, as far as it is known.
     entries: Vec<(Bytes, Entry)>,
     state: State,
@@ -168,7 +169,7 @@ enum State {
     /// Some change lets the participant proceed, or makes it read the queue again.
     Waiting {
         watch: WatchPosition,
-        reads_again: bool,
+        rereads_on_change: bool,
     },
     /// Reads for which places the barrier was open. The queue is known up to an index.
     ReadingMarker(LogIndex),
@@ -182,7 +183,7 @@ enum State {
     /// The place is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
     Draining {
         /// Part of the queue that may still contain participants of its round.
-        rest: kv::Range,
+        unread_range: kv::Range,
         watch: Option<WatchPosition>,
         waits: bool,
     },
@@ -200,7 +201,16 @@ impl Place {
         let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
         let state = State::Reading(Scan::of(kv::Range::prefix(prefix.clone())));
         let marker_key = Bytes::from(kv::system::queue("opened", name));
-        Place { prefix, key, rule, marker_key, token: None, last: None, entries: Vec::new(), state }
+        Place {
+            prefix,
+            key,
+            rule,
+            marker_key,
+            token: None,
+            last_token_of_round: None,
+            entries: Vec::new(),
+            state,
+        }
     }
 
     /// Returns the key of the entry.
@@ -211,7 +221,7 @@ impl Place {
 
     /// Returns the transaction that adds the entry to the queue.
     ///
-    /// Other clients can read `value`. It defaults to the mode of the entry, `exclusive` or `shared`.
+    /// Other clients can read `value`. It defaults to the mode of the entry, `last_exclusive` or `shared`.
     #[must_use]
     pub fn entry(&self, value: Option<Bytes>) -> Transaction {
         let value = value.unwrap_or(Bytes::from(self.rule.mode()));
@@ -224,7 +234,7 @@ impl Place {
     /// last arrival at a barrier that others have already left.
     pub fn entered(&mut self, token: LogIndex) {
         self.token = Some(token);
-        self.read(Some(token));
+        self.begin_reading(Some(token));
     }
 
     /// Starts to leave the queue.
@@ -232,7 +242,7 @@ impl Place {
     /// A cancelled transaction that adds the entry may still be in flight. If it were applied after the removal, the
     /// entry would remain until the session ends. In that case, the removal waits for the session's commands in flight.
     pub fn leave(&mut self, numbers: &Numbers) {
-        self.state = State::Leaving { after: if self.token.is_some() { 0 } else { numbers.next() } };
+        self.state = State::Leaving { after: if self.token.is_some() { 0 } else { numbers.next_number() } };
     }
 
     /// Returns the transaction that removes the entry.
@@ -259,15 +269,18 @@ impl Place {
     /// # Errors
     ///
     /// Returns [`ClientError::LeaseLost`] if the entry was already gone.
-    pub fn removed(&mut self, done: &Transacted, waits: bool) -> Result<(), ClientError> {
-        let rest = kv::Range::prefix(self.prefix.clone());
-        self.state =
-            if self.last.is_some() { State::Draining { rest, watch: None, waits } } else { State::Finished };
-        let was_there = matches!(
-            done.outcomes.first(),
+    pub fn removed(&mut self, transacted: &Transacted, waits: bool) -> Result<(), ClientError> {
+        let unread_range = kv::Range::prefix(self.prefix.clone());
+        self.state = if self.last_token_of_round.is_some() {
+            State::Draining { unread_range, watch: None, waits }
+        } else {
+            State::Finished
+        };
+        let was_in_queue = matches!(
+            transacted.outcomes.first(),
             Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_queue_entry(entry))
         );
-        if was_there { Ok(()) } else { Err(ClientError::LeaseLost) }
+        if was_in_queue { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
 
     /// Returns the next transaction to apply in the entry's session, if there is one.
@@ -275,22 +288,23 @@ impl Place {
     /// Pass its result to [`changed`](Place::changed).
     #[must_use]
     pub fn change(&self) -> Option<Transaction> {
-        let marker = |last: LogIndex| Bytes::from(last.to_string());
+        let marker_value = |last: LogIndex| Bytes::from(last.to_string());
         match &self.state {
-            State::WritingMarker(seen) => {
-                let put_marker = Operation::put(self.marker_key.clone(), marker(self.last?));
+            State::WritingMarker(known_until) => {
+                let put_marker =
+                    Operation::put(self.marker_key.clone(), marker_value(self.last_token_of_round?));
                 Some(
                     Transaction::new()
-                        .when(self.marker_key.clone(), Test::UnchangedAfter(*seen))
+                        .when(self.marker_key.clone(), Test::UnchangedAfter(*known_until))
                         .then(put_marker),
                 )
             }
             State::ClearingMarker => {
-                let clear = Operation::delete(self.marker_key.clone());
+                let delete_marker = Operation::delete(self.marker_key.clone());
                 Some(
                     Transaction::new()
-                        .when(self.marker_key.clone(), Test::Value(marker(self.last?)))
-                        .then(clear),
+                        .when(self.marker_key.clone(), Test::Value(marker_value(self.last_token_of_round?)))
+                        .then(delete_marker),
                 )
             }
             State::Reading(_)
@@ -304,18 +318,18 @@ impl Place {
     }
 
     /// Handles the result of the last [`change`](Place::change).
-    pub fn changed(&mut self, done: &Transacted) {
+    pub fn changed(&mut self, transacted: &Transacted) {
         if let State::ClearingMarker = self.state {
             self.state = State::Finished;
-        } else if done.is_met {
+        } else if transacted.is_met {
             self.state = State::Proceeding;
         } else {
             // Another participant was faster.
-            self.read(None);
+            self.begin_reading(None);
         }
     }
 
-    fn read(&mut self, at: Option<LogIndex>) {
+    fn begin_reading(&mut self, at: Option<LogIndex>) {
         self.entries.clear();
         self.state = State::Reading(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
     }
@@ -329,7 +343,9 @@ impl Place {
             State::Reading(scan) => Some(Query::Scan(scan.clone())),
             State::Waiting { watch, .. } | State::Draining { watch: Some(watch), .. } => Some(watch.query()),
             State::ReadingMarker(_) => Some(Query::Scan(Scan::of(kv::Range::key(self.marker_key.clone())))),
-            State::Draining { rest, watch: None, .. } => Some(Query::Scan(Scan::of(rest.clone()))),
+            State::Draining { unread_range, watch: None, .. } => {
+                Some(Query::Scan(Scan::of(unread_range.clone())))
+            }
             State::WritingMarker(_)
             | State::Proceeding
             | State::Leaving { .. }
@@ -350,40 +366,40 @@ impl Place {
             State::Reading(scan) => match decode::<Page>(answer) {
                 Ok(page) => {
                     self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_queue_entry(entry)));
-                    if let Some(next) = page.next {
+                    if let Some(next_key) = page.next {
                         // All pages show the same moment.
                         scan.at = Some(page.at);
-                        scan.range = scan.range.clone().starting_at(next);
+                        scan.range = scan.range.clone().starting_at(next_key);
                         return Ok(true);
                     }
                     self.entries.sort_by_key(|(_, entry)| entry.created);
                     self.check_queue(page.at)?;
                 }
-                Err(ClientError::Refused(Refusal::Compacted(_))) => self.read(None),
+                Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading(None),
                 Err(error) => return Err(error),
             },
-            State::Waiting { watch, reads_again } => {
+            State::Waiting { watch, rereads_on_change } => {
                 let changes = match watch.answered(applied, answer) {
                     Ok(changes) if changes.changes.is_empty() => return Ok(false),
-                    Ok(changes) if !*reads_again => changes,
+                    Ok(changes) if !*rereads_on_change => changes,
                     Ok(_) | Err(ClientError::Refused(Refusal::Compacted(_))) => {
-                        self.read(None);
+                        self.begin_reading(None);
                         return Ok(true);
                     }
                     Err(error) => return Err(error),
                 };
                 self.apply_changes(changes)?;
             }
-            State::ReadingMarker(seen) => {
-                let seen = *seen;
+            State::ReadingMarker(known_until) => {
+                let known_until = *known_until;
                 let page = decode::<Page>(answer)?;
                 let last = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
                 if last.is_some() && last >= self.token {
-                    self.last = last;
+                    self.last_token_of_round = last;
                     self.state = State::Proceeding;
                 } else {
-                    let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), seen);
-                    self.state = State::Waiting { watch, reads_again: false };
+                    let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), known_until);
+                    self.state = State::Waiting { watch, rereads_on_change: false };
                 }
             }
             State::Draining { watch: watch @ Some(_), .. } => {
@@ -393,16 +409,17 @@ impl Place {
                 }
                 *watch = None;
             }
-            State::Draining { rest, watch, waits } => {
+            State::Draining { unread_range, watch, waits: waits_for_round } => {
                 let page = decode::<Page>(answer)?;
-                let is_of_round =
-                    |(_, entry): &(Bytes, Entry)| is_queue_entry(entry) && Some(entry.created) <= self.last;
+                let is_of_round = |(_, entry): &(Bytes, Entry)| {
+                    is_queue_entry(entry) && Some(entry.created) <= self.last_token_of_round
+                };
                 if !page.entries.iter().any(is_of_round) {
                     match page.next {
-                        Some(next) => *rest = rest.clone().starting_at(next),
+                        Some(next_key) => *unread_range = unread_range.clone().starting_at(next_key),
                         None => self.state = State::ClearingMarker,
                     }
-                } else if *waits {
+                } else if *waits_for_round {
                     *watch = Some(WatchPosition::new(kv::Range::prefix(self.prefix.clone()), page.at));
                 } else {
                     self.state = State::Finished;
@@ -440,14 +457,14 @@ impl Place {
     }
 
     /// Checks the rule against the queue as it was at an index, and waits for later changes if necessary.
-    fn check_queue(&mut self, seen: LogIndex) -> Result<(), ClientError> {
+    fn check_queue(&mut self, known_until: LogIndex) -> Result<(), ClientError> {
         let position =
             self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
         let is_barrier = matches!(self.rule, Rule::Participants(_));
-        let (range, reads_again) = match self.rule.wait_condition(&self.entries, position) {
+        let (range, rereads_on_change) = match self.rule.wait_condition(&self.entries, position) {
             WaitCondition::Ready if is_barrier => {
-                self.last = self.entries.iter().map(|(_, entry)| entry.created).max();
-                self.state = State::WritingMarker(seen);
+                self.last_token_of_round = self.entries.iter().map(|(_, entry)| entry.created).max();
+                self.state = State::WritingMarker(known_until);
                 return Ok(());
             }
             WaitCondition::Ready => {
@@ -455,13 +472,13 @@ impl Place {
                 return Ok(());
             }
             WaitCondition::AnyChange if is_barrier => {
-                self.state = State::ReadingMarker(seen);
+                self.state = State::ReadingMarker(known_until);
                 return Ok(());
             }
-            WaitCondition::KeyDeleted(before) => (kv::Range::key(before), true),
+            WaitCondition::KeyDeleted(predecessor_key) => (kv::Range::key(predecessor_key), true),
             WaitCondition::AnyChange => (kv::Range::prefix(self.prefix.clone()), false),
         };
-        self.state = State::Waiting { watch: WatchPosition::new(range, seen), reads_again };
+        self.state = State::Waiting { watch: WatchPosition::new(range, known_until), rereads_on_change };
         Ok(())
     }
 }

@@ -164,7 +164,7 @@ fn participant_with_a_deleted_key_gets_lease_lost() {
     let mut map = map();
     let mut place = map.enter(Rule::First, 0);
     map.remove(&mut place);
-    place.read(None);
+    place.begin_reading(None);
     let answer = map.map.query(&place.query().unwrap().encode());
     assert_eq!(place.answered(LogIndex::new(map.last), &answer), Err(ClientError::LeaseLost));
 }
@@ -200,7 +200,10 @@ fn cancelled_entry_is_removed_only_after_earlier_commands_complete() {
     assert_eq!(place.removal(&numbers), None, "the entry could still be executed after it");
     numbers.end(earlier);
     assert!(place.removal(&numbers).is_some());
-    assert!(numbers.ticket(numbers.next()).oldest > entry, "the session refuses the entry from now on");
+    assert!(
+        numbers.ticket(numbers.next_number()).oldest > entry,
+        "the session refuses the entry from now on"
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of conflicts in a status.
-const SHOWN_MAX: usize = 8;
+const REPORTED_CONFLICTS_MAX: usize = 8;
 
 /// A conflict between the addresses of two members, which can make one of them unreachable.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
@@ -48,7 +48,7 @@ struct Member<'a> {
     address: &'a PeerName,
 }
 
-fn conflict(first: Member<'_>, second: Member<'_>) -> Option<AddressConflict> {
+fn conflict_between(first: Member<'_>, second: Member<'_>) -> Option<AddressConflict> {
     if first.node == second.node {
         return None;
     }
@@ -77,21 +77,21 @@ impl Directory {
     #[must_use]
     pub fn conflict_of(&self, node: NodeId) -> Option<AddressConflict> {
         let member = Member { node, address: &self.find(node)?.address };
-        self.members().find_map(|other| conflict(other, member))
+        self.members().find_map(|other| conflict_between(other, member))
     }
 
     /// Returns up to eight address conflicts, at most one for each member.
     #[must_use]
     pub fn conflicts(&self) -> Vec<AddressConflict> {
-        let remote = self.members().find(|member| !member.address.is_local());
+        let any_remote_member = self.members().find(|member| !member.address.is_local());
         let mut by_address = SortedMap::new();
         let conflicts = self.members().filter_map(|member| {
-            if let Some(earlier) = by_address.insert(member.address, member) {
-                return conflict(earlier, member);
+            if let Some(same_address_member) = by_address.insert(member.address, member) {
+                return conflict_between(same_address_member, member);
             }
-            if member.address.is_local() { conflict(member, remote?) } else { None }
+            if member.address.is_local() { conflict_between(member, any_remote_member?) } else { None }
         });
-        conflicts.take(SHOWN_MAX).collect()
+        conflicts.take(REPORTED_CONFLICTS_MAX).collect()
     }
 
     fn members(&self) -> impl Iterator<Item = Member<'_>> {

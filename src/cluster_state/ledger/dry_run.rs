@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::effect::{Effect, context_of};
-use super::version::{activate, version_of};
+use super::version::{activate_version, version_of};
 use crate::application::state_machine::{Context, RulesInForce};
 use crate::cluster_state::session::{Applied, Call, ControlEntry, Sessions};
 use crate::partition::metadata::Outcome;
@@ -30,14 +30,14 @@ impl DryRun {
         let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
         let rules = &mut self.rules;
         let level = self.level;
-        let mut is_last = false;
+        let mut ends_dry_run = false;
         let version_before = version_of(rules.as_ref());
         let call = |time, call: Call<'_>| {
-            is_last |= matches!(
+            ends_dry_run |= matches!(
                 call,
                 Call::Control(ControlEntry::InForce(_) | ControlEntry::Mark { .. } | ControlEntry::Audit)
             );
-            if !activate(rules, call) {
+            if !activate_version(rules, call) {
                 return Bytes::new();
             }
             let context = context_of(call, entry.at.index, level, version_of(rules.as_ref()), time);
@@ -47,6 +47,6 @@ impl DryRun {
         };
         let apply_metadata = |_: &_| (Ok(Outcome::Same), Vec::new());
         let applied = self.sessions.apply_by(level, entry.at, content, call, apply_metadata);
-        !is_last && !matches!(applied, Applied::Metadata(_))
+        !ends_dry_run && !matches!(applied, Applied::Metadata(_))
     }
 }

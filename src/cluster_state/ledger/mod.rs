@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::dry_run::DryRun;
 pub(crate) use self::effect::Effect;
 use self::effect::{context_at, context_of};
-use self::version::{activate, version_of};
+use self::version::{activate_version, version_of};
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
@@ -42,7 +42,7 @@ use crate::raft::{Change, Entry, Position, Step};
 /// Size of the length field at the start of a snapshot, in bytes.
 const LENGTH_BYTES: usize = 8;
 /// Bit of the length field that is set if the snapshot contains the active version.
-const HAS_RULES: u64 = 1 << 63;
+const HAS_RULES_BIT: u64 = 1 << 63;
 
 /// Renamed to [`ClusterState`].
 #[deprecated(note = "renamed to `ClusterState`")]
@@ -195,13 +195,13 @@ impl ClusterState {
         let directory = &self.directory;
         let rules = &mut self.rules;
         let level = metadata.feature_level();
-        let apply_metadata = |command: &_| match reject_unsupported_level(command, metadata, directory) {
+        let apply_metadata = |command: &_| match unsupported_level_refusal(command, metadata, directory) {
             Some(refusal) => (Err(refusal), Vec::new()),
             None => metadata.replay(at.index, command),
         };
         let mut factor_change = None;
         let in_context = |time: ClusterTime, effect: Call<'_>| {
-            if !activate(rules, effect) {
+            if !activate_version(rules, effect) {
                 return Bytes::new();
             }
             if let Call::Control(ControlEntry::Enroll(change)) = effect {
@@ -236,8 +236,8 @@ impl ClusterState {
 
     /// Returns the time at which the next session ends, if the leader must append an entry for that.
     pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
-        let next = self.sessions.next_expiry()?;
-        (self.metadata.feature_level() >= LEASES).then_some(next)
+        let next_expiry = self.sessions.next_expiry()?;
+        (self.metadata.feature_level() >= LEASES).then_some(next_expiry)
     }
 
     /// Applies a membership change by deleting the removed members from the directory.
@@ -267,14 +267,14 @@ impl ClusterState {
         nonce: u32,
     ) {
         self.id = self.id.map(|id| succession.new_id.unwrap_or(id));
-        let Some(earlier) = self.descent.take() else { return };
-        let generation = earlier.next_generation(at, succession, nonce);
+        let Some(earlier_descent) = self.descent.take() else { return };
+        let generation = earlier_descent.next_generation(at, succession, nonce);
         let assigns_ids = self.enrollment != Enrollment::default()
-            || earlier.loss.as_ref().is_some_and(|loss| loss.last_assigned.is_some());
+            || earlier_descent.loss.as_ref().is_some_and(|loss| loss.last_assigned.is_some());
         let last_assigned = if assigns_ids { last_id_before(at).max(self.enrollment.last) } else { None };
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
-        let former = members.map(|(node, listing)| (node, listing.address.clone())).collect();
-        let mut loss = Loss::new(earlier.loss, survivor, self.time(), former, last_assigned);
+        let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
+        let mut loss = Loss::new(earlier_descent.loss, survivor, self.time(), former_members, last_assigned);
         if succession.new_id.is_some() {
             loss.former.clear();
         }
@@ -299,13 +299,13 @@ impl ClusterState {
         self.metadata.keep_only(at, survivor, address);
         let level = self.metadata.feature_level();
         let version = self.version();
-        let end = &mut |time: ClusterTime, call: Call<'_>| {
+        let on_session_end = &mut |time: ClusterTime, call: Call<'_>| {
             if let Call::Ended(session) = call {
                 machine.session_ended(&context_at(at, level, version, time), session);
             }
             Bytes::new()
         };
-        self.sessions.end_all(level, end);
+        self.sessions.end_all(level, on_session_end);
         machine.recovered(&context_at(at, level, version, self.time()));
     }
 
@@ -322,7 +322,7 @@ impl ClusterState {
     /// Encodes the cluster state, followed by the state of the state machine.
     #[must_use]
     pub fn snapshot(&self, state: &[u8]) -> Bytes {
-        let optional = OptionalParts {
+        let optional_parts = OptionalParts {
             enrollment: &self.enrollment,
             id: self.id,
             policy: &self.policy,
@@ -336,7 +336,7 @@ impl ClusterState {
             &self.sessions,
             &self.directory,
             &self.metadata,
-            optional,
+            optional_parts,
             append_state,
         )
     }
@@ -356,7 +356,7 @@ impl ClusterState {
         let virtual_nodes = self.virtual_nodes;
         move |state| {
             let metadata = metadata.into_writable();
-            let optional = OptionalParts {
+            let optional_parts = OptionalParts {
                 enrollment: &enrollment,
                 id,
                 policy: &policy,
@@ -364,7 +364,7 @@ impl ClusterState {
                 coexistence: &coexistence,
                 virtual_nodes,
             };
-            encode_snapshot(rules.as_ref(), &sessions, &directory, &metadata, optional, |bytes| {
+            encode_snapshot(rules.as_ref(), &sessions, &directory, &metadata, optional_parts, |bytes| {
                 state.append_to(bytes)
             })
         }
@@ -377,16 +377,16 @@ impl ClusterState {
     /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
         let SnapshotParts { rules, cluster_state, state } = split_snapshot(snapshot)?;
-        let ((table, directory, metadata), length) =
+        let ((session_table, directory, metadata), decoded_bytes) =
             codec::decode_borrowed_prefix(cluster_state).map_err(undecodable)?;
-        let mut rest = &cluster_state[length..];
+        let mut rest = &cluster_state[decoded_bytes..];
         let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
         let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let (descent, exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let coexistence = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let virtual_nodes =
             if rest.is_empty() { None } else { Some(codec::decode_state(rest).map_err(undecodable)?) };
-        let mut sessions = Sessions::from_table(table);
+        let mut sessions = Sessions::from_table(session_table);
         sessions.owners = Owners::restore(owners, exceptions);
         let restored = ClusterState {
             sessions,
@@ -433,14 +433,14 @@ fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
     let truncated = || RestoreError("it is truncated within the cluster state".to_owned());
     let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(truncated)?;
     let length = u64::from_le_bytes(*length);
-    let has_rules = length & HAS_RULES != 0;
-    let length = to_usize(length & !HAS_RULES);
+    let has_rules = length & HAS_RULES_BIT != 0;
+    let length = to_usize(length & !HAS_RULES_BIT);
     let (encoded, state) = rest.split_at_checked(length).ok_or_else(truncated)?;
     if !has_rules {
         return Ok(SnapshotParts { rules: None, cluster_state: encoded, state });
     }
-    let (rules, used) = codec::decode_prefix(encoded).map_err(undecodable)?;
-    Ok(SnapshotParts { rules: Some(rules), cluster_state: &encoded[used..], state })
+    let (rules, rules_bytes) = codec::decode_prefix(encoded).map_err(undecodable)?;
+    Ok(SnapshotParts { rules: Some(rules), cluster_state: &encoded[rules_bytes..], state })
 }
 
 /// Decodes the next part of the cluster state, and advances `rest` past it. An absent part has its default value.
@@ -451,8 +451,8 @@ fn decode_optional<'a, T: Default>(
     if rest.is_empty() {
         return Ok(T::default());
     }
-    let (part, length) = decode(rest).map_err(undecodable)?;
-    *rest = &rest[length..];
+    let (part, decoded_bytes) = decode(rest).map_err(undecodable)?;
+    *rest = &rest[decoded_bytes..];
     Ok(part)
 }
 
@@ -481,10 +481,10 @@ fn encode_snapshot(
     sessions: &Sessions,
     directory: &Directory,
     metadata: &impl Serialize,
-    optional: OptionalParts<'_>,
+    optional_parts: OptionalParts<'_>,
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
-    let OptionalParts { enrollment, id, policy, descent, coexistence, virtual_nodes } = optional;
+    let OptionalParts { enrollment, id, policy, descent, coexistence, virtual_nodes } = optional_parts;
     let mut bytes = vec![0; LENGTH_BYTES];
     if let Some(rules) = rules {
         codec::encode_into(rules, &mut bytes);
@@ -509,7 +509,7 @@ fn encode_snapshot(
         codec::encode_into(&virtual_nodes, &mut bytes);
     }
     let length = to_u64(bytes.len() - LENGTH_BYTES);
-    let length = if rules.is_some() { length | HAS_RULES } else { length };
+    let length = if rules.is_some() { length | HAS_RULES_BIT } else { length };
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     append_state(&mut bytes);
     bytes.into()
@@ -518,7 +518,7 @@ fn encode_snapshot(
 /// Refuses to raise the feature level while a node in the directory has not registered: it may not support the new
 /// level. This includes a node that is about to become a member. A node that is listed later must support the level
 /// before it becomes a member.
-fn reject_unsupported_level(
+fn unsupported_level_refusal(
     command: &Command,
     metadata: &Metadata,
     directory: &Directory,
@@ -658,7 +658,7 @@ mod tests {
             for (index, command) in (1..).zip([register, raise(level)]) {
                 metadata.replay(LogIndex::new(index), &command).0.unwrap();
             }
-            let refusal = reject_unsupported_level(&raise(to), &metadata, &directory);
+            let refusal = unsupported_level_refusal(&raise(to), &metadata, &directory);
             assert_eq!(refusal.is_some(), is_refused, "from {level} to {to}");
         }
     }

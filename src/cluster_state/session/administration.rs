@@ -59,17 +59,17 @@ pub struct SessionRow {
 impl Sessions {
     /// Returns the selected sessions among the next ones from an ID on.
     pub(crate) fn page(&self, selector: SessionSelector, from: LogIndex, now: ClusterTime) -> SessionPage {
-        let (from, last) = match selector {
+        let (from, last_id) = match selector {
             SessionSelector::Id(id) => (id, id),
             SessionSelector::All | SessionSelector::Of(_) => (from, LogIndex::new(u64::MAX)),
         };
-        let mut sessions = self.open.iter_from(from).take_while(|(id, _)| **id <= last);
+        let mut sessions = self.open.iter_from(from).take_while(|(id, _)| **id <= last_id);
         let rows =
             sessions.by_ref().take(Knob::ScanKeys.or(SESSIONS_PER_PAGE)).map(|(id, session)| SessionRow {
                 id: *id,
-                owner: self.owners.user_of(*id).copied(),
-                lifetime: Duration::from_millis(session.lifetime),
-                remaining: session.expires.elapsed().saturating_sub(now.elapsed()),
+                owner: self.owners.owner_or_claimant_of(*id).copied(),
+                lifetime: Duration::from_millis(session.lifetime_ms),
+                remaining: session.expires_at.elapsed().saturating_sub(now.elapsed()),
                 is_ended: self.owners.is_ended(*id),
             });
         let rows = rows.filter(|row| match selector {
@@ -85,9 +85,9 @@ impl Sessions {
             let Some(session) = self.open.get_mut(id).map(Arc::make_mut) else { continue };
             self.owners.end(*id);
             if termination.release == Release::UnsafeImmediate {
-                self.by_expiry.remove(&(session.expires, *id));
-                session.expires = session.expires.min(self.time);
-                self.by_expiry.insert((session.expires, *id), ());
+                self.by_expiry.remove(&(session.expires_at, *id));
+                session.expires_at = session.expires_at.min(self.time);
+                self.by_expiry.insert((session.expires_at, *id), ());
             }
         }
     }

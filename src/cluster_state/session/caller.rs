@@ -7,7 +7,7 @@ use crate::application::access::Principal;
 use crate::base::codec;
 
 /// First byte of an entry with caller info. Needs feature level [`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL).
-const KIND: u8 = 7;
+const CALLER_INFO_TAG: u8 = 7;
 
 /// Who has proposed an entry.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -20,22 +20,22 @@ pub(crate) struct CallerInfo {
 impl CallerInfo {
     /// Returns whether an entry begins with caller info.
     pub(crate) fn is_in(entry: &[u8]) -> bool {
-        entry.first() == Some(&KIND)
+        entry.first() == Some(&CALLER_INFO_TAG)
     }
 
     /// Splits an entry into its caller info and its record. If the caller info is damaged, the entry stays whole.
     pub(crate) fn split(entry: &[u8]) -> (Option<CallerInfo>, &[u8]) {
-        if let Some(rest) = entry.strip_prefix(&[KIND])
-            && let Ok((caller_info, length)) = codec::decode_borrowed_prefix(rest)
+        if let Some(rest) = entry.strip_prefix(&[CALLER_INFO_TAG])
+            && let Ok((caller_info, header_bytes)) = codec::decode_borrowed_prefix(rest)
         {
-            (Some(caller_info), &rest[length..])
+            (Some(caller_info), &rest[header_bytes..])
         } else {
             (None, entry)
         }
     }
 
     pub(super) fn append_to(&self, buffer: &mut BytesMut) {
-        buffer.put_u8(KIND);
+        buffer.put_u8(CALLER_INFO_TAG);
         codec::write(self, buffer);
     }
 

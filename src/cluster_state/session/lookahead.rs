@@ -18,9 +18,9 @@ use crate::cluster_state::time::ClusterTime;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Lookahead {
     /// Index of the last entry that was read.
-    last: LogIndex,
+    last_read_index: LogIndex,
     /// Latest time in these entries.
-    time: ClusterTime,
+    latest_time: ClusterTime,
     /// Time until which each of their sessions is certainly open; `None` if one of them ends it.
     expiries: SortedMap<LogIndex, Option<ClusterTime>>,
 }
@@ -28,22 +28,22 @@ pub(crate) struct Lookahead {
 impl Lookahead {
     /// Returns the index after which to continue reading, given the last one that is applied.
     pub(crate) fn resume(&mut self, applied: LogIndex) -> LogIndex {
-        if self.last <= applied || self.expiries.len() > LEASES_MAX {
-            *self = Lookahead { last: applied, ..Lookahead::default() };
+        if self.last_read_index <= applied || self.expiries.len() > LEASES_MAX {
+            *self = Lookahead { last_read_index: applied, ..Lookahead::default() };
         }
-        self.last
+        self.last_read_index
     }
 
     /// Reads the next entry. Returns whether it only renews a session, and certainly will.
     pub(crate) fn read(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
-        self.last = index;
-        self.time = self.time.max(sessions.time).max(time_in(entry).unwrap_or_default());
+        self.last_read_index = index;
+        self.latest_time = self.latest_time.max(sessions.time).max(time_in(entry).unwrap_or_default());
         if let Some(termination) = Termination::in_entry(entry) {
             self.expiries.extend(termination.sessions.into_iter().map(|session| (session, None)));
         }
         let Some((caller_info, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
         if sessions.owners.is_ended(ticket.session)
-            || caller_info.is_some_and(|caller_info| !sessions.allows(&caller_info, &ticket))
+            || caller_info.is_some_and(|caller_info| !sessions.may_use_session(&caller_info, &ticket))
         {
             return false;
         }
@@ -52,11 +52,11 @@ impl Lookahead {
             *expiry = None;
         }
         let Some(session) = sessions.open.get(&ticket.session) else { return false };
-        let Some(expires) = expiry else { return false };
-        if session.expires.max(*expires) <= self.time {
+        let Some(expires_at) = expiry else { return false };
+        if session.expires_at.max(*expires_at) <= self.latest_time {
             return false;
         }
-        *expires = self.time.after(core::time::Duration::from_millis(session.lifetime));
+        *expires_at = self.latest_time.after(core::time::Duration::from_millis(session.lifetime_ms));
         command.is_empty()
     }
 }
@@ -68,8 +68,8 @@ mod tests {
     #[test]
     fn lookahead_with_too_many_sessions_restarts_at_the_applied_index() {
         let [applied, last] = [5, 9].map(LogIndex::new);
-        let expires = (1..).take(LEASES_MAX).map(|session| (LogIndex::new(session), None)).collect();
-        let mut lookahead = Lookahead { last, expiries: expires, ..Lookahead::default() };
+        let expires_at = (1..).take(LEASES_MAX).map(|session| (LogIndex::new(session), None)).collect();
+        let mut lookahead = Lookahead { last_read_index: last, expiries: expires_at, ..Lookahead::default() };
         assert_eq!(lookahead.resume(applied), last);
         lookahead.expiries.insert(LogIndex::new(0), None);
         assert_eq!(lookahead.resume(applied), applied);

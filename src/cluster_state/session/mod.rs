@@ -171,8 +171,8 @@ impl Proposal {
             Proposal::Once { ticket, command } => Record::Once(time, *ticket, command),
             Proposal::Open { lifetime } => {
                 let (shortest, longest) = LIFETIMES;
-                let millis = (*lifetime).clamp(shortest, longest).as_millis();
-                Record::Open(time, saturating_u64(millis))
+                let lifetime_ms = (*lifetime).clamp(shortest, longest).as_millis();
+                Record::Open(time, saturating_u64(lifetime_ms))
             }
             Proposal::Metadata(command) => Record::Metadata(time, Cow::Borrowed(command)),
         };

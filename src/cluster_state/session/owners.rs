@@ -23,9 +23,9 @@ const RESERVE_DIVISOR: usize = 16;
 /// What an entry may do with a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Permission {
-    Nothing,
+    Denied,
     /// It extends the lifetime.
-    Extension,
+    RenewOnly,
     /// It is the first command of a claimant, which must not get the answers of others.
     Claim,
     Full,
@@ -38,20 +38,20 @@ pub(crate) struct Owners {
     owner_by_session: SharedMap<LogIndex, Principal>,
     exceptions: Exceptions,
     /// Number of the sessions of each owner, without those that an operator has ended.
-    counts: SharedMap<Principal, usize>,
+    session_count_by_owner: SharedMap<Principal, usize>,
 }
 
 /// The sessions that are not simply their owner's. There are none below feature level 6.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Exceptions {
     /// An operator has ended these. They only keep their keys for the rest of their lifetimes.
-    ended: SharedMap<LogIndex, ()>,
-    claims: SharedMap<LogIndex, Principal>,
+    ended_by_operator: SharedMap<LogIndex, ()>,
+    claimant_by_session: SharedMap<LogIndex, Principal>,
 }
 
 impl Exceptions {
     pub(crate) fn is_empty(&self) -> bool {
-        self.ended.is_empty() && self.claims.is_empty()
+        self.ended_by_operator.is_empty() && self.claimant_by_session.is_empty()
     }
 }
 
@@ -63,11 +63,11 @@ impl Owners {
     ) -> Owners {
         let mut counts = SharedMap::default();
         for (_, owner) in
-            owner_by_session.iter().filter(|(session, _)| exceptions.ended.get(session).is_none())
+            owner_by_session.iter().filter(|(session, _)| exceptions.ended_by_operator.get(session).is_none())
         {
             counts.change_or_insert(*owner, |count| *count += 1, || 1);
         }
-        Owners { owner_by_session, exceptions, counts }
+        Owners { owner_by_session, exceptions, session_count_by_owner: counts }
     }
 
     pub(crate) fn stored(&self) -> (&SharedMap<LogIndex, Principal>, &Exceptions) {
@@ -79,25 +79,25 @@ impl Owners {
     }
 
     /// Returns the owner of a session, or else its claimant.
-    pub(super) fn user_of(&self, session: LogIndex) -> Option<&Principal> {
-        self.owner_of(session).or_else(|| self.exceptions.claims.get(&session))
+    pub(super) fn owner_or_claimant_of(&self, session: LogIndex) -> Option<&Principal> {
+        self.owner_of(session).or_else(|| self.exceptions.claimant_by_session.get(&session))
     }
 
     pub(crate) fn count(&self, owner: &Principal) -> usize {
-        self.counts.get(owner).copied().unwrap_or_default()
+        self.session_count_by_owner.get(owner).copied().unwrap_or_default()
     }
 
     pub(super) fn is_ended(&self, session: LogIndex) -> bool {
-        self.exceptions.ended.get(&session).is_some()
+        self.exceptions.ended_by_operator.get(&session).is_some()
     }
 
     pub(super) fn ended_count(&self) -> usize {
-        self.exceptions.ended.len()
+        self.exceptions.ended_by_operator.len()
     }
 
     /// Returns whether a restricted client has its quota: as many sessions as it leaves to other restricted clients.
-    pub(super) fn is_at_quota(&self, client: &Principal, free: usize, capacity: usize) -> bool {
-        self.count(client) >= free.saturating_sub(capacity / RESERVE_DIVISOR)
+    pub(super) fn is_at_quota(&self, client: &Principal, free_slots: usize, capacity: usize) -> bool {
+        self.count(client) >= free_slots.saturating_sub(capacity / RESERVE_DIVISOR)
     }
 
     /// Decides what an entry may do with an open session, and records a new owner or claimant.
@@ -109,23 +109,23 @@ impl Owners {
         level: u16,
     ) -> Permission {
         if self.is_ended(session) {
-            return Permission::Nothing;
+            return Permission::Denied;
         }
         let Some(caller_info) = caller_info else { return Permission::Full };
         let owner = self.owner_of(session);
         if owner.is_some() || level < SESSION_ADOPTION {
-            return if caller_info.may_use(owner) { Permission::Full } else { Permission::Nothing };
+            return if caller_info.may_use(owner) { Permission::Full } else { Permission::Denied };
         }
         if !caller_info.is_restricted {
             self.insert(session, caller_info.caller);
             return Permission::Full;
         }
-        match self.exceptions.claims.get(&session) {
-            _ if !has_command => Permission::Extension,
+        match self.exceptions.claimant_by_session.get(&session) {
+            _ if !has_command => Permission::RenewOnly,
             Some(claimant) if *claimant == caller_info.caller => Permission::Full,
-            Some(_) => Permission::Nothing,
+            Some(_) => Permission::Denied,
             None => {
-                self.exceptions.claims.insert(session, caller_info.caller);
+                self.exceptions.claimant_by_session.insert(session, caller_info.caller);
                 Permission::Claim
             }
         }
@@ -134,30 +134,30 @@ impl Owners {
     /// Gives a session its owner.
     pub(super) fn insert(&mut self, session: LogIndex, owner: Principal) {
         self.owner_by_session.insert(session, owner);
-        self.counts.change_or_insert(owner, |count| *count += 1, || 1);
+        self.session_count_by_owner.change_or_insert(owner, |count| *count += 1, || 1);
     }
 
     /// Records that an operator has ended a session.
     pub(super) fn end(&mut self, session: LogIndex) {
-        if self.exceptions.ended.insert(session, ()).is_none() {
+        if self.exceptions.ended_by_operator.insert(session, ()).is_none() {
             self.decrement_count(session);
         }
     }
 
     /// Forgets a session that has left the table.
     pub(super) fn remove(&mut self, session: LogIndex) {
-        if self.exceptions.ended.remove(&session).is_none() {
+        if self.exceptions.ended_by_operator.remove(&session).is_none() {
             self.decrement_count(session);
         }
-        self.exceptions.claims.remove(&session);
+        self.exceptions.claimant_by_session.remove(&session);
         self.owner_by_session.remove(&session);
     }
 
     fn decrement_count(&mut self, session: LogIndex) {
         let Some(owner) = self.owner_by_session.get(&session) else { return };
-        match self.counts.get_mut(owner) {
+        match self.session_count_by_owner.get_mut(owner) {
             Some(count) if *count > 1 => *count -= 1,
-            Some(_) | None => _ = self.counts.remove(owner),
+            Some(_) | None => _ = self.session_count_by_owner.remove(owner),
         }
     }
 }

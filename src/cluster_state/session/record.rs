@@ -69,8 +69,8 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
 
 /// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
 pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
-    let (kind, rest) = entry.split_first()?;
-    if !CLUSTER_KINDS.contains(kind) {
+    let (tag, rest) = entry.split_first()?;
+    if !CLUSTER_ENTRY_TAGS.contains(tag) {
         return None;
     }
     let (time, _) = codec::decode_prefix(rest).ok()?;
@@ -78,7 +78,7 @@ pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
 }
 
 /// First bytes of [`Record::List`] and [`Record::Metadata`].
-const CLUSTER_KINDS: [u8; 2] = [3, 4];
+const CLUSTER_ENTRY_TAGS: [u8; 2] = [3, 4];
 
 /// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
 #[must_use]
@@ -142,7 +142,7 @@ impl ControlEntry {
     /// Decodes the bytes of a log entry, if it is a control entry.
     pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
         // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
-        if entry.first() != Some(&KIND) {
+        if entry.first() != Some(&CONTROL_TAG) {
             return None;
         }
         match codec::decode_borrowed(entry).ok()? {
@@ -158,7 +158,7 @@ impl ControlEntry {
 }
 
 /// First byte of a control entry.
-const KIND: u8 = 6;
+const CONTROL_TAG: u8 = 6;
 
 #[cfg(test)]
 mod tests {
@@ -168,7 +168,7 @@ mod tests {
     fn a_note_is_found_by_its_first_byte() {
         let control = ControlEntry::Mark { with_state: true };
         let sealed = control.clone().seal(ClusterTime::default());
-        assert_eq!(sealed[0], KIND);
+        assert_eq!(sealed[0], CONTROL_TAG);
         assert_eq!(ControlEntry::read(&sealed), Some(control));
         assert_eq!(ControlEntry::read(&seal_time(ClusterTime::default())), None);
     }

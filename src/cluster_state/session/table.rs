@@ -130,14 +130,14 @@ pub(super) struct StoredAnswer {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Session {
     /// Lifetime in milliseconds.
-    pub(super) lifetime: u64,
+    pub(super) lifetime_ms: u64,
     /// Time at which the session expires unless it is used before.
-    pub(super) expires: ClusterTime,
+    pub(super) expires_at: ClusterTime,
     /// Lowest number that may still be executed or answered.
-    pub(super) oldest: u64,
+    pub(super) oldest_number: u64,
     pub(super) answers: SortedMap<u64, StoredAnswer>,
     /// Total length of the answers in bytes.
-    pub(super) bytes: usize,
+    pub(super) cached_bytes: usize,
 }
 
 impl Sessions {
@@ -155,11 +155,11 @@ impl Sessions {
 
     /// Returns the time at which the next session ends, unless it is used before.
     pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
-        self.by_expiry.iter().next().map(|((expires, _), ())| *expires)
+        self.by_expiry.iter().next().map(|((expires_at, _), ())| *expires_at)
     }
 
     /// Returns whether a caller may use a session.
-    pub(super) fn allows(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
+    pub(super) fn may_use_session(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
         caller_info.may_use(self.owners.owner_of(ticket.session))
     }
 
@@ -216,8 +216,8 @@ impl Sessions {
             Record::Once(_, ticket, command) => {
                 self.apply_once(at, ticket, caller_info.as_ref(), level, command, &mut call)
             }
-            Record::Open(_, lifetime) => {
-                self.open(at.index, caller_info.as_ref(), lifetime, level, &mut call)
+            Record::Open(_, lifetime_ms) => {
+                self.open_session(at.index, caller_info.as_ref(), lifetime_ms, level, &mut call)
             }
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
@@ -247,23 +247,25 @@ impl Sessions {
     ) -> Applied {
         let now = self.time;
         // An expired session may still be in the table because of `ENDED_AT_ONCE`. It must not be renewed.
-        let is_open = |session: &&mut Arc<Session>| level < LEASES || session.expires > now;
+        let is_open = |session: &&mut Arc<Session>| level < LEASES || session.expires_at > now;
         let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
             return Applied::Expired;
         };
         // The leader could not check the owner if it had not applied the opening of the session yet.
         let permission = self.owners.admit(ticket.session, caller_info, !command.is_empty(), level);
         match (permission, session.answers.last_key_value()) {
-            (Permission::Nothing, _) => return Applied::Expired,
-            (Permission::Extension, _) if ticket.number == Ticket::END => return Applied::Expired,
-            (Permission::Claim, Some((last, _))) => session.discard_answers_below(last.saturating_add(1)),
-            (Permission::Claim | Permission::Extension | Permission::Full, _) => {}
+            (Permission::Denied, _) => return Applied::Expired,
+            (Permission::RenewOnly, _) if ticket.number == Ticket::END => return Applied::Expired,
+            (Permission::Claim, Some((last_number, _))) => {
+                session.discard_answers_below(last_number.saturating_add(1))
+            }
+            (Permission::Claim | Permission::RenewOnly | Permission::Full, _) => {}
         }
-        let expires = now.after(Duration::from_millis(session.lifetime));
-        let previous_expiry = core::mem::replace(&mut session.expires, expires);
+        let expires_at = now.after(Duration::from_millis(session.lifetime_ms));
+        let previous_expiry = core::mem::replace(&mut session.expires_at, expires_at);
         self.by_expiry.remove(&(previous_expiry, ticket.session));
-        self.by_expiry.insert((expires, ticket.session), ());
-        if permission == Permission::Extension {
+        self.by_expiry.insert((expires_at, ticket.session), ());
+        if permission == Permission::RenewOnly {
             return Applied::Answered { at, answer: Bytes::new(), is_new: false };
         }
         let only_renews = level >= LEASES && command.is_empty();
@@ -272,11 +274,11 @@ impl Sessions {
         }
         if only_renews {
             if level >= SESSIONS_END && ticket.number == Ticket::END {
-                self.end(expires, ticket.session, level, call);
+                self.end_session(expires_at, ticket.session, level, call);
             }
             return Applied::Answered { at, answer: Bytes::new(), is_new: false };
         }
-        if ticket.number < session.oldest {
+        if ticket.number < session.oldest_number {
             return Applied::Expired;
         }
         if let Some(StoredAnswer { at, answer }) = session.answers.get(&ticket.number) {
@@ -288,32 +290,33 @@ impl Sessions {
         Applied::Answered { at, answer, is_new: true }
     }
 
-    fn open(
+    fn open_session(
         &mut self,
         id: LogIndex,
         caller_info: Option<&CallerInfo>,
-        lifetime: u64,
+        lifetime_ms: u64,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let capacity = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
-        let free = capacity.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
+        let free_slots = capacity.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
         if level >= SESSION_QUOTAS
             && let Some(info) = caller_info
             && info.is_restricted
-            && self.owners.is_at_quota(&info.caller, free, capacity)
+            && self.owners.is_at_quota(&info.caller, free_slots, capacity)
         {
             return Applied::Expired;
         }
-        if free == 0 {
+        if free_slots == 0 {
             if level >= SESSIONS_END {
                 return Applied::Expired;
             }
-            self.end_next(level, call);
+            self.end_first_to_expire(level, call);
         }
-        let expires = self.time.after(Duration::from_millis(lifetime));
-        self.by_expiry.insert((expires, id), ());
-        let session = Session { lifetime, expires, oldest: 0, answers: SortedMap::new(), bytes: 0 };
+        let expires_at = self.time.after(Duration::from_millis(lifetime_ms));
+        self.by_expiry.insert((expires_at, id), ());
+        let session =
+            Session { lifetime_ms, expires_at, oldest_number: 0, answers: SortedMap::new(), cached_bytes: 0 };
         self.open.insert(id, Arc::new(session));
         if let Some(caller_info) = caller_info {
             self.owners.insert(id, caller_info.caller);
@@ -329,31 +332,31 @@ impl Sessions {
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
         self.time = self.time.max(time);
-        let limit = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
-        for _ in 0..limit {
-            if self.next_expiry().is_none_or(|expires| expires > self.time) {
+        let expiries_max = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
+        for _ in 0..expiries_max {
+            if self.next_expiry().is_none_or(|expires_at| expires_at > self.time) {
                 return;
             }
-            self.end_next(level, call);
+            self.end_first_to_expire(level, call);
         }
     }
 
     /// Removes the session that expires first.
-    fn end_next(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
-        let next = self.by_expiry.iter().next().map(|(next, ())| *next);
-        if let Some((expires, id)) = next {
-            self.end(expires, id, level, call);
+    fn end_first_to_expire(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
+        let expiry_key = self.by_expiry.iter().next().map(|(expiry_key, ())| *expiry_key);
+        if let Some((expires_at, id)) = expiry_key {
+            self.end_session(expires_at, id, level, call);
         }
     }
 
-    fn end(
+    fn end_session(
         &mut self,
-        expires: ClusterTime,
+        expires_at: ClusterTime,
         id: LogIndex,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
-        self.by_expiry.remove(&(expires, id));
+        self.by_expiry.remove(&(expires_at, id));
         self.open.remove(&id);
         self.owners.remove(id);
         if level >= LEASES {
@@ -369,7 +372,7 @@ impl Sessions {
     /// Ends all sessions after a forced recovery.
     pub(crate) fn end_all(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         while self.next_expiry().is_some() {
-            self.end_next(level, call);
+            self.end_first_to_expire(level, call);
         }
     }
 
@@ -380,27 +383,28 @@ impl Sessions {
 
     /// Restores the sessions from the part that is stored in a snapshot.
     pub(crate) fn from_table((time, open): (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
-        let by_expiry = open.iter().map(|(id, session)| ((session.expires, *id), ())).collect();
+        let by_expiry = open.iter().map(|(id, session)| ((session.expires_at, *id), ())).collect();
         Sessions { time, open, by_expiry, owners: Owners::default() }
     }
 }
 
 impl Session {
     fn cache_answer(&mut self, number: u64, at: Position, answer: Bytes) {
-        self.bytes += answer.len();
+        self.cached_bytes += answer.len();
         self.answers.insert(number, StoredAnswer { at, answer });
         while self.answers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
-            || (self.bytes > ANSWER_BYTES_MAX && self.answers.len() > 1)
+            || (self.cached_bytes > ANSWER_BYTES_MAX && self.answers.len() > 1)
         {
-            let (oldest, _) = self.answers.first_key_value().expect("a session above a limit has an answer");
-            self.discard_answers_below(oldest.saturating_add(1));
+            let (oldest_number, _) =
+                self.answers.first_key_value().expect("a session above a limit has an answer");
+            self.discard_answers_below(oldest_number.saturating_add(1));
         }
     }
 
-    fn discard_answers_below(&mut self, oldest: u64) {
-        self.oldest = self.oldest.max(oldest);
-        while let Some((_, first)) = self.answers.pop_first_if(|number, _| *number < self.oldest) {
-            self.bytes -= first.answer.len();
+    fn discard_answers_below(&mut self, oldest_number: u64) {
+        self.oldest_number = self.oldest_number.max(oldest_number);
+        while let Some((_, discarded)) = self.answers.pop_first_if(|number, _| *number < self.oldest_number) {
+            self.cached_bytes -= discarded.answer.len();
         }
     }
 }

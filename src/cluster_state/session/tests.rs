@@ -339,8 +339,13 @@ fn full(level: u16) -> Leases {
     let most = to_u64(LEASES_MAX);
     let open = (1..=most).map(|id| {
         let ends = ClusterTime(2 * most - id);
-        let session =
-            Session { lifetime: 10_000, expires: ends, oldest: 0, answers: SortedMap::new(), bytes: 0 };
+        let session = Session {
+            lifetime_ms: 10_000,
+            expires_at: ends,
+            oldest_number: 0,
+            answers: SortedMap::new(),
+            cached_bytes: 0,
+        };
         (LogIndex::new(id), Arc::new(session))
     });
     let sessions = Sessions::from_table((ClusterTime(0), open.collect()));
@@ -387,7 +392,7 @@ fn renewal_also_acknowledges_responses() {
         let session = leases.open(0, 1)[0];
         leases.apply(1, &once(session, 1, 1));
         leases.apply(2, &empty(session, 0, 2));
-        let stored = leases.sessions.open.get(&session).unwrap().bytes;
+        let stored = leases.sessions.open.get(&session).unwrap().cached_bytes;
         assert_eq!(stored > 0, level == LEASES, "an answer of {stored} bytes is left");
     }
 }

@@ -51,11 +51,11 @@ const STEP_BYTES: usize = 9;
 /// The members of a Raft group at one position in its log. The Raft paper calls this a configuration.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[doc(alias("Configuration", "ConfState"))]
-pub struct Membership(Box<Parts>);
+pub struct Membership(Box<MemberSets>);
 
 /// Fields of a [`Membership`], in a box because other types that are moved often contain a membership.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-struct Parts {
+struct MemberSets {
     /// Members that vote. During a joint membership, the new voters.
     voters: BTreeSet<NodeId>,
     /// Old voters during a joint membership. Every decision needs their majority, too.
@@ -152,7 +152,7 @@ impl Membership {
     /// Creates a membership with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
-        Membership(Box::new(Parts { voters: voters.into_iter().collect(), ..Parts::default() }))
+        Membership(Box::new(MemberSets { voters: voters.into_iter().collect(), ..MemberSets::default() }))
     }
 
     /// Returns the membership after a forced recovery.
@@ -166,7 +166,7 @@ impl Membership {
         // If the removal of the survivor itself was in progress, undo it.
         removed.remove(&survivor);
         let voters = BTreeSet::from([survivor]);
-        Membership(Box::new(Parts { voters, removed, ..Parts::default() }))
+        Membership(Box::new(MemberSets { voters, removed, ..MemberSets::default() }))
     }
 
     /// Adds the removed members of `other` to this membership's removed members.
@@ -217,18 +217,18 @@ impl Membership {
         let mut sets =
             [&self.0.voters, &self.0.outgoing, &self.0.learners].map(|set| set.iter().copied().peekable());
         core::iter::from_fn(move || {
-            let next = sets.iter_mut().filter_map(|set| set.peek().copied()).min()?;
+            let lowest_id = sets.iter_mut().filter_map(|set| set.peek().copied()).min()?;
             for set in &mut sets {
-                set.next_if_eq(&next);
+                set.next_if_eq(&lowest_id);
             }
-            Some(next)
+            Some(lowest_id)
         })
     }
 
     /// Returns whether `node` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
-        [&self.0.voters, &self.0.outgoing, &self.0.learners].into_iter().any(|part| part.contains(&node))
+        [&self.0.voters, &self.0.outgoing, &self.0.learners].into_iter().any(|set| set.contains(&node))
     }
 
     /// Returns whether `node` is or was a member.
@@ -254,7 +254,7 @@ impl Membership {
     /// Returns whether `nodes` contain a majority of the voters, and of the outgoing voters if there are any.
     #[must_use]
     pub fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let has_majority = |part: &BTreeSet<NodeId>| part.intersection(nodes).count() * 2 > part.len();
+        let has_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() * 2 > set.len();
         has_majority(&self.0.voters) && (self.0.outgoing.is_empty() || has_majority(&self.0.outgoing))
     }
 
@@ -278,12 +278,12 @@ impl Membership {
     ///
     /// Fails if the change is invalid. Validation is deterministic, so every node ignores such a change.
     pub fn after(&self, change: &Change, term: Term) -> Result<Membership, ChangeError> {
-        let mut next = self.clone();
+        let mut membership = self.clone();
         let steps = match change {
             Change::Leave if self.is_joint() => {
-                next.0.outgoing.clear();
-                next.0.learners.append(&mut next.0.learners_next);
-                return Ok(next);
+                membership.0.outgoing.clear();
+                membership.0.learners.append(&mut membership.0.learners_next);
+                return Ok(membership);
             }
             Change::Leave => return Err(ChangeError::NotJoint),
             Change::Steps(_) if self.is_joint() => return Err(ChangeError::UnderWay),
@@ -294,19 +294,19 @@ impl Membership {
             return Err(ChangeError::Steps);
         }
         if steps.len() > 1 {
-            next.0.outgoing.clone_from(&self.0.voters);
+            membership.0.outgoing.clone_from(&self.0.voters);
         }
         for step in steps {
-            next.apply_step(*step, term)?;
+            membership.apply_step(*step, term)?;
         }
-        if next.0.voters.is_empty() {
+        if membership.0.voters.is_empty() {
             return Err(ChangeError::NoVoters);
         }
-        if next.members().count() > MEMBERS_MAX {
+        if membership.members().count() > MEMBERS_MAX {
             return Err(ChangeError::TooMany);
         }
-        assert!(next.is_sound(), "a sound membership stays one: {next:?}");
-        Ok(next)
+        assert!(membership.is_sound(), "a sound membership stays one: {membership:?}");
+        Ok(membership)
     }
 
     fn apply_step(&mut self, step: Step, term: Term) -> Result<(), ChangeError> {
@@ -318,7 +318,7 @@ impl Membership {
                 if self.contains(node) {
                     return Err(ChangeError::Member(node));
                 }
-                if self.0.suspended.get(&node).is_some_and(|since| term <= *since) {
+                if self.0.suspended.get(&node).is_some_and(|suspended_in| term <= *suspended_in) {
                     return Err(ChangeError::TooSoon(node));
                 }
                 self.0.suspended.remove(&node);
@@ -365,12 +365,12 @@ impl Membership {
 
     /// Converts the membership into the configuration of raft-rs, with sorted lists.
     pub(super) fn to_raft(&self) -> ConfState {
-        let list = |part: &BTreeSet<NodeId>| part.iter().map(|node| node.value()).collect();
+        let to_ids = |set: &BTreeSet<NodeId>| set.iter().map(|node| node.value()).collect();
         ConfState {
-            voters: list(&self.0.voters),
-            voters_outgoing: list(&self.0.outgoing),
-            learners: list(&self.0.learners),
-            learners_next: list(&self.0.learners_next),
+            voters: to_ids(&self.0.voters),
+            voters_outgoing: to_ids(&self.0.outgoing),
+            learners: to_ids(&self.0.learners),
+            learners_next: to_ids(&self.0.learners_next),
             ..ConfState::default()
         }
     }
@@ -416,8 +416,8 @@ impl Change {
 
     /// Converts the change for raft-rs, where an empty change ends a joint membership.
     pub(super) fn to_raft(&self) -> ConfChangeV2 {
-        let mut converted = ConfChangeV2::default();
-        let Change::Steps(steps) = self else { return converted };
+        let mut conf_change = ConfChangeV2::default();
+        let Change::Steps(steps) = self else { return conf_change };
         let single = |step: &Step| {
             let kind = match step {
                 Step::AddLearner(_) | Step::Demote(_) => ConfChangeType::AddLearnerNode,
@@ -429,10 +429,10 @@ impl Change {
             single
         };
         if steps.len() > 1 {
-            converted.set_transition(ConfChangeTransition::Explicit);
+            conf_change.set_transition(ConfChangeTransition::Explicit);
         }
-        converted.set_changes(steps.iter().map(single).collect());
-        converted
+        conf_change.set_changes(steps.iter().map(single).collect());
+        conf_change
     }
 
     /// Encodes the change for the log in memory. raft-rs stores bytes, and its own format cannot express every
@@ -458,7 +458,7 @@ impl Change {
         if bytes == [0] {
             return Some(Change::Leave);
         }
-        let (steps, rest) = bytes.as_chunks::<STEP_BYTES>();
+        let (steps, trailing_bytes) = bytes.as_chunks::<STEP_BYTES>();
         let step = |[kind, node @ ..]: &[u8; STEP_BYTES]| {
             let node = NodeId::new(u64::from_le_bytes(*node))?;
             Some(match kind {
@@ -470,7 +470,7 @@ impl Change {
                 _ => return None,
             })
         };
-        if !rest.is_empty() {
+        if !trailing_bytes.is_empty() {
             return None;
         }
         steps.iter().map(step).collect::<Option<Vec<Step>>>().map(Change::Steps)

@@ -36,7 +36,7 @@ fn members_of_a_joint_membership_ascend_without_duplicates() {
     let voters = ids(&[2, 5, 7]);
     let outgoing = ids(&[1, 5, 7]);
     let learners = ids(&[3, 9]);
-    let joint = Membership(Box::new(Parts { voters, outgoing, learners, ..Parts::default() }));
+    let joint = Membership(Box::new(MemberSets { voters, outgoing, learners, ..MemberSets::default() }));
     assert_eq!(Vec::from_iter(joint.members()), [1, 2, 3, 5, 7, 9].map(id));
 }
 
