@@ -13,15 +13,15 @@ use crate::node::{Caller, Event, Reply, Request, RequestTiming, Vitals};
 use crate::swim;
 
 /// Time for which the vitals report an alarm. The alerts have the same window.
-const ALARM_TIME: Duration = Duration::from_mins(15);
+const ALARM_WINDOW: Duration = Duration::from_mins(15);
 
 /// Fills in the vitals that depend on the node's directory and transport. It must not block.
 pub(crate) type DescribeHost = Box<dyn Fn(&mut Vitals) + Send>;
 
 pub(super) struct Callers {
-    waiting: SortedMap<RequestId, Waiting>,
-    last_request: RequestId,
-    started: Instant,
+    pending_requests: SortedMap<RequestId, PendingRequest>,
+    last_request_id: RequestId,
+    started_at: Instant,
     latencies: Latencies,
     write_started_at: Option<Instant>,
     duplicate_id: Option<Alarm>,
@@ -36,19 +36,19 @@ struct Alarm {
     node: NodeId,
 }
 
-struct Waiting {
+struct PendingRequest {
     reply_to: ReplyTo,
     purpose: Purpose,
     is_client: bool,
-    since: Instant,
+    received_at: Instant,
 }
 
 impl Callers {
     pub(super) fn new(now: Instant) -> Callers {
         Callers {
-            waiting: SortedMap::new(),
-            last_request: RequestId::default(),
-            started: now,
+            pending_requests: SortedMap::new(),
+            last_request_id: RequestId::default(),
+            started_at: now,
             latencies: Latencies::new(now),
             write_started_at: None,
             duplicate_id: None,
@@ -69,10 +69,11 @@ impl Callers {
         if !matches!(purpose, Purpose::Health | Purpose::Management) {
             self.latencies.count_request();
         }
-        self.last_request = self.last_request.next();
-        let waiting = Waiting { reply_to, purpose, is_client: from == Caller::Client, since: now };
-        self.waiting.insert(self.last_request, waiting);
-        self.last_request
+        self.last_request_id = self.last_request_id.next();
+        let pending_request =
+            PendingRequest { reply_to, purpose, is_client: from == Caller::Client, received_at: now };
+        self.pending_requests.insert(self.last_request_id, pending_request);
+        self.last_request_id
     }
 
     /// Passes a reply to its caller.
@@ -82,15 +83,19 @@ impl Callers {
         id: RequestId,
         mut reply: Reply,
         node: &(impl ObservedNode + ?Sized),
-        wall: impl FnOnce() -> WallSeconds,
+        read_wall_clock: impl FnOnce() -> WallSeconds,
     ) {
-        let Some(Waiting { reply_to, purpose, is_client, since }) = self.waiting.remove(&id) else { return };
+        let Some(PendingRequest { reply_to, purpose, is_client, received_at }) =
+            self.pending_requests.remove(&id)
+        else {
+            return;
+        };
         match purpose {
             _ if matches!(reply, Reply::Rejected(_)) => {}
-            Purpose::Command => self.latencies.record(Operation::Commit, now.saturating_since(since)),
-            Purpose::Read => self.latencies.record(Operation::Read, now.saturating_since(since)),
+            Purpose::Command => self.latencies.record(Operation::Commit, now.saturating_since(received_at)),
+            Purpose::Read => self.latencies.record(Operation::Read, now.saturating_since(received_at)),
             Purpose::Health => {
-                let mut vitals = self.vitals(now, wall());
+                let mut vitals = self.vitals(now, read_wall_clock());
                 vitals.is_disk_full = node.accepts_only_deletions();
                 if is_client {
                     vitals.caller_expires = None;
@@ -104,7 +109,7 @@ impl Callers {
 
     /// Drops all callers without a reply.
     pub(super) fn clear(&mut self) {
-        self.waiting.clear();
+        self.pending_requests.clear();
     }
 
     /// Collects what only the node knows about its requests.
@@ -112,12 +117,12 @@ impl Callers {
         self.latencies.advance(now);
         node.drain_timings(&mut |timing| match timing {
             RequestTiming::QueryWaits(id) => {
-                if let Some(waiting) = self.waiting.get_mut(&id) {
-                    waiting.purpose = Purpose::OtherData;
+                if let Some(pending_request) = self.pending_requests.get_mut(&id) {
+                    pending_request.purpose = Purpose::OtherData;
                 }
             }
-            RequestTiming::BatchAnswered(arrived) => {
-                self.latencies.record(Operation::Produce, now.saturating_since(arrived));
+            RequestTiming::BatchAnswered(arrived_at) => {
+                self.latencies.record(Operation::Produce, now.saturating_since(arrived_at));
             }
         });
     }
@@ -127,33 +132,34 @@ impl Callers {
     }
 
     pub(super) fn on_written(&mut self, now: Instant) {
-        if let Some(began) = self.write_started_at.take() {
-            self.latencies.record(Operation::Sync, now.saturating_since(began));
+        if let Some(started_at) = self.write_started_at.take() {
+            self.latencies.record(Operation::Sync, now.saturating_since(started_at));
         }
     }
 
-    pub(super) fn on_event(&mut self, now: Instant, own: NodeId, event: &Event) {
+    pub(super) fn on_event(&mut self, now: Instant, local_id: NodeId, event: &Event) {
         if let Event::Alarm { from, .. } = event {
             self.raft_violation = Some(Alarm { at: now, node: *from });
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
             self.duplicate_id = Some(Alarm { at: now, node: *node });
         } else if let Event::Gossip(swim::Event::Fenced) = event {
-            self.duplicate_id = Some(Alarm { at: now, node: own });
+            self.duplicate_id = Some(Alarm { at: now, node: local_id });
         }
     }
 
-    fn vitals(&self, now: Instant, wall: WallSeconds) -> Vitals {
-        let recent =
-            |alarm: Option<Alarm>| alarm.filter(|alarm| now < alarm.at + ALARM_TIME).map(|alarm| alarm.node);
+    fn vitals(&self, now: Instant, wall_time: WallSeconds) -> Vitals {
+        let node_if_recent = |alarm: Option<Alarm>| {
+            alarm.filter(|alarm| now < alarm.at + ALARM_WINDOW).map(|alarm| alarm.node)
+        };
         let mut vitals = Vitals {
             release: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime: now.saturating_since(self.started),
-            wall_clock: (wall != WallSeconds::UNKNOWN).then(|| wall.unix()),
-            duplicate_id: recent(self.duplicate_id),
-            raft_violation: recent(self.raft_violation),
+            uptime: now.saturating_since(self.started_at),
+            wall_clock: (wall_time != WallSeconds::UNKNOWN).then(|| wall_time.unix()),
+            duplicate_id: node_if_recent(self.duplicate_id),
+            raft_violation: node_if_recent(self.raft_violation),
             ..Vitals::default()
         };
-        self.latencies.fill(now, &mut vitals);
+        self.latencies.fill_vitals(now, &mut vitals);
         if let Some(describe_host) = &self.describe_host {
             describe_host(&mut vitals);
         }

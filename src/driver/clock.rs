@@ -32,24 +32,24 @@ pub trait Clock {
 /// The production clock: tokio's monotonic clock, and the system's wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock {
-    started: tokio::time::Instant,
+    started_at: tokio::time::Instant,
 }
 
 impl TokioClock {
     /// Creates a clock whose origin is the current instant.
     #[must_use]
     pub fn start() -> TokioClock {
-        TokioClock { started: tokio::time::Instant::now() }
+        TokioClock { started_at: tokio::time::Instant::now() }
     }
 }
 
 impl Clock for TokioClock {
     fn now(&self) -> Instant {
-        Instant::ORIGIN + self.started.elapsed()
+        Instant::ORIGIN + self.started_at.elapsed()
     }
 
     fn wake_at(&self, instant: Instant) -> tokio::time::Instant {
-        self.started + instant.saturating_since(Instant::ORIGIN)
+        self.started_at + instant.saturating_since(Instant::ORIGIN)
     }
 
     fn wall(&self) -> WallSeconds {
@@ -61,10 +61,10 @@ impl Clock for TokioClock {
 #[cfg(feature = "quic-base")]
 #[expect(clippy::disallowed_types, reason = "it compares tokio's clock with the system's")]
 pub(crate) fn is_clock_paused() -> bool {
-    let before = tokio::time::Instant::now();
-    let real = std::time::Instant::now();
-    while real.elapsed().is_zero() {
+    let tokio_start = tokio::time::Instant::now();
+    let system_start = std::time::Instant::now();
+    while system_start.elapsed().is_zero() {
         core::hint::spin_loop();
     }
-    tokio::time::Instant::now() == before
+    tokio::time::Instant::now() == tokio_start
 }

@@ -26,7 +26,7 @@ pub(crate) struct Demand {
     busy_batches_left: u8,
     busy_until: Instant,
     /// Kind of the write that the node has just returned.
-    write: Option<OperationKind>,
+    pending_write_kind: Option<OperationKind>,
 }
 
 impl Demand {
@@ -37,12 +37,12 @@ impl Demand {
         input: &Input,
         indexes: impl FnOnce() -> Option<Indexes>,
     ) {
-        let is_concurrent = || indexes().is_none_or(|indexes| indexes.commit < indexes.last);
+        let has_uncommitted_entries = || indexes().is_none_or(|indexes| indexes.commit < indexes.last);
         let is_busy = if let Input::Request { request, .. } = input {
-            !matches!(request, Request::Propose(_)) || is_concurrent()
+            !matches!(request, Request::Propose(_)) || has_uncommitted_entries()
         } else if let Input::Message { message, .. } = input {
             let is_proposal = matches!(message, Message::Forward { .. } | Message::Forwards { .. });
-            is_read_or_bulk(message) || (is_proposal && is_concurrent())
+            is_read_or_bulk(message) || (is_proposal && has_uncommitted_entries())
         } else {
             false
         };
@@ -55,14 +55,15 @@ impl Demand {
     /// Records an output that the node is about to return.
     pub(super) fn on_output(&mut self, now: Instant, output: &Output) {
         if let Output::Write(batch) = output {
-            let is_idle = self.is_idle_during(now, batch);
-            self.write = Some(if is_idle { OperationKind::LoneWrite } else { OperationKind::Write });
+            let is_idle = self.predict_idle_during(now, batch);
+            self.pending_write_kind =
+                Some(if is_idle { OperationKind::LoneWrite } else { OperationKind::Write });
         }
     }
 
     /// Returns the kind of the task that the node has just returned.
-    pub(super) fn kind_of(&mut self, task: &StoreTask) -> OperationKind {
-        match self.write.take() {
+    pub(super) fn take_kind_of(&mut self, task: &StoreTask) -> OperationKind {
+        match self.pending_write_kind.take() {
             Some(kind) => kind,
             None if task.is_read() => OperationKind::Read,
             None => OperationKind::Other,
@@ -70,13 +71,13 @@ impl Demand {
     }
 
     /// Counts a batch, and returns whether the node will probably be idle until it is durable.
-    fn is_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
+    fn predict_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
         let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);
-        let has_more = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
+        let has_other_changes = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
         let was_busy = self.busy_batches_left > 0 && now < self.busy_until;
         self.busy_batches_left = self.busy_batches_left.saturating_sub(1);
-        is_short && !has_more && !was_busy
+        is_short && !has_other_changes && !was_busy
     }
 }
 
@@ -108,7 +109,7 @@ mod tests {
         demand.on_input(Instant::ORIGIN, input, || {
             Some(Indexes { last, persisted: last, commit, applied: commit })
         });
-        (0..100).find(|_| demand.is_idle_during(Instant::ORIGIN, &batch(1, 10)))
+        (0..100).find(|_| demand.predict_idle_during(Instant::ORIGIN, &batch(1, 10)))
     }
 
     #[test]
@@ -134,13 +135,13 @@ mod tests {
             Input::Request { id: RequestId::new(1), from: Caller::Operator, request: Request::Status };
         let mut demand = Demand::default();
         demand.on_input(Instant::ORIGIN, &input, || None);
-        assert!(!demand.is_idle_during(Instant::ORIGIN + BUSY_TIME / 2, &batch(1, 10)));
-        assert!(demand.is_idle_during(Instant::ORIGIN + BUSY_TIME, &batch(1, 10)));
+        assert!(!demand.predict_idle_during(Instant::ORIGIN + BUSY_TIME / 2, &batch(1, 10)));
+        assert!(demand.predict_idle_during(Instant::ORIGIN + BUSY_TIME, &batch(1, 10)));
     }
 
     #[test]
     fn node_does_not_wait_for_a_large_batch() {
-        assert!(!Demand::default().is_idle_during(Instant::ORIGIN, &batch(ENTRIES_MAX + 1, 10)));
-        assert!(!Demand::default().is_idle_during(Instant::ORIGIN, &batch(1, ENTRY_BYTES_MAX + 1)));
+        assert!(!Demand::default().predict_idle_during(Instant::ORIGIN, &batch(ENTRIES_MAX + 1, 10)));
+        assert!(!Demand::default().predict_idle_during(Instant::ORIGIN, &batch(1, ENTRY_BYTES_MAX + 1)));
     }
 }

@@ -40,12 +40,12 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     observed_at: Instant,
     callers: Callers,
     /// Configured peers that the node has yet to ask for. A transport dials these by itself.
-    predialed: BTreeSet<PeerName>,
+    predialed_peers: BTreeSet<PeerName>,
     audit: AuditLog,
     demand: Demand,
     /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. After only an [`Input::Leave`], the driver keeps running.
     is_shutting_down: bool,
-    /// Points to [`EventLoop::release_and_report`], whose bounds `Drop` cannot have, until that has run.
+    /// Points to [`EventLoop::finish_node_and_notify_observer`], whose bounds `Drop` cannot have, until that has run.
     finish: Option<fn(&mut Self)>,
 }
 
@@ -74,7 +74,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     ) -> EventLoop<N, C, T, W> {
         transport.set_policy(node.policy());
         EventLoop {
-            predialed: node.config().peers.clone(),
+            predialed_peers: node.config().peers.clone(),
             node,
             transport,
             workers,
@@ -86,7 +86,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             audit: AuditLog::default(),
             demand: Demand::default(),
             is_shutting_down: false,
-            finish: Some(Self::release_and_report),
+            finish: Some(Self::finish_node_and_notify_observer),
         }
     }
 
@@ -119,9 +119,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         self.callers.clear();
         self.finish_node();
         self.transport.close().await;
-        let closed = timeout(CLOSE_TIMEOUT, self.workers.close()).await;
+        let close_result = timeout(CLOSE_TIMEOUT, self.workers.close()).await;
         tracing::info!("the node has stopped");
-        result.and(closed.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT)))
+        result.and(close_result.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT)))
     }
 
     /// Starts the last task of the store, and the job that drops the state machine, which may block.
@@ -133,7 +133,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         }
     }
 
-    fn release_and_report(&mut self) {
+    fn finish_node_and_notify_observer(&mut self) {
         self.finish_node();
         if let Err(error) = catch_panic(|| self.node.observe_stop()) {
             tracing::error!("an observer of the node panicked: {error}");
@@ -143,8 +143,8 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     async fn drive(&mut self) -> Result<(), DriverError> {
         let mut timer = Timer::new();
         loop {
-            let drained = catch_panic(|| self.drain()).flatten()?;
-            if drained.is_break() {
+            let control_flow = catch_panic(|| self.drain()).flatten()?;
+            if control_flow.is_break() {
                 break;
             }
             let Some(deadline) = self.node.deadline() else { break };
@@ -152,7 +152,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
                 biased;
-                result = self.workers.next_result() => self.complete(result)?,
+                result = self.workers.next_result() => self.handle_worker_result(result)?,
                 inbound = next_inbound(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
                     self.receive(inbound)?;
@@ -160,7 +160,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
                 () = timer.wait(due) => {}
             }
-            self.fire_due(self.clock.now())?;
+            self.fire_due_timers(self.clock.now())?;
         }
         Ok(())
     }
@@ -169,11 +169,11 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     fn receive(&mut self, first: Inbound) -> Result<(), DriverError> {
         let mut next = Some(first);
         // Peers get at most half of a batch, so that they cannot starve callers.
-        let mut inputs = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
+        let mut peer_input_budget = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
         for _ in 0..INPUTS_PER_DRAIN {
-            if next.is_none() && inputs > 0 {
+            if next.is_none() && peer_input_budget > 0 {
                 next = self.inputs.try_recv().ok();
-                inputs -= 1;
+                peer_input_budget -= 1;
             }
             let Some(inbound) = next.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             match inbound {
@@ -194,7 +194,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     }
 
     /// Passes the result of a worker to the node.
-    fn complete(&mut self, result: NodeInput) -> Result<(), DriverError> {
+    fn handle_worker_result(&mut self, result: NodeInput) -> Result<(), DriverError> {
         let now = self.clock.now();
         if let Some(Input::Written(_)) = result.observed() {
             self.callers.on_written(now);
@@ -212,7 +212,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     }
 
     /// Fires the timers that are due. A clock that has gone back also reaches the node, which panics instead of hanging.
-    fn fire_due(&mut self, now: Instant) -> Result<(), DriverError> {
+    fn fire_due_timers(&mut self, now: Instant) -> Result<(), DriverError> {
         if self.node.deadline().is_some_and(|deadline| deadline <= now || now < self.observed_at) {
             catch_panic(|| self.node.handle_timeout(now))?;
         }
@@ -222,12 +222,14 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Performs all outputs of the node. Breaks when its graceful shutdown has ended.
     fn drain(&mut self) -> Result<ControlFlow<()>, DriverError> {
         self.observed_at = self.clock.now();
-        let mut undelivered = BTreeSet::new();
+        let mut unreachable_peers = BTreeSet::new();
         loop {
             match self.node.poll(self.observed_at, &mut self.demand) {
                 None => return Ok(ControlFlow::Continue(())),
-                Some(NodeOutput::Send { to, message }) => undelivered.extend(self.send(to, message.into())),
-                Some(NodeOutput::Dial(name)) if self.predialed.remove(&name) => {}
+                Some(NodeOutput::Send { to, message }) => {
+                    unreachable_peers.extend(self.send(to, message.into()))
+                }
+                Some(NodeOutput::Dial(name)) if self.predialed_peers.remove(&name) => {}
                 Some(NodeOutput::Dial(name)) => self.transport.dial(name),
                 Some(NodeOutput::HangUp(name)) => self.transport.hang_up(&name),
                 Some(NodeOutput::Gossip(output)) => self.transport.gossip(output),
@@ -237,7 +239,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     self.callers.reply(self.observed_at, id, reply.into(), &*self.node, || self.clock.wall());
                 }
                 Some(NodeOutput::Store(task)) => {
-                    let kind = self.demand.kind_of(&task);
+                    let kind = self.demand.take_kind_of(&task);
                     if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
                         self.callers.on_write_started(self.observed_at);
                     }
@@ -253,7 +255,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     let now = self.clock.now();
                     self.callers.on_settled(now, &mut *self.node);
                     self.node.observe_settled(now);
-                    if let Some(peer) = undelivered.pop_first() {
+                    if let Some(peer) = unreachable_peers.pop_first() {
                         self.handle(Input::Unreachable(peer))?;
                     }
                 }
@@ -270,10 +272,10 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Sends a message. Returns its recipient if the node is to learn that it was dropped.
     fn send(&mut self, to: Peer, message: Message) -> Option<NodeId> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
-        let is_reported = message.lane() != Lane::Records;
+        let should_report_drop = message.lane() != Lane::Records;
         let is_dropped = self.transport.send(&to, message).is_err();
         match to {
-            Peer::Node(node) if is_dropped && is_reported => Some(node),
+            Peer::Node(node) if is_dropped && should_report_drop => Some(node),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }

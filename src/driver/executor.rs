@@ -19,7 +19,7 @@ type Job = Box<dyn FnOnce(&mut dyn FnMut() -> bool) + Send>;
 pub(super) struct ExecutorThread {
     jobs: mpsc::Sender<Job>,
     /// Closes when the thread has ended.
-    stopped: oneshot::Receiver<()>,
+    exit_receiver: oneshot::Receiver<()>,
 }
 
 impl ExecutorThread {
@@ -27,16 +27,16 @@ impl ExecutorThread {
     #[expect(clippy::disallowed_types, reason = "a slice ends in real time")]
     pub(super) fn start() -> std::io::Result<ExecutorThread> {
         let (jobs, inbox) = mpsc::channel::<Job>();
-        let (alive, stopped) = oneshot::channel::<()>();
+        let (exit_sender, exit_receiver) = oneshot::channel::<()>();
         let work = in_context(move || {
             for job in inbox {
-                let began = std::time::Instant::now();
-                job(&mut || began.elapsed() < TIME_SLICE);
+                let started_at = std::time::Instant::now();
+                job(&mut || started_at.elapsed() < TIME_SLICE);
             }
-            drop(alive);
+            drop(exit_sender);
         });
         std::thread::Builder::new().name("rivven machine".to_owned()).stack_size(STACK_BYTES).spawn(work)?;
-        Ok(ExecutorThread { jobs, stopped })
+        Ok(ExecutorThread { jobs, exit_receiver })
     }
 
     pub(super) fn run(&self, job: Job) {
@@ -46,7 +46,7 @@ impl ExecutorThread {
     /// Waits until the queued jobs have run, and the thread has ended.
     pub(super) async fn stop(self) {
         drop(self.jobs);
-        let _ = self.stopped.await;
+        let _ = self.exit_receiver.await;
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) fn in_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() ->
     let runtime = tokio::runtime::Handle::try_current().ok();
     let span = tracing::Span::current();
     move || {
-        let _inside = runtime.as_ref().map(tokio::runtime::Handle::enter);
+        let _runtime_guard = runtime.as_ref().map(tokio::runtime::Handle::enter);
         span.in_scope(work)
     }
 }
@@ -65,7 +65,7 @@ pub(super) fn in_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() ->
 pub(crate) fn run_blocking<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("rivven start".to_owned()).stack_size(STACK_BYTES);
-        let ended = thread.spawn_scoped(scope, in_context(work))?.join();
-        Ok(ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        let join_result = thread.spawn_scoped(scope, in_context(work))?.join();
+        Ok(join_result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }

@@ -43,12 +43,12 @@ pub struct Handle {
     /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
     inputs: mpsc::Sender<Inbound>,
     /// One permit for each caller that may wait for a slot in the queue.
-    callers: Arc<Semaphore>,
+    caller_permits: Arc<Semaphore>,
     /// The last sender that was announced in the inbox.
-    announced: Arc<Mutex<Option<Sender>>>,
+    announced_sender: Arc<Mutex<Option<Sender>>>,
     /// The last lineage that was announced among the inputs.
     #[cfg(feature = "quic-base")]
-    lineage: Arc<Mutex<Option<crate::node::Lineage>>>,
+    announced_lineage: Arc<Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
     /// The certificates of the connected callers.
     #[cfg(feature = "quic-base")]
@@ -64,10 +64,10 @@ pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
     let handle = Handle {
         inputs: sender.clone(),
         inbox: sender,
-        callers: Arc::new(Semaphore::new(CALLERS_MAX)),
-        announced: Arc::default(),
+        caller_permits: Arc::new(Semaphore::new(CALLERS_MAX)),
+        announced_sender: Arc::default(),
         #[cfg(feature = "quic-base")]
-        lineage: Arc::default(),
+        announced_lineage: Arc::default(),
         audit: Arc::default(),
         #[cfg(feature = "quic-base")]
         expiries: super::expiries::Expiries::default(),
@@ -91,21 +91,21 @@ impl Handle {
         let _ = self.inputs.send(Inbound::Input(input)).await;
     }
 
-    /// Like [`input`](Handle::input), for a message to node `own` whose sender has named this lineage, or none.
+    /// Like [`input`](Handle::input), for a message to node `local_id` whose sender has named this lineage, or none.
     #[cfg(feature = "quic-base")]
     pub(crate) async fn message(
         &self,
-        own: crate::base::id::NodeId,
+        local_id: crate::base::id::NodeId,
         lineage: Option<crate::node::Lineage>,
         message: Input,
     ) {
         let Ok(mut slots) = self.inputs.reserve_many(2).await else { return };
         let mut send = |input| slots.next().expect("two slots are reserved").send(Inbound::Input(input));
         // The lock keeps other messages from coming between an announcement and its message.
-        let mut announced = lock(&self.lineage);
-        if *announced != lineage {
-            *announced = lineage;
-            send(Input::peer_lineage(own, lineage));
+        let mut announced_lineage = lock(&self.announced_lineage);
+        if *announced_lineage != lineage {
+            *announced_lineage = lineage;
+            send(Input::peer_lineage(local_id, lineage));
         }
         send(message);
     }
@@ -140,8 +140,8 @@ impl Handle {
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) {
-        if let Some(refused) = self.send(source, request, reply_to).await {
-            reject(refused);
+        if let Some(unsent_request) = self.send(source, request, reply_to).await {
+            reject(unsent_request);
         }
     }
 
@@ -152,13 +152,13 @@ impl Handle {
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) -> Option<Inbound> {
-        let mut audited = source.begin(&request);
-        if let Some((lookup, topics)) = audited.topic_lookup(&request) {
+        let mut audited_request = source.begin(&request);
+        if let Some((lookup_request, topics)) = audited_request.topic_lookup(&request) {
             let reply_to: ReplyTo = Box::new(move |reply| topics.on_reply(&reply));
-            self.enqueue(&Caller::Operator.into(), lookup, reply_to).await;
+            self.enqueue(&Caller::Operator.into(), lookup_request, reply_to).await;
         }
         let reply_to: ReplyTo = Box::new(move |reply| {
-            audited.end(&reply);
+            audited_request.end(&reply);
             reply_to(reply);
         });
         self.enqueue(&source.sender, request, reply_to).await
@@ -170,25 +170,25 @@ impl Handle {
         let request = Inbound::Request { from, request, reply_to };
         // Usually the queue has a free slot, and the sender is announced already.
         if let Ok(slot) = self.inbox.try_reserve() {
-            let announced = lock(&self.announced);
-            if announced.as_ref() == Some(sender) {
+            let announced_sender = lock(&self.announced_sender);
+            if announced_sender.as_ref() == Some(sender) {
                 slot.send(request);
                 return None;
             }
         }
-        let _permit = self.callers.acquire().await;
+        let _permit = self.caller_permits.acquire().await;
         // The second attempt reserves a slot for the announcement, too.
-        for count in 1..=2 {
-            let Ok(mut slots) = self.inbox.reserve_many(count).await else { break };
+        for slot_count in 1..=2 {
+            let Ok(mut slots) = self.inbox.reserve_many(slot_count).await else { break };
             // The lock keeps other requests from coming between an announcement and its request.
-            let mut announced = lock(&self.announced);
+            let mut announced_sender = lock(&self.announced_sender);
             // Before the first announcement, the node knows a sender by its role alone.
-            let assumed = announced.unwrap_or_else(|| from.into());
-            if assumed != *sender {
-                if count == 1 {
+            let assumed_sender = announced_sender.unwrap_or_else(|| from.into());
+            if assumed_sender != *sender {
+                if slot_count == 1 {
                     continue;
                 }
-                *announced = Some(*sender);
+                *announced_sender = Some(*sender);
                 slots.next()?.send(Inbound::Input(Input::sender(*sender)));
             }
             slots.next()?.send(request);

@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// Each power of two of microseconds is divided into this many buckets.
 const BUCKETS_PER_DOUBLING: u64 = 4;
 /// Number of buckets. The last one begins at two hours.
-const BUCKETS: usize = 128;
+const BUCKET_COUNT: usize = 128;
 
 /// What has taken the time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -34,9 +34,9 @@ pub(super) struct Latencies {
 }
 
 struct Period {
-    began: Instant,
-    requests: u64,
-    counts: PerOperation<[u32; BUCKETS]>,
+    started_at: Instant,
+    request_count: u64,
+    bucket_counts: PerOperation<[u32; BUCKET_COUNT]>,
 }
 
 struct PerOperation<T> {
@@ -53,30 +53,31 @@ impl Latencies {
 
     /// Begins a new period if one is due.
     pub(super) fn advance(&mut self, now: Instant) {
-        let elapsed = now.saturating_since(self.current.began);
+        let elapsed = now.saturating_since(self.current.started_at);
         if elapsed < PERIOD {
             return;
         }
-        let ended = core::mem::replace(&mut self.current, Period::new(now));
-        self.previous = if elapsed < 2 * PERIOD { ended } else { Period::new(now) };
+        let ended_period = core::mem::replace(&mut self.current, Period::new(now));
+        self.previous = if elapsed < 2 * PERIOD { ended_period } else { Period::new(now) };
         // The application may have installed its recorder after it started the node.
         self.histograms = histograms();
     }
 
     pub(super) fn count_request(&mut self) {
-        self.current.requests += 1;
+        self.current.request_count += 1;
     }
 
-    pub(super) fn record(&mut self, operation: Operation, time: Duration) {
-        self.current.counts.of_mut(operation)[bucket_of(time)] += 1;
-        self.histograms.of(operation).record(time.as_secs_f64());
+    pub(super) fn record(&mut self, operation: Operation, duration: Duration) {
+        self.current.bucket_counts.of_mut(operation)[bucket_of(duration)] += 1;
+        self.histograms.of(operation).record(duration.as_secs_f64());
     }
 
     /// Sets the rate and the percentiles.
-    pub(super) fn fill(&self, now: Instant, vitals: &mut Vitals) {
-        let millis = saturating_u64(now.saturating_since(self.previous.began).as_millis()).max(1000);
-        let requests = self.previous.requests + self.current.requests;
-        vitals.requests_per_second = (requests * 1000).div_ceil(millis);
+    pub(super) fn fill_vitals(&self, now: Instant, vitals: &mut Vitals) {
+        let elapsed_millis =
+            saturating_u64(now.saturating_since(self.previous.started_at).as_millis()).max(1000);
+        let request_count = self.previous.request_count + self.current.request_count;
+        vitals.requests_per_second = (request_count * 1000).div_ceil(elapsed_millis);
         vitals.commit_p99 = self.p99(Operation::Commit);
         vitals.read_p99 = self.p99(Operation::Read);
         vitals.produce_p99 = self.p99(Operation::Produce);
@@ -85,15 +86,15 @@ impl Latencies {
 
     fn p99(&self, operation: Operation) -> Option<Duration> {
         let periods = [&self.previous, &self.current];
-        let count = |bucket: usize| -> u64 {
-            periods.iter().map(|period| u64::from(period.counts.of(operation)[bucket])).sum()
+        let count_in = |bucket: usize| -> u64 {
+            periods.iter().map(|period| u64::from(period.bucket_counts.of(operation)[bucket])).sum()
         };
-        let total: u64 = (0..BUCKETS).map(count).sum();
-        let mut slower = 0;
-        for bucket in (0..BUCKETS).rev() {
-            slower += count(bucket);
-            if slower > total / 100 {
-                return Some(end_of(bucket));
+        let total: u64 = (0..BUCKET_COUNT).map(count_in).sum();
+        let mut tail_count = 0;
+        for bucket in (0..BUCKET_COUNT).rev() {
+            tail_count += count_in(bucket);
+            if tail_count > total / 100 {
+                return Some(upper_bound_of(bucket));
             }
         }
         None
@@ -101,10 +102,15 @@ impl Latencies {
 }
 
 impl Period {
-    fn new(began: Instant) -> Box<Period> {
-        let empty = [0; BUCKETS];
-        let counts = PerOperation { commit: empty, read: empty, produce: empty, sync: empty };
-        Box::new(Period { began, requests: 0, counts })
+    fn new(started_at: Instant) -> Box<Period> {
+        let empty_buckets = [0; BUCKET_COUNT];
+        let bucket_counts = PerOperation {
+            commit: empty_buckets,
+            read: empty_buckets,
+            produce: empty_buckets,
+            sync: empty_buckets,
+        };
+        Box::new(Period { started_at, request_count: 0, bucket_counts })
     }
 }
 
@@ -137,14 +143,14 @@ fn histograms() -> PerOperation<Histogram> {
     }
 }
 
-fn bucket_of(time: Duration) -> usize {
-    let micros = saturating_u64(time.as_micros());
+fn bucket_of(duration: Duration) -> usize {
+    let micros = saturating_u64(duration.as_micros());
     let shift = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();
-    to_usize(u64::from(shift) * BUCKETS_PER_DOUBLING + (micros >> shift)).min(BUCKETS - 1)
+    to_usize(u64::from(shift) * BUCKETS_PER_DOUBLING + (micros >> shift)).min(BUCKET_COUNT - 1)
 }
 
 /// Returns the shortest time that is too long for a bucket.
-fn end_of(bucket: usize) -> Duration {
+fn upper_bound_of(bucket: usize) -> Duration {
     let shift = (to_u64(bucket) / BUCKETS_PER_DOUBLING).saturating_sub(1);
     Duration::from_micros((to_u64(bucket) - shift * BUCKETS_PER_DOUBLING + 1) << shift)
 }
@@ -157,18 +163,18 @@ mod tests {
         let now = Instant::ORIGIN + Duration::from_secs(seconds);
         let mut vitals = Vitals::default();
         latencies.advance(now);
-        latencies.fill(now, &mut vitals);
+        latencies.fill_vitals(now, &mut vitals);
         vitals
     }
 
     #[test]
     fn bucket_rounds_up_by_at_most_a_quarter() {
         for micros in (4..5000).chain([1 << 20, 999_999_999]) {
-            let time = Duration::from_micros(micros);
-            let end = end_of(bucket_of(time));
-            assert!(time < end && end <= time * 5 / 4, "{time:?} became {end:?}");
+            let duration = Duration::from_micros(micros);
+            let end = upper_bound_of(bucket_of(duration));
+            assert!(duration < end && end <= duration * 5 / 4, "{duration:?} became {end:?}");
         }
-        assert_eq!([Duration::ZERO, Duration::MAX].map(bucket_of), [0, BUCKETS - 1]);
+        assert_eq!([Duration::ZERO, Duration::MAX].map(bucket_of), [0, BUCKET_COUNT - 1]);
     }
 
     #[test]

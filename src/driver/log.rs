@@ -17,7 +17,7 @@ use crate::swim;
 #[expect(clippy::too_many_lines, reason = "a table with one message for each event")]
 pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Metadata, audit: &AuditLog) {
     let term = soft_state.map(|soft_state| soft_state.term.value());
-    let _inside = tracing::error_span!("raft", term).entered();
+    let _span_guard = tracing::error_span!("raft", term).entered();
     match event {
         Event::Alarm { from, refusal } => {
             tracing::error!(%from, ?refusal, "a peer violated the Raft protocol; its message was dropped");
@@ -81,7 +81,7 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
              of the database are lost"
         ),
         Event::Resigning { to, unfitness } => log_resignation(*to, *unfitness),
-        Event::MessageDenied { from } => audit.message_denied(*from),
+        Event::MessageDenied { from } => audit.log_denied_message(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
         Event::DutyViolated { reason, .. } => tracing::error!("{reason}"),

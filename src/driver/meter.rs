@@ -21,23 +21,24 @@ use crate::raft::{Body, Refusal, Role, SoftState};
 use crate::swim::{self, State, Swim};
 
 /// Interval at which the metrics are updated.
-const INTERVAL: Duration = Duration::from_secs(1);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of counters that follow a total of the node.
 const TOTALS_MAX: usize = 48 + Refusal::ALL.len();
 
 /// The gauges that have labels.
-const LABELED: [&str; 4] = ["rivven_links", "rivven_problems", "rivven_members", "rivven_group_lag_records"];
+const LABELED_GAUGES: [&str; 4] =
+    ["rivven_links", "rivven_problems", "rivven_members", "rivven_group_lag_records"];
 
 /// All states of a member in SWIM.
-const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
+const MEMBER_STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
 /// The upper bounds of the buckets of all histograms, in seconds. Pass them to an exporter that needs buckets.
 pub const BUCKETS: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The manual's page of metrics, whose tables are the source of the descriptions.
-const TABLE: &str = include_str!("../../docs/reference/metrics.md");
+const METRICS_PAGE: &str = include_str!("../../docs/reference/metrics.md");
 
 /// Registers the descriptions of all metrics. Call this once, after installing an exporter.
 pub fn describe() {
@@ -73,7 +74,7 @@ pub struct Metric {
 pub fn list() -> Vec<Metric> {
     let mut section = "";
     let mut metrics = Vec::new();
-    for line in TABLE.lines() {
+    for line in METRICS_PAGE.lines() {
         section = line.strip_prefix("## ").unwrap_or(section);
         let Some(row) = line.strip_prefix("| `").and_then(|line| line.strip_suffix(" |")) else { continue };
         let cells: Vec<&str> = row.splitn(3, " | ").collect();
@@ -95,38 +96,38 @@ pub fn list() -> Vec<Metric> {
 pub struct Meter {
     next_update_at: Option<Instant>,
     /// Time of the first update.
-    started: Instant,
+    started_at: Instant,
     /// Whether the node had halted or left at the last update.
     had_ended: bool,
     has_gossip: bool,
     /// Whether a leader has asked this node to take over, and that election is not decided yet.
     is_successor: bool,
     /// The node's totals at the last update, in the order in which they are exported.
-    totals: [u64; TOTALS_MAX],
+    previous_totals: [u64; TOTALS_MAX],
 }
 
 impl Default for Meter {
     fn default() -> Meter {
         Meter {
             next_update_at: None,
-            started: Instant::ORIGIN,
+            started_at: Instant::ORIGIN,
             had_ended: false,
             has_gossip: false,
             is_successor: false,
-            totals: [0; TOTALS_MAX],
+            previous_totals: [0; TOTALS_MAX],
         }
     }
 }
 
 /// The totals that remain to be exported in one update.
-struct Totals<'a>(core::slice::IterMut<'a, u64>);
+struct CounterExporter<'a>(core::slice::IterMut<'a, u64>);
 
-impl Totals<'_> {
+impl CounterExporter<'_> {
     /// Adds the growth of a total to its counter, which may have counted for an earlier node of this process.
     fn export(&mut self, counter: &Counter, total: u64) {
-        let last = self.0.next().expect("each counter has a place");
-        counter.increment(total.saturating_sub(*last));
-        *last = total;
+        let previous_total = self.0.next().expect("each counter has a place");
+        counter.increment(total.saturating_sub(*previous_total));
+        *previous_total = total;
     }
 }
 
@@ -145,16 +146,18 @@ impl<S: StateMachine> Observer<S> for Meter {
 
     fn settled(&mut self, now: Instant, node: &Node<S>) {
         let has_ended = node.halted().is_some() || node.has_left();
-        if self.next_update_at.is_none_or(|next| next <= now) || has_ended != self.had_ended {
+        if self.next_update_at.is_none_or(|next_update_at| next_update_at <= now)
+            || has_ended != self.had_ended
+        {
             if self.next_update_at.is_none() {
-                self.started = now;
+                self.started_at = now;
                 export_zeros();
             }
-            gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started).as_secs_f64());
-            self.next_update_at = Some(now + INTERVAL);
+            gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started_at).as_secs_f64());
+            self.next_update_at = Some(now + UPDATE_INTERVAL);
             self.had_ended = has_ended;
             self.has_gossip = node.gossip().is_some();
-            export(node, &mut Totals(self.totals.iter_mut()));
+            export(node, &mut CounterExporter(self.previous_totals.iter_mut()));
         }
     }
 
@@ -182,7 +185,7 @@ impl Meter {
 
 fn reset_gauges(has_gossip: bool) {
     let gauges = list().into_iter().filter(|metric| !metric.is_counter && !metric.is_histogram);
-    for metric in gauges.filter(|metric| !LABELED.contains(&metric.name)) {
+    for metric in gauges.filter(|metric| !LABELED_GAUGES.contains(&metric.name)) {
         gauge!(metric.name).set(0);
     }
     for state in ["up", "down"] {
@@ -192,7 +195,7 @@ fn reset_gauges(has_gossip: bool) {
         gauge!("rivven_problems", "kind" => *kind).set(0);
     }
     if has_gossip {
-        for state in STATES {
+        for state in MEMBER_STATES {
             gauge!("rivven_members", "state" => state.to_string()).set(0);
         }
     }
@@ -208,7 +211,7 @@ fn export_zeros() {
     counter!("rivven_resignations_total").increment(0);
 }
 
-fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
+fn export<S: StateMachine>(node: &Node<S>, totals: &mut CounterExporter<'_>) {
     let status = node.status();
     export_raft(&status);
     export_counters(&status, totals);
@@ -225,10 +228,10 @@ fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
     }
 }
 
-fn export_machine(machine: &MachineStatus, sessions: usize) {
+fn export_machine(machine: &MachineStatus, session_count: usize) {
     gauge!("rivven_diverged").set(flag_as_f64(machine.difference.is_some()));
     gauge!("rivven_address_conflicts").set(count_as_f64(machine.address_conflicts.len()));
-    gauge!("rivven_sessions").set(count_as_f64(sessions));
+    gauge!("rivven_sessions").set(count_as_f64(session_count));
 }
 
 fn export_log(bytes: u64, is_disk_full: bool) {
@@ -236,15 +239,15 @@ fn export_log(bytes: u64, is_disk_full: bool) {
     gauge!("rivven_disk_full").set(flag_as_f64(is_disk_full));
 }
 
-fn export_health(health: &Health, totals: &mut Totals<'_>) {
+fn export_health(health: &Health, totals: &mut CounterExporter<'_>) {
     gauge!("rivven_ready").set(flag_as_f64(health.ready.is_ok()));
     for kind in Problem::KINDS {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
         gauge!("rivven_problems", "kind" => *kind).set(count_as_f64(count));
     }
     let is_independent = |problem: &Problem| {
-        let Problem::OtherCluster { lineage: Some(other), .. } = problem else { return false };
-        health.lineage.as_ref().is_some_and(|own| other.is_independent_of(own))
+        let Problem::OtherCluster { lineage: Some(other_lineage), .. } = problem else { return false };
+        health.lineage.as_ref().is_some_and(|local_lineage| other_lineage.is_independent_of(local_lineage))
     };
     gauge!("rivven_independent_cluster").set(flag_as_f64(health.problems.iter().any(is_independent)));
     gauge!("rivven_write_seconds").set(health.write_time.as_secs_f64());
@@ -274,10 +277,10 @@ fn export_metadata(metadata: &Metadata) {
 }
 
 fn export_raft(status: &Status) {
-    let (up, down): (Vec<_>, Vec<_>) =
+    let (up_links, down_links): (Vec<_>, Vec<_>) =
         status.peers.iter().partition(|peer| matches!(peer.state, LinkState::Up { .. }));
-    gauge!("rivven_links", "state" => "up").set(count_as_f64(up.len()));
-    gauge!("rivven_links", "state" => "down").set(count_as_f64(down.len()));
+    gauge!("rivven_links", "state" => "up").set(count_as_f64(up_links.len()));
+    gauge!("rivven_links", "state" => "down").set(count_as_f64(down_links.len()));
     let raft = status.raft.as_ref();
     gauge!("rivven_is_member").set(flag_as_f64(raft.is_some()));
     gauge!("rivven_refused").set(flag_as_f64(status.refusal.is_some()));
@@ -293,7 +296,7 @@ fn export_raft(status: &Status) {
     gauge!("rivven_learners").set(count_as_f64(raft.learners.len()));
 }
 
-fn export_counters(status: &Status, totals: &mut Totals<'_>) {
+fn export_counters(status: &Status, totals: &mut CounterExporter<'_>) {
     let stats = &status.stats;
     totals.export(&counter!("rivven_elections_won_total"), stats.elections_won);
     totals.export(&counter!("rivven_commands_appended_total"), stats.appended);
@@ -318,12 +321,12 @@ fn export_counters(status: &Status, totals: &mut Totals<'_>) {
     totals.export(&counter!("rivven_snapshots_installed_total"), stats.snapshots_installed);
 }
 
-fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
-    let mut by_state = SortedMap::from(STATES.map(|state| (state, 0_usize)));
+fn export_gossip(swim: &Swim, totals: &mut CounterExporter<'_>) {
+    let mut counts_by_state = SortedMap::from(MEMBER_STATES.map(|state| (state, 0_usize)));
     for member in swim.members() {
-        *by_state.entry(member.state).or_default() += 1;
+        *counts_by_state.entry(member.state).or_default() += 1;
     }
-    for (state, count) in by_state {
+    for (state, count) in counts_by_state {
         gauge!("rivven_members", "state" => state.to_string()).set(count_as_f64(count));
     }
     gauge!("rivven_member_health").set(f64::from(swim.health()));
@@ -334,14 +337,14 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
     totals.export(&counter!("rivven_gossip_bytes_sent_total"), *sent_bytes);
     totals.export(&counter!("rivven_gossip_datagrams_received_total"), received.iter().sum());
     let malformed = swim.stats().malformed.values().sum();
-    let refused = [
+    let refused_counts = [
         ("malformed", malformed),
         ("foreign", *foreign),
         ("forged", *forged),
         ("flooding", *flooding),
         ("misdirected", *misdirected),
     ];
-    for (reason, count) in refused {
+    for (reason, count) in refused_counts {
         totals.export(&counter!("rivven_gossip_datagrams_refused_total", "reason" => reason), count);
     }
     let swim::Stats { probes, probes_failed, suspicions, declared_dead, refutations, .. } = swim.stats();
@@ -353,26 +356,26 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
 }
 
 fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
-    let led = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
-    let mut leading = 0;
-    let mut under_replicated = 0;
-    let mut below_min = 0;
+    let led_replicas = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
+    let mut leading_count = 0;
+    let mut under_replicated_count = 0;
+    let mut below_min_count = 0;
     let racks = Racks::of(metadata);
-    for (id, view) in led.map(|(id, replica)| (id, replica.view())) {
-        let factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
-        let in_sync = view.partition.in_sync.len();
-        leading += 1;
-        if racks.is_under_replicated(&view.partition, factor) {
-            under_replicated += 1;
+    for (id, view) in led_replicas.map(|(id, replica)| (id, replica.view())) {
+        let replication_factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
+        let in_sync_count = view.partition.in_sync.len();
+        leading_count += 1;
+        if racks.is_under_replicated(&view.partition, replication_factor) {
+            under_replicated_count += 1;
         }
-        if in_sync < view.min_in_sync {
-            below_min += 1;
+        if in_sync_count < view.min_in_sync {
+            below_min_count += 1;
         }
     }
     gauge!("rivven_replicas").set(count_as_f64(replicas.iter().count()));
-    gauge!("rivven_replicas_leading").set(count_as_f64(leading));
-    gauge!("rivven_partitions_under_replicated").set(count_as_f64(under_replicated));
-    gauge!("rivven_partitions_below_min_in_sync").set(count_as_f64(below_min));
+    gauge!("rivven_replicas_leading").set(count_as_f64(leading_count));
+    gauge!("rivven_partitions_under_replicated").set(count_as_f64(under_replicated_count));
+    gauge!("rivven_partitions_below_min_in_sync").set(count_as_f64(below_min_count));
 }
 
 /// Converts a condition for a gauge.

@@ -29,7 +29,7 @@ pub(crate) trait ObservedNode {
     fn observe_stop(&mut self);
 }
 
-const RUNNING: &str = "the node has not ended";
+const EXPECT_RUNNING: &str = "the node has not ended";
 
 pub(crate) struct Observed<S, O> {
     node: Option<NodeMachine<S>>,
@@ -42,15 +42,15 @@ impl<S, O> Observed<S, O> {
     }
 
     fn node(&self) -> &NodeMachine<S> {
-        self.node.as_ref().expect(RUNNING)
+        self.node.as_ref().expect(EXPECT_RUNNING)
     }
 
     fn node_mut(&mut self) -> &mut NodeMachine<S> {
-        self.node.as_mut().expect(RUNNING)
+        self.node.as_mut().expect(EXPECT_RUNNING)
     }
 
-    fn parts(&mut self) -> (&mut NodeMachine<S>, &mut O) {
-        (self.node.as_mut().expect(RUNNING), &mut self.observer)
+    fn node_and_observer(&mut self) -> (&mut NodeMachine<S>, &mut O) {
+        (self.node.as_mut().expect(EXPECT_RUNNING), &mut self.observer)
     }
 }
 
@@ -77,7 +77,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
     }
 
     fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand) {
-        let (node, observer) = self.parts();
+        let (node, observer) = self.node_and_observer();
         if let Some(input) = input.observed() {
             observer.input(now, input);
             demand.on_input(now, input, || node.indexes());
@@ -86,13 +86,13 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        let (node, observer) = self.parts();
+        let (node, observer) = self.node_and_observer();
         observer.timeout(now);
         node.handle_timeout(now);
     }
 
     fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput> {
-        let (node, observer) = self.parts();
+        let (node, observer) = self.node_and_observer();
         node.poll_observed(|output| {
             observer.output(observed_at, output);
             demand.on_output(observed_at, output);
@@ -113,12 +113,12 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
     }
 
     fn observe_settled(&mut self, now: Instant) {
-        let (node, observer) = self.parts();
+        let (node, observer) = self.node_and_observer();
         observer.settled(now, node);
     }
 
     fn observe_panic(&mut self, now: Instant, text: &str) {
-        let (node, observer) = self.parts();
+        let (node, observer) = self.node_and_observer();
         observer.panicked(now, text, node);
     }
 

@@ -13,7 +13,7 @@ use super::executor::{STACK_BYTES, in_context};
 use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
-const IDLE_TIME: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -21,30 +21,30 @@ type Job = Box<dyn FnOnce() + Send>;
 struct Queue {
     jobs: VecDeque<Job>,
     /// Number of threads that wait for a job.
-    idle: usize,
+    idle_threads: usize,
     is_closed: bool,
 }
 
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
-    has_changed: Condvar,
+    changed: Condvar,
 }
 
 /// A pool of threads. They end when it is dropped.
 pub(super) struct Pool {
     shared: Arc<Shared>,
     /// Each thread has a clone.
-    alive: mpsc::Sender<!>,
+    exit_sender: mpsc::Sender<!>,
     /// Closes when the pool is dropped and all threads have ended.
-    stopped: Option<mpsc::Receiver<!>>,
+    exit_receiver: Option<mpsc::Receiver<!>>,
 }
 
 impl Pool {
     /// Starts the thread that stays.
     pub(super) fn start() -> std::io::Result<Pool> {
-        let (alive, stopped) = mpsc::channel(1);
-        let pool = Pool { shared: Arc::default(), alive, stopped: Some(stopped) };
+        let (exit_sender, exit_receiver) = mpsc::channel(1);
+        let pool = Pool { shared: Arc::default(), exit_sender, exit_receiver: Some(exit_receiver) };
         pool.add_thread(Duration::MAX)?;
         Ok(pool)
     }
@@ -56,30 +56,30 @@ impl Pool {
         let job = Box::new(in_context(job));
         let mut queue = lock(&self.shared.queue);
         queue.jobs.push_back(job);
-        let has_thread = queue.idle >= queue.jobs.len();
+        let has_idle_thread = queue.idle_threads >= queue.jobs.len();
         drop(queue);
-        if has_thread {
-            self.shared.has_changed.notify_one();
-        } else if let Err(error) = self.add_thread(IDLE_TIME) {
+        if has_idle_thread {
+            self.shared.changed.notify_one();
+        } else if let Err(error) = self.add_thread(IDLE_TIMEOUT) {
             tracing::warn!(%error, "cannot start a thread, so a background job waits; raise the limit (`ulimit -u`)");
         }
     }
 
     /// Waits until the queued jobs have run, and the threads have ended.
     pub(super) async fn stop(mut self) {
-        let Some(mut stopped) = self.stopped.take() else { return };
+        let Some(mut exit_receiver) = self.exit_receiver.take() else { return };
         drop(self);
-        stopped.recv().await;
+        exit_receiver.recv().await;
     }
 
-    fn add_thread(&self, idle_time: Duration) -> std::io::Result<()> {
+    fn add_thread(&self, idle_timeout: Duration) -> std::io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let alive = self.alive.clone();
+        let exit_sender = self.exit_sender.clone();
         let work = move || {
-            while let Some(job) = next_job(&shared, idle_time) {
+            while let Some(job) = next_job(&shared, idle_timeout) {
                 job();
             }
-            drop(alive);
+            drop(exit_sender);
         };
         // The state machine runs here if its own thread cannot start.
         std::thread::Builder::new()
@@ -91,20 +91,20 @@ impl Pool {
 }
 
 /// Waits for a job. Returns `None` if the thread is to end.
-fn next_job(shared: &Shared, idle_time: Duration) -> Option<Job> {
+fn next_job(shared: &Shared, idle_timeout: Duration) -> Option<Job> {
     let mut queue = lock(&shared.queue);
-    queue.idle += 1;
-    let waited = shared
-        .has_changed
-        .wait_timeout_while(queue, idle_time, |queue| queue.jobs.is_empty() && !queue.is_closed);
-    let (mut queue, _) = unpoisoned(waited);
-    queue.idle -= 1;
+    queue.idle_threads += 1;
+    let wait_result = shared
+        .changed
+        .wait_timeout_while(queue, idle_timeout, |queue| queue.jobs.is_empty() && !queue.is_closed);
+    let (mut queue, _) = unpoisoned(wait_result);
+    queue.idle_threads -= 1;
     queue.jobs.pop_front()
 }
 
 impl Drop for Pool {
     fn drop(&mut self) {
         lock(&self.shared.queue).is_closed = true;
-        self.shared.has_changed.notify_all();
+        self.shared.changed.notify_all();
     }
 }

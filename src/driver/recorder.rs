@@ -77,28 +77,28 @@ pub enum RecorderError {
 }
 
 /// Sender for the result of a requested flight.
-type FlightSender = oneshot::Sender<Result<Written, RecorderError>>;
+type RecordingSender = oneshot::Sender<Result<Written, RecorderError>>;
 
 /// A cloneable handle that requests flight recordings from a [`Recorder`].
 #[derive(Clone)]
 pub struct Trigger {
-    requests: Arc<FlightRequests>,
+    requests: Arc<RecordingRequests>,
     node: Handle,
 }
 
 #[derive(Default)]
-struct FlightRequests {
+struct RecordingRequests {
     /// Whether `waiters` has requests. It is checked after each drain, so that the list is locked only when necessary.
     has_waiters: AtomicBool,
-    waiters: Mutex<Vec<FlightSender>>,
+    waiters: Mutex<Vec<RecordingSender>>,
     /// Whether a flight is being written. There is only one at a time.
     is_writing: AtomicBool,
     /// Whether the recorder has ended.
     is_closed: AtomicBool,
 }
 
-impl FlightRequests {
-    fn lock_waiters(&self) -> MutexGuard<'_, Vec<FlightSender>> {
+impl RecordingRequests {
+    fn lock_waiters(&self) -> MutexGuard<'_, Vec<RecordingSender>> {
         lock(&self.waiters)
     }
 }
@@ -126,9 +126,9 @@ impl Trigger {
 pub struct Recorder {
     ring: Ring,
     settings: Settings,
-    requests: Arc<FlightRequests>,
-    alarm: Option<String>,
-    alarmed_at: Option<Instant>,
+    requests: Arc<RecordingRequests>,
+    pending_alarm: Option<String>,
+    last_alarm_at: Option<Instant>,
 }
 
 impl Recorder {
@@ -138,25 +138,28 @@ impl Recorder {
     /// key.
     #[must_use]
     pub fn new(settings: Settings, node: Handle, key: Key) -> (Recorder, Trigger) {
-        let requests = Arc::<FlightRequests>::default();
+        let requests = Arc::<RecordingRequests>::default();
         let trigger = Trigger { requests: Arc::clone(&requests), node };
         let ring = Ring::new(settings.bytes, settings.payloads, key);
-        (Recorder { ring, settings, requests, alarm: None, alarmed_at: None }, trigger)
+        (Recorder { ring, settings, requests, pending_alarm: None, last_alarm_at: None }, trigger)
     }
 
     fn on_alarm(&mut self, now: Instant, description: String) {
-        if self.alarmed_at.is_none_or(|last| now.saturating_since(last) >= ALARM_INTERVAL) {
-            self.alarm = Some(description);
-            self.alarmed_at = Some(now);
+        if self
+            .last_alarm_at
+            .is_none_or(|last_alarm_at| now.saturating_since(last_alarm_at) >= ALARM_INTERVAL)
+        {
+            self.pending_alarm = Some(description);
+            self.last_alarm_at = Some(now);
         }
     }
 
     /// Takes the requests for a flight, and its reason. Usually there are none.
-    fn take_requests(&mut self) -> Option<(Reason, Vec<FlightSender>)> {
+    fn take_requests(&mut self) -> Option<(Reason, Vec<RecordingSender>)> {
         if self.requests.is_writing.load(Ordering::Acquire) {
             return None;
         }
-        if let Some(description) = self.alarm.take() {
+        if let Some(description) = self.pending_alarm.take() {
             return Some((Reason::Alarm(description), Vec::new()));
         }
         if !self.requests.has_waiters.swap(false, Ordering::Acquire) {
@@ -167,16 +170,16 @@ impl Recorder {
     }
 
     /// Writes the recorded steps to a file on a separate thread.
-    fn write_in_background(&mut self, reason: Reason, waiters: Vec<FlightSender>) {
+    fn write_in_background(&mut self, reason: Reason, waiters: Vec<RecordingSender>) {
         let settings = self.settings.clone();
         let requests = Arc::clone(&self.requests);
         requests.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
         let write = move || {
-            let written = tape.map_or(Err(RecorderError::Nothing), |tape| write(&settings, tape));
+            let result = tape.map_or(Err(RecorderError::Nothing), |tape| write(&settings, tape));
             requests.is_writing.store(false, Ordering::Release);
-            for waiting in waiters {
-                let _ = waiting.send(written.clone());
+            for waiter in waiters {
+                let _ = waiter.send(result.clone());
             }
         };
         if std::thread::Builder::new().name("flight".to_owned()).spawn(write).is_err() {
@@ -193,7 +196,7 @@ impl Recorder {
     }
 
     /// Writes the recorded steps to a file at once, because the node has stopped and may be in any state.
-    fn write_last(&mut self, reason: Reason) {
+    fn write_final_recording(&mut self, reason: Reason) {
         if let Some(tape) = self.ring.take(reason) {
             let _ = write(&self.settings, tape);
         }
@@ -228,7 +231,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         self.ring.settled(node);
         self.free_discarded();
         if let Some(halt) = node.halted() {
-            self.write_last(Reason::Halted(describe(halt.clone(), self.settings.payloads)));
+            self.write_final_recording(Reason::Halted(describe(halt.clone(), self.settings.payloads)));
         } else if let Some((reason, waiters)) = self.take_requests() {
             self.write_in_background(reason, waiters);
             self.ring.settled(node);
@@ -239,7 +242,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         self.ring.said(node);
         let is_text_included = !node.is_in_state_machine() || self.settings.payloads == Payloads::Whole;
         let text = if is_text_included { text } else { "in its state machine, whose message is omitted" };
-        self.write_last(Reason::Panicked(text.to_owned()));
+        self.write_final_recording(Reason::Panicked(text.to_owned()));
     }
 }
 
@@ -282,39 +285,40 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
     use std::time::{SystemTime, UNIX_EPOCH};
 
     fs::create_dir_all(directory)?;
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let name = format!("node{}-{:013}{EXTENSION}", tape.node(), since.as_millis());
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let name = format!("node{}-{:013}{EXTENSION}", tape.node(), since_epoch.as_millis());
     let path = directory.join(&name);
-    let partial = directory.join(format!("{name}.partial"));
+    let partial_path = directory.join(format!("{name}.partial"));
     let write = || {
-        let open = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
-        let mut file = open?;
+        let open_result =
+            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial_path);
+        let mut file = open_result?;
         let mut chunks = tape.into_chunks();
         for chunk in &mut chunks {
             file.write_all(&chunk)?;
         }
         file.sync_all()?;
-        fs::rename(&partial, &path)?;
+        fs::rename(&partial_path, &path)?;
         Ok((chunks.steps(), file.metadata()?.len()))
     };
     let (steps, bytes) = write().inspect_err(|_: &io::Error| {
         // A partial flight is useless, and takes space that may be scarce.
-        let _ = fs::remove_file(&partial);
+        let _ = fs::remove_file(&partial_path);
     })?;
     let files = fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path()));
-    let mut flights: Vec<PathBuf> = files.filter(|path| is_flight(path)).collect();
+    let mut recordings: Vec<PathBuf> = files.filter(|path| is_recording(path)).collect();
     // Earlier recordings may have another node ID, or a later time if the clock was set back.
-    flights.sort_by_cached_key(|flight| {
-        let is_new = *flight == path;
-        let timestamp = flight.to_string_lossy().rsplit('-').next().map(str::to_owned);
+    recordings.sort_by_cached_key(|recording| {
+        let is_new = *recording == path;
+        let timestamp = recording.to_string_lossy().rsplit('-').next().map(str::to_owned);
         (is_new, timestamp)
     });
-    let surplus = flights.len().saturating_sub(FILES_MAX);
-    flights.into_iter().take(surplus).try_for_each(fs::remove_file)?;
+    let surplus_count = recordings.len().saturating_sub(FILES_MAX);
+    recordings.into_iter().take(surplus_count).try_for_each(fs::remove_file)?;
     Ok(Written { path, steps, bytes })
 }
 
-fn is_flight(path: &Path) -> bool {
+fn is_recording(path: &Path) -> bool {
     path.to_string_lossy().ends_with(EXTENSION)
 }
 

@@ -44,14 +44,14 @@ const EVENT_INTERVAL: u32 = 16;
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// Work that blocks, and that does not panic. It runs outside of the runtime.
-pub(super) type Blocking = Box<dyn FnOnce() -> Report>;
+pub(super) type BlockingWork = Box<dyn FnOnce() -> DeliverResult>;
 /// Delivers the result of such work. It runs inside of the runtime, where waking a task needs no system call.
-pub(super) type Report = Box<dyn FnOnce()>;
+pub(super) type DeliverResult = Box<dyn FnOnce()>;
 
 thread_local! {
     /// Wakes the loop of the primary thread. `None` on other threads, and while work is deferred.
-    static PRIMARY: RefCell<Option<Waker>> = const { RefCell::new(None) };
-    static DEFERRED: RefCell<Option<Blocking>> = const { RefCell::new(None) };
+    static PRIMARY_WAKER: RefCell<Option<Waker>> = const { RefCell::new(None) };
+    static DEFERRED_WORK: RefCell<Option<BlockingWork>> = const { RefCell::new(None) };
 }
 
 /// Runs a future on a new tokio runtime that is tuned for one node, and returns its output.
@@ -95,10 +95,10 @@ pub fn run_dedicated<T: Send + 'static>(future: impl Future<Output = T> + Send +
 }
 
 /// Lets the current thread do `work` after the tasks that are ready. Returns `false` if it must not block.
-pub(super) fn defer(work: Blocking) -> bool {
-    let Some(primary) = PRIMARY.take() else { return false };
-    DEFERRED.set(Some(work));
-    primary.wake();
+pub(super) fn defer(work: BlockingWork) -> bool {
+    let Some(primary_waker) = PRIMARY_WAKER.take() else { return false };
+    DEFERRED_WORK.set(Some(work));
+    primary_waker.wake();
     true
 }
 
@@ -108,7 +108,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let threads = Arc::new(Threads::default());
     let task = runtime.spawn(future);
     let shared = Arc::clone(&threads);
-    let (sender, ended) = mpsc::channel();
+    let (sender, task_result) = mpsc::channel();
     runtime.spawn(async move {
         let _ = sender.send(task.await);
         shared.finish();
@@ -117,16 +117,16 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let shared = Arc::clone(&threads);
     let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
     let primary = primary.spawn(move || shared.run_primary(&primary_runtime))?;
-    threads.stand_by(&runtime);
+    threads.run_standby(&runtime);
     // The output must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
-    if !lock(&threads.state).is_away {
+    if !lock(&threads.state).is_primary_blocked {
         primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }
     // The remaining tasks may be blocked in a DNS lookup.
     if let Some(runtime) = Arc::into_inner(runtime) {
         runtime.shutdown_background();
     }
-    match ended.try_recv() {
+    match task_result.try_recv() {
         Ok(Err(error)) if error.is_panic() => panic::resume_unwind(error.into_panic()),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -136,66 +136,66 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
 #[derive(Default)]
 struct Threads {
     state: Mutex<State>,
-    has_changed: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     /// Whether the primary thread is outside of the runtime.
-    is_away: bool,
+    is_primary_blocked: bool,
     /// Time at which it last left. `None` while the standby thread sleeps without a timeout.
-    left_at: Option<Instant>,
+    blocked_since: Option<Instant>,
     is_finished: bool,
     /// Makes the standby thread leave the runtime.
-    standby: Option<Waker>,
+    standby_waker: Option<Waker>,
     /// Makes the primary thread notice that the future has completed.
-    primary: Option<Waker>,
+    primary_waker: Option<Waker>,
 }
 
 impl Threads {
     fn run_primary(&self, runtime: &Runtime) {
-        let mut report: Option<Report> = None;
+        let mut deliver_result: Option<DeliverResult> = None;
         loop {
             let work = runtime.block_on(poll_fn(|context| {
-                if let Some(report) = report.take() {
-                    report();
+                if let Some(deliver_result) = deliver_result.take() {
+                    deliver_result();
                 }
                 let mut state = lock(&self.state);
                 if state.is_finished {
                     return Poll::Ready(None);
                 }
-                let Some(work) = DEFERRED.take() else {
-                    state.primary = Some(context.waker().clone());
-                    PRIMARY.set(state.primary.clone());
+                let Some(work) = DEFERRED_WORK.take() else {
+                    state.primary_waker = Some(context.waker().clone());
+                    PRIMARY_WAKER.set(state.primary_waker.clone());
                     return Poll::Pending;
                 };
-                state.is_away = true;
-                let is_standby_asleep = state.left_at.is_none();
-                state.left_at = Some(Instant::now());
+                state.is_primary_blocked = true;
+                let is_standby_asleep = state.blocked_since.is_none();
+                state.blocked_since = Some(Instant::now());
                 if is_standby_asleep {
                     drop(state);
-                    self.has_changed.notify_one();
+                    self.changed.notify_one();
                 }
                 Poll::Ready(Some(work))
             }));
             let Some(work) = work else { return };
-            report = Some(work());
+            deliver_result = Some(work());
             let mut state = lock(&self.state);
-            state.is_away = false;
-            if let Some(waker) = state.standby.take() {
+            state.is_primary_blocked = false;
+            if let Some(waker) = state.standby_waker.take() {
                 waker.wake();
             }
         }
     }
 
-    fn stand_by(&self, runtime: &Runtime) {
+    fn run_standby(&self, runtime: &Runtime) {
         while self.wait_for_takeover() {
             runtime.block_on(poll_fn(|context| {
                 let mut state = lock(&self.state);
-                if state.is_finished || !state.is_away {
+                if state.is_finished || !state.is_primary_blocked {
                     return Poll::Ready(());
                 }
-                state.standby = Some(context.waker().clone());
+                state.standby_waker = Some(context.waker().clone());
                 Poll::Pending
             }));
         }
@@ -205,12 +205,15 @@ impl Threads {
     fn wait_for_takeover(&self) -> bool {
         let mut state = lock(&self.state);
         while !state.is_finished {
-            state = match state.left_at.and_then(|left_at| TAKEOVER_DELAY.checked_sub(left_at.elapsed())) {
-                Some(rest) => unpoisoned(self.has_changed.wait_timeout(state, rest)).0,
-                None if state.is_away => return true,
+            state = match state
+                .blocked_since
+                .and_then(|blocked_since| TAKEOVER_DELAY.checked_sub(blocked_since.elapsed()))
+            {
+                Some(remaining_delay) => unpoisoned(self.changed.wait_timeout(state, remaining_delay)).0,
+                None if state.is_primary_blocked => return true,
                 None => {
-                    state.left_at = None;
-                    unpoisoned(self.has_changed.wait(state))
+                    state.blocked_since = None;
+                    unpoisoned(self.changed.wait(state))
                 }
             };
         }
@@ -220,10 +223,10 @@ impl Threads {
     fn finish(&self) {
         let mut state = lock(&self.state);
         state.is_finished = true;
-        for waker in state.standby.take().into_iter().chain(state.primary.take()) {
+        for waker in state.standby_waker.take().into_iter().chain(state.primary_waker.take()) {
             waker.wake();
         }
-        self.has_changed.notify_one();
+        self.changed.notify_one();
     }
 }
 
@@ -235,7 +238,7 @@ mod tests {
 
     /// Blocks the primary thread until the returned sender is dropped. The receiver gets the report of that work.
     async fn hang() -> (mpsc::Sender<()>, oneshot::Receiver<()>) {
-        while PRIMARY.with_borrow(Option::is_none) {
+        while PRIMARY_WAKER.with_borrow(Option::is_none) {
             tokio::task::yield_now().await;
         }
         let (release, released) = mpsc::channel();

@@ -31,10 +31,10 @@ impl ThreadWorkers {
     ) -> std::io::Result<ThreadWorkers> {
         let (outbox, results) = mpsc::unbounded_channel();
         let maintenance = node.detach_maintenance();
-        let failures = outbox.clone();
+        let failure_outbox = outbox.clone();
         let step = Box::new(move |storage: &mut dyn Storage| {
             maintenance.step(storage).unwrap_or_else(|failure| {
-                let _ = failures.send(*failure);
+                let _ = failure_outbox.send(*failure);
                 false
             })
         });

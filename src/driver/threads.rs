@@ -20,7 +20,7 @@ pub(super) struct Threads<T: Operation> {
 struct RunningStore<T: Operation> {
     thread: StorageThread<T>,
     /// Closes when the thread has dropped the store.
-    stopped: oneshot::Receiver<()>,
+    exit_receiver: oneshot::Receiver<()>,
 }
 
 impl<T: Operation> Threads<T> {
@@ -30,8 +30,8 @@ impl<T: Operation> Threads<T> {
         maintenance: Maintenance,
     ) -> std::io::Result<Threads<T>> {
         let pool = Some(Pool::start()?);
-        let (thread, stopped) = StorageThread::start(storage, outbox, maintenance)?;
-        Ok(Threads { store: Some(RunningStore { thread, stopped }), executor: None, pool })
+        let (thread, exit_receiver) = StorageThread::start(storage, outbox, maintenance)?;
+        Ok(Threads { store: Some(RunningStore { thread, exit_receiver }), executor: None, pool })
     }
 
     pub(super) fn submit(&self, kind: OperationKind, operation: T) {
@@ -60,7 +60,7 @@ impl<T: Operation> Threads<T> {
 
     /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
     pub(super) async fn close(&mut self) {
-        if let Some(RunningStore { thread, stopped }) = self.store.take() {
+        if let Some(RunningStore { thread, exit_receiver: stopped }) = self.store.take() {
             drop(thread);
             let _ = stopped.await;
         }

@@ -81,25 +81,26 @@ pub fn watched() -> (Watcher, Watched) {
 impl Leadership {
     fn of<S: StateMachine>(node: &Node<S>) -> Leadership {
         let Some(SoftState { role, term, leader }) = node.standing() else { return Leadership::default() };
-        let is_leader = role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
-        Leadership { term, leader, token: is_leader.then_some(term) }
+        let is_established_leader =
+            role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
+        Leadership { term, leader, token: is_established_leader.then_some(term) }
     }
 }
 
 impl<S: StateMachine> Observer<S> for Watcher {
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         let leadership = Leadership::of(node);
-        self.leadership.send_if_modified(|before| {
-            let is_new = *before != leadership;
-            *before = leadership;
-            is_new
+        self.leadership.send_if_modified(|current| {
+            let has_changed = *current != leadership;
+            *current = leadership;
+            has_changed
         });
-        self.members.send_if_modified(|before| {
-            let is_new = before.as_ref() != node.membership();
-            if is_new {
-                *before = node.membership().cloned();
+        self.members.send_if_modified(|current| {
+            let has_changed = current.as_ref() != node.membership();
+            if has_changed {
+                *current = node.membership().cloned();
             }
-            is_new
+            has_changed
         });
     }
 

@@ -88,7 +88,7 @@ impl<F: Folder> Directory for FolderDirectory<F> {
     fn length(&self, name: &str) -> io::Result<Option<u64>> {
         self.with_path_in_error(name, |folder| {
             // Unlike opening the file, this fails if the directory is missing.
-            let exists = folder.list()?.iter().any(|other| other == name);
+            let exists = folder.list()?.iter().any(|listed_name| listed_name == name);
             if !exists {
                 return Ok(None);
             }

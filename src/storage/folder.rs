@@ -102,7 +102,7 @@ pub trait Bytes: Send + 'static {
 /// Checks whether the disk reports that it has lost a part of a file, for example in a bad sector.
 ///
 /// Reading the part again does not help. Most file systems report `EIO`.
-pub(super) fn is_lost(error: &io::Error) -> bool {
+pub(super) fn is_bad_block(error: &io::Error) -> bool {
     // The numbers are those of Linux.
     const EIO: i32 = 5;
     const ENODATA: i32 = 61;
@@ -118,9 +118,9 @@ pub(crate) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
 }
 
 /// Name of the lock file, which a process locks while it uses the directory.
-const LOCK: &str = "lock";
+const LOCK_FILE_NAME: &str = "lock";
 /// Interval between two attempts to open a file without a free descriptor.
-const DESCRIPTOR_INTERVAL: Duration = Duration::from_millis(20);
+const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A [`Folder`] in the real file system, locked against other processes.
 #[derive(Clone, Debug)]
@@ -159,10 +159,10 @@ impl SystemFolder {
         reason = "this is the folder of the system"
     )]
     pub fn claim(path: &Path) -> Result<SystemFolder, StorageError> {
-        let opened = fs::create_dir_all(path).and_then(|()| {
-            fs::File::options().write(true).create(true).truncate(false).open(path.join(LOCK))
+        let result = fs::create_dir_all(path).and_then(|()| {
+            fs::File::options().write(true).create(true).truncate(false).open(path.join(LOCK_FILE_NAME))
         });
-        let lock = opened.map_err(|error| cannot_open(path, &error))?;
+        let lock = result.map_err(|error| open_error(path, &error))?;
         check_lock(path, lock.try_lock())?;
         // The process ID is only for the error messages of other processes. The lock works without it, as on a full
         // disk.
@@ -179,15 +179,15 @@ impl SystemFolder {
     /// Opens the directory for [`SystemFolder::look`].
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn open_to_read(path: &Path) -> Result<SystemFolder, StorageError> {
-        fs::read_dir(path).map_err(|error| cannot_open(path, &error))?;
-        let lock = match fs::File::open(path.join(LOCK)) {
+        fs::read_dir(path).map_err(|error| open_error(path, &error))?;
+        let lock = match fs::File::open(path.join(LOCK_FILE_NAME)) {
             Ok(lock) => {
                 check_lock(path, lock.try_lock_shared())?;
                 Some(Arc::new(Lock(lock)))
             }
             // The directory is a copy without the lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(cannot_open(path, &error)),
+            Err(error) => return Err(open_error(path, &error)),
         };
         Ok(SystemFolder {
             path: path.to_owned(),
@@ -230,7 +230,7 @@ impl SystemFolder {
             {
                 return Ok(());
             }
-            opened => opened?,
+            result => result?,
         };
         file.sync_data()?;
         Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
@@ -242,11 +242,11 @@ impl SystemFolder {
         let path = self.path.join(name);
         let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;
         // A file system without locks, such as a mounted bucket, can still store the file.
-        let is_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        let is_lock_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
         // Its last holder may have renamed or removed it in the meantime.
         let inode = file.metadata()?.ino();
         let is_same_file = fs::metadata(&path).is_ok_and(|metadata| metadata.ino() == inode);
-        Ok((is_free && is_same_file).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
+        Ok((is_lock_free && is_same_file).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
     }
 
     /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
@@ -254,9 +254,9 @@ impl SystemFolder {
     pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
         /// Descriptors that a node needs beyond those of its start.
         const SPARE_DESCRIPTORS: usize = 8;
-        let spares: io::Result<Vec<fs::File>> =
+        let spare_descriptors: io::Result<Vec<fs::File>> =
             (0..SPARE_DESCRIPTORS).map(|_| fs::File::open(&self.path)).collect();
-        spares.map_err(|error| cannot_open(&self.path, &error))?;
+        spare_descriptors.map_err(|error| open_error(&self.path, &error))?;
         self.is_in_service.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -265,7 +265,7 @@ impl SystemFolder {
     ///
     /// That says nothing about the disk, and a peak of load can hit all nodes together. To the node, the wait is a slow disk.
     #[expect(clippy::disallowed_methods, reason = "the system signals no free descriptor")]
-    fn with_descriptor<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn retry_until_descriptor_is_free<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         if !self.is_in_service.load(Ordering::Relaxed) {
             return open();
         }
@@ -280,24 +280,24 @@ impl SystemFolder {
                             "{place} waits for a free file descriptor: {error}; raise the limit (`ulimit -n`)"
                         );
                     }
-                    std::thread::sleep(DESCRIPTOR_INTERVAL);
+                    std::thread::sleep(DESCRIPTOR_RETRY_INTERVAL);
                 }
-                opened => return opened,
+                result => return result,
             }
         }
     }
 }
 
-fn cannot_open(path: &Path, error: &io::Error) -> StorageError {
+fn open_error(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Open { place: redact_path(path).display().to_string(), reason: error.to_string() }
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
-fn check_lock(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
-    match locked {
+fn check_lock(path: &Path, lock_result: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
+    match lock_result {
         Ok(()) => Ok(()),
         Err(fs::TryLockError::WouldBlock) => {
-            let holder = fs::read_to_string(path.join(LOCK)).unwrap_or_default();
+            let holder = fs::read_to_string(path.join(LOCK_FILE_NAME)).unwrap_or_default();
             let holder = match holder.parse::<u32>() {
                 Ok(holder) if holder == std::process::id() => " (locked by this process)".to_owned(),
                 Ok(holder) => format!(" (locked by process {holder})"),
@@ -305,7 +305,7 @@ fn check_lock(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), S
             };
             Err(StorageError::InUse { place: format!("{}{holder}", path.display()) })
         }
-        Err(fs::TryLockError::Error(error)) => Err(cannot_open(path, &error)),
+        Err(fs::TryLockError::Error(error)) => Err(open_error(path, &error)),
     }
 }
 
@@ -333,13 +333,13 @@ impl Folder for SystemFolder {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let names = self
-            .with_descriptor(|| fs::read_dir(&self.path))?
+            .retry_until_descriptor_is_free(|| fs::read_dir(&self.path))?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         names.collect()
     }
 
     fn open(&self, name: &str) -> io::Result<fs::File> {
-        self.with_descriptor(|| {
+        self.retry_until_descriptor_is_free(|| {
             fs::File::options().read(true).write(self.is_writable).open(self.path.join(name))
         })
     }
@@ -347,7 +347,7 @@ impl Folder for SystemFolder {
     fn create(&self, name: &str) -> io::Result<fs::File> {
         let mut options = fs::File::options();
         options.read(true).write(true).create(true).truncate(true);
-        self.with_descriptor(|| options.open(self.path.join(name)))
+        self.retry_until_descriptor_is_free(|| options.open(self.path.join(name)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -359,7 +359,7 @@ impl Folder for SystemFolder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.with_descriptor(|| fs::File::open(&self.path))?.sync_all()
+        self.retry_until_descriptor_is_free(|| fs::File::open(&self.path))?.sync_all()
     }
 
     fn sync_name(&self) -> io::Result<()> {
@@ -442,7 +442,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let folder = SystemFolder::claim(directory.path()).unwrap();
         let other = (std::process::id() + 1).to_string();
-        folder.create(LOCK).unwrap().write_all(other.as_bytes()).unwrap();
+        folder.create(LOCK_FILE_NAME).unwrap().write_all(other.as_bytes()).unwrap();
         let place = format!("{} (locked by process {other})", folder.place());
         assert_eq!(SystemFolder::claim(directory.path()).err(), Some(StorageError::InUse { place }));
     }
@@ -450,7 +450,7 @@ mod tests {
     #[test]
     fn reader_does_not_ignore_a_lock_file_that_it_cannot_open() {
         let directory = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink(LOCK, directory.path().join(LOCK)).unwrap();
+        std::os::unix::fs::symlink(LOCK_FILE_NAME, directory.path().join(LOCK_FILE_NAME)).unwrap();
         assert_matches!(SystemFolder::open_to_read(directory.path()), Err(StorageError::Open { .. }));
     }
 
@@ -476,8 +476,9 @@ mod tests {
             let folder = SystemFolder::of_others(Path::new("unused"));
             folder.is_in_service.store(is_in_service, Ordering::Relaxed);
             let errors = RefCell::new([Errno::MFILE, Errno::NFILE, Errno::NOENT].into_iter());
-            let opened = folder.with_descriptor::<()>(|| Err(errors.borrow_mut().next().unwrap().into()));
-            assert_eq!(Errno::from_io_error(&opened.unwrap_err()), Some(expected));
+            let result = folder
+                .retry_until_descriptor_is_free::<()>(|| Err(errors.borrow_mut().next().unwrap().into()));
+            assert_eq!(Errno::from_io_error(&result.unwrap_err()), Some(expected));
         }
     }
 }

@@ -23,9 +23,9 @@ pub fn open(
     owner: &Owner,
 ) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
     let folder = SystemFolder::claim(directory)?;
-    let opened = open_folder(&folder, owner, std::hash::RandomState::new().hash_one(()))?;
+    let storage_and_state = open_folder(&folder, owner, std::hash::RandomState::new().hash_one(()))?;
     folder.begin_service()?;
-    Ok(opened)
+    Ok(storage_and_state)
 }
 
 /// Opens the store. If it is corrupt or inconsistent, quarantines its files and opens an empty store.

@@ -50,8 +50,8 @@ pub fn open_or_quarantine<F: Folder>(
     open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
 ) -> Result<(SegmentStorage<F>, Durable), StorageError> {
     check_restored(folder)?;
-    let names = || folder.list().map_err(|error| failed(folder, &error));
-    if names()?.iter().any(|name| name == IN_PROGRESS_MARKER) {
+    let list_names = || folder.list().map_err(|error| failed(folder, &error));
+    if list_names()?.iter().any(|name| name == IN_PROGRESS_MARKER) {
         quarantine_store(folder)?;
     }
     let mut storage = match open(folder.share()) {
@@ -62,10 +62,10 @@ pub fn open_or_quarantine<F: Folder>(
             quarantine_store(folder)?;
             open(folder.share())?
         }
-        opened => opened?,
+        result => result?,
     };
     let mut durable = storage.recover()?;
-    if durable.standing == FormationState::Fresh && names()?.iter().any(|name| name == DONE_MARKER) {
+    if durable.standing == FormationState::Fresh && list_names()?.iter().any(|name| name == DONE_MARKER) {
         durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
     }
     Ok((storage, durable))
@@ -115,15 +115,15 @@ fn quarantine_number(name: &str) -> Option<u64> {
 
 /// Makes the marker of the quarantine with this number durable.
 fn write_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
-    let is_new = !folder.list()?.iter().any(|name| name == IN_PROGRESS_MARKER);
-    let marked = folder.create(IN_PROGRESS_MARKER).and_then(|mut file| {
+    let is_marker_new = !folder.list()?.iter().any(|name| name == IN_PROGRESS_MARKER);
+    let result = folder.create(IN_PROGRESS_MARKER).and_then(|mut file| {
         // On a full disk, an empty marker must do.
         let _ = file.write(0, &number.to_le_bytes());
         file.sync().and_then(|()| folder.sync())
     });
-    if let Err(error) = marked {
+    if let Err(error) = result {
         // The failure may be transient, and the store intact. A leftover marker must not quarantine it later.
-        if is_new {
+        if is_marker_new {
             let _ = folder.remove(IN_PROGRESS_MARKER);
         }
         return Err(error);

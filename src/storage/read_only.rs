@@ -17,7 +17,7 @@ pub struct ReadOnly<F>(pub F);
 #[derive(Debug)]
 pub struct ReadOnlyFile<B>(B);
 
-fn refused() -> io::Error {
+fn read_only_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::ReadOnlyFilesystem,
         "a write is necessary, but the directory is open read-only",
@@ -36,23 +36,23 @@ impl<F: Folder> Folder for ReadOnly<F> {
     }
 
     fn create(&self, _name: &str) -> io::Result<Self::File> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn rename(&self, _from: &str, _to: &str) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn remove(&self, _name: &str) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn sync(&self) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn place(&self) -> String {
@@ -74,11 +74,11 @@ impl<B: Bytes> Bytes for ReadOnlyFile<B> {
     }
 
     fn write(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 }
 

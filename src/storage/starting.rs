@@ -10,9 +10,9 @@ use std::time::Instant;
 use super::folder::{Bytes as _, Folder, SystemFolder};
 use super::segments::Progress;
 
-const NAME: &str = "starting";
+const FILE_NAME: &str = "starting";
 /// Time before the first report, and between two reports.
-const INTERVAL: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Age after which the file is taken for that of a process that was killed.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -31,21 +31,21 @@ impl StartReport {
 
     /// Reports progress, at most once every two seconds and not in the first two.
     pub fn note(&self, Progress { read, segments }: Progress) {
-        if self.last_report_at.get().elapsed() < INTERVAL {
+        if self.last_report_at.get().elapsed() < REPORT_INTERVAL {
             return;
         }
         self.last_report_at.set(Instant::now());
         let text = format!("the node is starting, and has read {read} of {segments} files of its log");
         tracing::warn!("{text}");
         // The start does not depend on it, for example on a full disk.
-        let _ = self.folder.create(NAME).and_then(|mut file| file.write(0, text.as_bytes()));
+        let _ = self.folder.create(FILE_NAME).and_then(|mut file| file.write(0, text.as_bytes()));
     }
 
     /// Returns the latest report if a node is starting in this data directory.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
     pub fn read(folder: &Path) -> Option<String> {
-        let path = folder.join(NAME);
+        let path = folder.join(FILE_NAME);
         let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
         std::fs::read_to_string(path).ok().filter(|text| age < AGE_MAX && !text.is_empty())
     }
@@ -53,7 +53,7 @@ impl StartReport {
 
 impl Drop for StartReport {
     fn drop(&mut self) {
-        let _ = self.folder.remove(NAME);
+        let _ = self.folder.remove(FILE_NAME);
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
         let report = StartReport::begin(&SystemFolder::claim(folder.path()).unwrap());
         report.note(Progress { read: 1, segments: 9 });
         assert_eq!(StartReport::read(folder.path()), None);
-        report.last_report_at.set(Instant::now() - INTERVAL);
+        report.last_report_at.set(Instant::now() - REPORT_INTERVAL);
         report.note(Progress { read: 2, segments: 9 });
         assert!(StartReport::read(folder.path()).unwrap().contains("2 of 9"));
         drop(report);
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn empty_or_stale_report_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
-        let mut file = SystemFolder::of_others(folder.path()).create(NAME).unwrap();
+        let mut file = SystemFolder::of_others(folder.path()).create(FILE_NAME).unwrap();
         assert_eq!(StartReport::read(folder.path()), None);
         file.write(0, b"report").unwrap();
         assert_eq!(StartReport::read(folder.path()).unwrap(), "report");

@@ -50,7 +50,7 @@ const WINDOWS_MAX: usize = 4096;
 /// Maximum length of a request or a result in the log, in bytes. The grants of one client fit.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// Maximum length of a metadata command, which may list thousands of partitions.
-const COMMAND_BYTES_MAX: usize = 256;
+const METADATA_COMMAND_BYTES_MAX: usize = 256;
 
 // The descriptions of the requests that carry the application's data.
 const COMMAND: &str = "command";
@@ -81,9 +81,9 @@ impl EventKind {
 #[derive(Debug)]
 struct Window {
     ends_at: Instant,
-    written: u32,
+    written_count: u32,
     /// Events that were left out since the last one that was written.
-    suppressed: u64,
+    suppressed_count: u64,
 }
 
 /// The rate limits of one node.
@@ -109,17 +109,18 @@ impl AuditLog {
                 key.caller = None;
             }
         }
-        let window = windows.entry(key).or_insert(Window { ends_at: now, written: 0, suppressed: 0 });
+        let window =
+            windows.entry(key).or_insert(Window { ends_at: now, written_count: 0, suppressed_count: 0 });
         if window.ends_at <= now {
             window.ends_at = now + PERIOD;
-            window.written = 0;
+            window.written_count = 0;
         }
-        if window.written >= kind.limit() {
-            window.suppressed += 1;
+        if window.written_count >= kind.limit() {
+            window.suppressed_count += 1;
             return None;
         }
-        window.written += 1;
-        Some(core::mem::take(&mut window.suppressed))
+        window.written_count += 1;
+        Some(core::mem::take(&mut window.suppressed_count))
     }
 
     /// Logs the request of a peer without a certificate.
@@ -137,7 +138,7 @@ impl AuditLog {
     }
 
     /// Logs that the node has dropped a message.
-    pub(super) fn message_denied(&self, from: NodeId) {
+    pub(super) fn log_denied_message(&self, from: NodeId) {
         let sender = Sender::from(Caller::Node(from));
         if let Some(suppressed) = self.admit(Some(sender.principal), EventKind::Message) {
             let result = "it is removed, revoked, or not known to be a member";
@@ -173,12 +174,12 @@ pub(crate) fn write(
 
 /// Formats a value up to a length, and escapes control characters, so that every subscriber writes one line.
 fn escaped(bytes_max: usize, value: impl fmt::Display) -> String {
-    struct Limited {
+    struct TruncatingWriter {
         output: String,
         bytes_max: usize,
     }
 
-    impl fmt::Write for Limited {
+    impl fmt::Write for TruncatingWriter {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             for character in text.chars() {
                 if self.output.len() >= self.bytes_max {
@@ -194,11 +195,11 @@ fn escaped(bytes_max: usize, value: impl fmt::Display) -> String {
         }
     }
 
-    let mut limited = Limited { output: String::new(), bytes_max };
-    if write!(limited, "{value}").is_err() {
-        limited.output.push('…');
+    let mut writer = TruncatingWriter { output: String::new(), bytes_max };
+    if write!(writer, "{value}").is_err() {
+        writer.output.push('…');
     }
-    limited.output
+    writer.output
 }
 
 /// Where requests come from.
@@ -220,8 +221,13 @@ impl Source {
     /// Logs that a connection was closed because its certificate is not trusted.
     #[cfg(feature = "quic-base")]
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
-        Audited { source: self, request: "connect".into(), logging: ResultLogging::Nothing, topics: None }
-            .write(EventKind::Refusal, Err(reason));
+        Audited {
+            source: self,
+            request: "connect".into(),
+            logging: ResultLogging::RefusalsOnly,
+            topics: None,
+        }
+        .write(EventKind::Refusal, Err(reason));
     }
 }
 
@@ -236,8 +242,8 @@ pub(crate) struct Audited {
 /// Which results of a request are logged beside refusals, and how its answer is read.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ResultLogging {
-    Nothing,
-    Plain,
+    RefusalsOnly,
+    AllResults,
     Enrollment,
     PolicyChange,
 }
@@ -245,22 +251,22 @@ enum ResultLogging {
 impl Audited {
     /// Returns the request for the names of topics that the node must get before this one, and the receiver of the names.
     pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
-        if self.logging == ResultLogging::Nothing {
+        if self.logging == ResultLogging::RefusalsOnly {
             return None;
         }
-        let lookup = TopicNames::lookup_request(&request.clone().into())?;
+        let lookup_request = TopicNames::lookup_request(&request.clone().into())?;
         let topics = TopicNames::default();
         self.topics = Some(topics.clone());
-        Some((lookup, topics))
+        Some((lookup_request, topics))
     }
 
     pub(crate) fn end(mut self, reply: &Reply) {
-        let logging = core::mem::replace(&mut self.logging, ResultLogging::Nothing);
-        if let Some(reason) = refusal_in(reply) {
+        let logging = core::mem::replace(&mut self.logging, ResultLogging::RefusalsOnly);
+        if let Some(reason) = refusal_reason(reply) {
             metrics::counter!("rivven_requests_denied_total").increment(1);
             self.write(EventKind::Refusal, Err(&reason));
-        } else if logging != ResultLogging::Nothing
-            && let Some(result) = result_in(logging, reply)
+        } else if logging != ResultLogging::RefusalsOnly
+            && let Some(result) = describe_result(logging, reply)
         {
             self.write(EventKind::Privileged, Ok(&result));
         }
@@ -280,13 +286,13 @@ impl Audited {
 
 impl Drop for Audited {
     fn drop(&mut self) {
-        if self.logging != ResultLogging::Nothing {
+        if self.logging != ResultLogging::RefusalsOnly {
             self.write(EventKind::Privileged, Ok("unknown"));
         }
     }
 }
 
-fn refusal_in(reply: &Reply) -> Option<String> {
+fn refusal_reason(reply: &Reply) -> Option<String> {
     if let Reply::Rejected(Rejection::Denied(reason)) = reply {
         return Some(reason.clone());
     }
@@ -298,25 +304,25 @@ fn refusal_in(reply: &Reply) -> Option<String> {
 
 /// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other reply carries what was asked for")]
-fn result_in(logging: ResultLogging, reply: &Reply) -> Option<String> {
-    let failed = |reason: &dyn fmt::Display| format!("failed: {reason}");
+fn describe_result(logging: ResultLogging, reply: &Reply) -> Option<String> {
+    let describe_failure = |reason: &dyn fmt::Display| format!("failed: {reason}");
     Some(match reply {
         Reply::Rejected(
             Rejection::NotLeader { .. } | Rejection::NotFormed | Rejection::Busy | Rejection::HandingOver,
         ) => {
             return None;
         }
-        Reply::Rejected(rejection) => failed(rejection),
+        Reply::Rejected(rejection) => describe_failure(rejection),
         Reply::Unknown => "unknown".to_owned(),
-        Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => failed(refusal),
+        Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => describe_failure(refusal),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
         Reply::Answer { .. } if logging == ResultLogging::PolicyChange => {
-            failed(&reply.node_answer::<PolicyError>()?)
+            describe_failure(&reply.node_answer::<PolicyError>()?)
         }
         Reply::Answer { .. } if logging == ResultLogging::Enrollment => match reply.node_answer()? {
             EnrollmentResponse::NeedsProof => return None,
             EnrollmentResponse::Pending => "pending".to_owned(),
-            EnrollmentResponse::Refused(refusal) => failed(&refusal),
+            EnrollmentResponse::Refused(refusal) => describe_failure(&refusal),
             EnrollmentResponse::Admitted(node, ..) => format!("admitted as node {node}"),
             _ => "done".to_owned(),
         },
@@ -333,11 +339,11 @@ struct Description {
 impl Description {
     /// Describes a request that is logged only if it is refused.
     fn ordinary(text: &'static str) -> Description {
-        Description { text: text.into(), logging: ResultLogging::Nothing }
+        Description { text: text.into(), logging: ResultLogging::RefusalsOnly }
     }
 
     fn privileged(text: impl Into<Cow<'static, str>>) -> Description {
-        Description { text: text.into(), logging: ResultLogging::Plain }
+        Description { text: text.into(), logging: ResultLogging::AllResults }
     }
 }
 
@@ -385,9 +391,10 @@ fn describe_decoded(request: RemoteRequest) -> Description {
         RemoteRequest::AddMember { node, address, .. } => {
             Description::privileged(format!("add node {node} at {address}"))
         }
-        RemoteRequest::ChangeMembers(steps) => {
-            Description::privileged(escaped(COMMAND_BYTES_MAX, format_args!("change the members: {steps:?}")))
-        }
+        RemoteRequest::ChangeMembers(steps) => Description::privileged(escaped(
+            METADATA_COMMAND_BYTES_MAX,
+            format_args!("change the members: {steps:?}"),
+        )),
         RemoteRequest::HandOver { to: Some(node) } => {
             Description::privileged(format!("transfer the leadership to node {node}"))
         }
@@ -409,7 +416,7 @@ fn describe_proposal(proposal: &Proposal) -> Description {
             Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
                 Description::ordinary("raise the feature level")
             }
-            other => Description::privileged(escaped(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
+            other => Description::privileged(escaped(METADATA_COMMAND_BYTES_MAX, format_args!("{other:?}"))),
         },
     }
 }

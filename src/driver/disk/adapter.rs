@@ -17,20 +17,20 @@ pub(crate) struct DiskWorkers<D> {
     disk: D,
     node: NodeId,
     /// Results that need no waiting.
-    ready: VecDeque<NodeInput>,
+    ready_results: VecDeque<NodeInput>,
     jobs: Vec<PendingInput>,
 }
 
 impl<D> DiskWorkers<D> {
     pub(crate) fn new(disk: D, node: NodeId) -> DiskWorkers<D> {
-        DiskWorkers { disk, node, ready: VecDeque::new(), jobs: Vec::new() }
+        DiskWorkers { disk, node, ready_results: VecDeque::new(), jobs: Vec::new() }
     }
 }
 
 impl<D: Disk> Workers for DiskWorkers<D> {
     fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
         let (operation, receipt) = task.open_for_disk();
-        self.ready.push_back(receipt);
+        self.ready_results.push_back(receipt);
         match operation {
             StoreOperation::Write(batch) if kind == OperationKind::LoneWrite => {
                 self.disk.submit_while_idle(batch)
@@ -44,7 +44,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
                 self.jobs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
             }
             StoreOperation::CheckRoom if self.disk.regains_room() => {
-                self.ready.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
+                self.ready_results.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
             }
             StoreOperation::CheckRoom | StoreOperation::Tidy => {}
             StoreOperation::Finish => self.jobs.clear(),
@@ -53,7 +53,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
 
     fn start_job(&mut self, job: NodeJob) {
         let (work, receipt) = job.open_for_disk();
-        self.ready.push_back(receipt);
+        self.ready_results.push_back(receipt);
         match work {
             JobWork::BuildSnapshot(job) => self.disk.build(job),
             JobWork::SaveSnapshot(snapshot) => self.disk.save(snapshot),
@@ -62,16 +62,16 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn next_result(&mut self) -> impl Future<Output = NodeInput> + Send {
-        let ready = &mut self.ready;
+        let ready = &mut self.ready_results;
         let jobs = &mut self.jobs;
-        let completed = self.disk.completed();
+        let next_completion = self.disk.completed();
         async move {
             if let Some(input) = ready.pop_front() {
                 return input;
             }
             tokio::select! {
                 biased;
-                done = completed => into_input(done).into(),
+                completion = next_completion => into_input(completion).into(),
                 input = first_of(jobs) => input.into(),
             }
         }
@@ -80,18 +80,18 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         // The only job after the last task drops the state machine.
         let last_job = self.jobs.pop();
-        let closed = self.disk.close();
-        let released = async move {
+        let close_disk = self.disk.close();
+        let await_last_job = async move {
             if let Some(job) = last_job {
                 let _ = timeout(STOP_TIMEOUT, job).await;
             }
         };
-        async move { _ = tokio::join!(biased; released, closed) }
+        async move { _ = tokio::join!(biased; await_last_job, close_disk) }
     }
 }
 
-fn into_input(done: Completion) -> Input {
-    match done {
+fn into_input(completion: Completion) -> Input {
+    match completion {
         Completion::Written(id, Ok(())) => Input::Written(id),
         Completion::Written(id, Err(error)) => Input::WriteFailed { id, reason: error.to_string() },
         Completion::Read(id, Ok(batches)) => Input::Read { id, batches },

@@ -27,7 +27,7 @@ use crate::storage::{Storage, StorageError};
 ///
 /// Inside [`run_dedicated`](crate::driver::run_dedicated), the runtime's own thread performs some of the writes.
 pub struct ThreadDisk {
-    threads: Threads<Call>,
+    threads: Threads<StoreCall>,
     shared: Arc<Shared>,
     has_saver: bool,
     results: mpsc::UnboundedReceiver<Completion>,
@@ -35,11 +35,11 @@ pub struct ThreadDisk {
     space_check: Option<oneshot::Receiver<bool>>,
 }
 
-struct Call(Run);
+struct StoreCall(StoreFn);
 
-type Run = Box<dyn FnOnce(&mut dyn Storage) -> Option<Completion> + Send>;
+type StoreFn = Box<dyn FnOnce(&mut dyn Storage) -> Option<Completion> + Send>;
 
-impl Operation for Call {
+impl Operation for StoreCall {
     type Output = Completion;
 
     fn run(self, storage: &mut dyn Storage) -> Option<Completion> {
@@ -87,13 +87,13 @@ impl ThreadDisk {
         Ok(ThreadDisk { threads, shared, has_saver, results, space_check: None })
     }
 
-    fn on_store(
+    fn run_on_storage_thread(
         &self,
         kind: OperationKind,
         run: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
-        self.threads.submit(kind, Call(Box::new(move |storage| run(&shared, storage))));
+        self.threads.submit(kind, StoreCall(Box::new(move |storage| run(&shared, storage))));
     }
 
     /// Queues an operation whose result has a channel of its own. That closes if the store has failed.
@@ -102,7 +102,7 @@ impl ThreadDisk {
         run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, result) = oneshot::channel();
-        self.on_store(OperationKind::Other, move |shared, storage| {
+        self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
             let _ = sender.send(shared.perform(|| run(storage)).ok()?);
             None
         });
@@ -110,20 +110,20 @@ impl ThreadDisk {
     }
 
     fn write(&self, kind: OperationKind, batch: WriteBatch) {
-        self.on_store(kind, move |shared, storage| {
-            let written = shared.guard.perform(|| storage.write(&batch));
-            shared.is_failure_reported.fetch_or(written.is_err(), Ordering::Relaxed);
-            Some(Completion::Written(batch.id, written))
+        self.run_on_storage_thread(kind, move |shared, storage| {
+            let result = shared.guard.perform(|| storage.write(&batch));
+            shared.is_failure_reported.fetch_or(result.is_err(), Ordering::Relaxed);
+            Some(Completion::Written(batch.id, result))
         });
     }
 
-    fn in_pool(&mut self, job: impl FnOnce(&Shared) -> Completion + Send + 'static) {
+    fn run_in_pool(&mut self, job: impl FnOnce(&Shared) -> Completion + Send + 'static) {
         let shared = Arc::clone(&self.shared);
         self.threads.run(false, move |_| drop(shared.outbox.send(job(&shared))));
     }
 
     fn finish(&self) {
-        self.on_store(OperationKind::Last, |shared, storage| {
+        self.run_on_storage_thread(OperationKind::Last, |shared, storage| {
             shared.guard.finish(storage);
             None
         });
@@ -146,24 +146,24 @@ impl Disk for ThreadDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        self.on_store(OperationKind::Read, move |shared, storage| {
+        self.run_on_storage_thread(OperationKind::Read, move |shared, storage| {
             Some(Completion::Read(id, shared.perform(|| Ok(storage.read(&read))).flatten()))
         });
     }
 
     fn save(&mut self, snapshot: Snapshot) {
         if self.has_saver {
-            return self.in_pool(move |shared| {
+            return self.run_in_pool(move |shared| {
                 Completion::Saved(shared.perform(|| Ok(shared.guard.save_detached(&snapshot))).flatten())
             });
         }
-        self.on_store(OperationKind::Other, move |shared, storage| {
+        self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
             Some(Completion::Saved(shared.perform(|| Ok(storage.save(&snapshot))).flatten()))
         });
     }
 
     fn build(&mut self, job: Frozen) {
-        self.in_pool(|_| match catch_panic(|| job.write()) {
+        self.run_in_pool(|_| match catch_panic(|| job.write()) {
             Ok(state) => Completion::Built(state),
             Err(panic) => {
                 let place = "the job that builds a snapshot".to_owned();
@@ -177,11 +177,11 @@ impl Disk for ThreadDisk {
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         let (sender, result) = oneshot::channel();
-        let failed = job.failed();
+        let failure_input = job.failed();
         self.threads.run(job.uses_state_machine(), move |should_continue| {
             drop(sender.send(job.run_or_fail(should_continue)))
         });
-        Box::pin(async move { result.await.unwrap_or(failed) })
+        Box::pin(async move { result.await.unwrap_or(failure_input) })
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
@@ -190,11 +190,11 @@ impl Disk for ThreadDisk {
     }
 
     fn regains_room(&mut self) -> bool {
-        let last = self.space_check.as_mut().map(oneshot::Receiver::try_recv);
-        if last != Some(Err(oneshot::error::TryRecvError::Empty)) {
+        let previous_check = self.space_check.as_mut().map(oneshot::Receiver::try_recv);
+        if previous_check != Some(Err(oneshot::error::TryRecvError::Empty)) {
             self.space_check = Some(self.submit_with_result(|storage| Ok(storage.regains_room())));
         }
-        last == Some(Ok(true))
+        previous_check == Some(Ok(true))
     }
 
     fn verify_at_next_start(&mut self) {

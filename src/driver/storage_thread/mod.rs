@@ -21,9 +21,9 @@ use crate::node::IDLE_TIME;
 use crate::storage::Storage;
 
 /// Maximum duration of a write for which a node should wait. Beside a longer one, two wake-ups do not matter.
-const FAST_WRITE: Duration = Duration::from_millis(2);
+const FAST_WRITE_DURATION_MAX: Duration = Duration::from_millis(2);
 /// Number of consecutive longer writes after which a disk counts as slow.
-const SLOW_WRITES: u32 = 2;
+const SLOW_DISK_THRESHOLD: u32 = 2;
 
 /// What the schedule needs to know about an operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -55,7 +55,7 @@ struct Queue<T> {
     writes_queued: u64,
     writes_taken: u64,
     /// Whether the last operation was a write.
-    was_last_write: bool,
+    last_was_write: bool,
 }
 
 struct QueuedRead<T> {
@@ -71,7 +71,7 @@ impl<T> Queue<T> {
             reads: VecDeque::new(),
             writes_queued: 0,
             writes_taken: 0,
-            was_last_write: false,
+            last_was_write: false,
         }
     }
 
@@ -87,8 +87,8 @@ impl<T> Queue<T> {
     /// Takes the next operation, alternating between writes and reads.
     fn take(&mut self) -> Option<(OperationKind, T)> {
         let is_turn_of_reads =
-            self.was_last_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
-        self.was_last_write = false;
+            self.last_was_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
+        self.last_was_write = false;
         if is_turn_of_reads
             && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.writes_taken)
         {
@@ -96,7 +96,7 @@ impl<T> Queue<T> {
         }
         let write = self.writes.pop_front()?;
         self.writes_taken += 1;
-        self.was_last_write = true;
+        self.last_was_write = true;
         Some(write)
     }
 
@@ -110,7 +110,7 @@ pub(super) struct StorageThread<T: Operation>(Arc<Shared<T>>);
 
 struct Shared<T: Operation> {
     state: Mutex<State<T>>,
-    has_changed: Condvar,
+    changed: Condvar,
     outbox: mpsc::UnboundedSender<T::Output>,
 }
 
@@ -129,26 +129,26 @@ impl<T: Operation> StorageThread<T> {
         maintenance: Maintenance,
     ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
         let shared = Arc::new(Shared::new(storage, outbox, maintenance));
-        let (alive, stopped) = oneshot::channel::<()>();
+        let (exit_sender, exit_receiver) = oneshot::channel::<()>();
         let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
             thread_shared.serve();
-            drop(alive);
+            drop(exit_sender);
         })?;
-        Ok((StorageThread(shared), stopped))
+        Ok((StorageThread(shared), exit_receiver))
     }
 
     /// Queues an operation. The current thread performs a lone write if that thread may block and the disk is fast.
     pub(super) fn send(&self, kind: OperationKind, operation: T) {
         let mut state = self.0.state();
         let may_write_inline = kind == OperationKind::LoneWrite
-            && state.store.as_ref().is_some_and(|store| store.slow_writes < SLOW_WRITES);
+            && state.store.as_ref().is_some_and(|store| store.consecutive_slow_writes < SLOW_DISK_THRESHOLD);
         state.queue.push(kind, operation);
         drop(state);
         let shared = Arc::clone(&self.0);
         let is_deferred = may_write_inline && runtime::defer(Box::new(move || shared.write_inline()));
         if !is_deferred {
-            self.0.has_changed.notify_one();
+            self.0.changed.notify_one();
         }
     }
 }
@@ -156,7 +156,7 @@ impl<T: Operation> StorageThread<T> {
 impl<T: Operation> Drop for StorageThread<T> {
     fn drop(&mut self) {
         lock(&self.0.state).is_closed = true;
-        self.0.has_changed.notify_one();
+        self.0.changed.notify_one();
     }
 }
 
@@ -167,9 +167,9 @@ impl<T: Operation> Shared<T> {
         maintenance: Maintenance,
     ) -> Shared<T> {
         let next_maintenance_at = Some(Instant::now() + IDLE_TIME);
-        let store = Some(Store { storage, maintenance, next_maintenance_at, slow_writes: 0 });
+        let store = Some(Store { storage, maintenance, next_maintenance_at, consecutive_slow_writes: 0 });
         let state = Mutex::new(State { queue: Queue::new(), store, is_closed: false });
-        Shared { state, has_changed: Condvar::new(), outbox }
+        Shared { state, changed: Condvar::new(), outbox }
     }
 
     /// Performs operations until the queue is closed, and maintenance while there are none.
@@ -188,25 +188,25 @@ impl<T: Operation> Shared<T> {
                 Some(_) if state.queue.len() > 0 => Duration::ZERO,
                 Some(store) => store
                     .next_maintenance_at
-                    .map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now())),
+                    .map_or(Duration::MAX, |due_at| due_at.saturating_duration_since(Instant::now())),
             };
             state = if timeout.is_zero() {
-                self.report(self.step(state));
+                self.send_result(self.step(state));
                 self.state()
             } else {
-                unpoisoned(self.has_changed.wait_timeout(state, timeout)).0
+                unpoisoned(self.changed.wait_timeout(state, timeout)).0
             };
         }
     }
 
     /// Performs a write in place of the storage thread, unless that has begun it or has other operations.
-    fn write_inline(self: Arc<Shared<T>>) -> runtime::Report {
+    fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliverResult {
         let state = self.state();
-        let is_alone = state.queue.len() == 1
+        let is_only_operation = state.queue.len() == 1
             && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::LoneWrite);
         let had_no_maintenance =
             state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_none());
-        let result = if is_alone {
+        let result = if is_only_operation {
             self.step(state)
         } else {
             drop(state);
@@ -214,14 +214,14 @@ impl<T: Operation> Shared<T> {
         };
         let state = self.state();
         // Without maintenance to do, the storage thread sleeps without a timeout, and has to schedule its maintenance.
-        let has_maintenance = had_no_maintenance
+        let has_new_maintenance = had_no_maintenance
             && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
-        let has_work = state.queue.len() > 0 || state.is_closed || has_maintenance;
+        let has_work = state.queue.len() > 0 || state.is_closed || has_new_maintenance;
         drop(state);
         if has_work {
-            self.has_changed.notify_one();
+            self.changed.notify_one();
         }
-        Box::new(move || self.report(result))
+        Box::new(move || self.send_result(result))
     }
 
     /// Performs the next operation or a step of maintenance, unless the other thread has the store.
@@ -234,7 +234,7 @@ impl<T: Operation> Shared<T> {
         result
     }
 
-    fn report(&self, result: Option<T::Output>) {
+    fn send_result(&self, result: Option<T::Output>) {
         if let Some(result) = result {
             let _ = self.outbox.send(result);
         }
@@ -250,8 +250,8 @@ struct Store {
     maintenance: Maintenance,
     /// Time of its next step, unless an operation comes first.
     next_maintenance_at: Option<Instant>,
-    /// Number of consecutive writes that took longer than [`FAST_WRITE`].
-    slow_writes: u32,
+    /// Number of consecutive writes that took longer than [`FAST_WRITE_DURATION_MAX`].
+    consecutive_slow_writes: u32,
 }
 
 impl Store {
@@ -262,15 +262,18 @@ impl Store {
             self.next_maintenance_at = has_more.then(|| Instant::now() + IDLE_TIME);
             return None;
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         let result = operation.run(&mut *self.storage);
-        let ended = Instant::now();
+        let ended_at = Instant::now();
         if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
-            self.slow_writes =
-                if ended - began > FAST_WRITE { self.slow_writes.saturating_add(1) } else { 0 };
+            self.consecutive_slow_writes = if ended_at - started_at > FAST_WRITE_DURATION_MAX {
+                self.consecutive_slow_writes.saturating_add(1)
+            } else {
+                0
+            };
         }
         if self.next_maintenance_at.is_some() || kind != OperationKind::Read {
-            self.next_maintenance_at = Some(ended + IDLE_TIME);
+            self.next_maintenance_at = Some(ended_at + IDLE_TIME);
         }
         result
     }

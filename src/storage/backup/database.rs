@@ -49,22 +49,22 @@ fn restore_and_check(
     database: &DatabaseHandle,
 ) -> Result<(), BackupError> {
     database.check_directory()?;
-    let last = durable.restore_snapshot(machine)?;
-    match database.find_survivor_gap(last).map_err(DatabaseError::from)? {
+    let last_index = durable.restore_snapshot(machine)?;
+    match database.find_survivor_gap(last_index).map_err(DatabaseError::from)? {
         Some(gap) => Err(DatabaseError::Gap(gap).into()),
         None => Ok(()),
     }
 }
 
-/// Passes each part of a database to `put`. The node's log ends at `last`.
+/// Passes each part of a database to `write_part`. The node's log ends at `last_index`.
 pub(super) fn export(
     database: &DatabaseHandle,
-    last: LogIndex,
-    mut put: impl FnMut(Bytes) -> io::Result<()>,
+    last_index: LogIndex,
+    mut write_part: impl FnMut(Bytes) -> io::Result<()>,
 ) -> Result<(), BackupError> {
-    let mut archive = database.archive(last).map_err(DatabaseError::from)?;
+    let mut archive = database.archive(last_index).map_err(DatabaseError::from)?;
     while let Some(part) = archive.next_part(PART_BYTES).map_err(DatabaseError::from)? {
-        put(part)?;
+        write_part(part)?;
     }
     Ok(())
 }

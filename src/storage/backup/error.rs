@@ -94,7 +94,9 @@ impl OnGap {
         match self {
             OnGap::Fail => return Err(BackupError::Gap(gap)),
             OnGap::Continue => match gaps.last_mut() {
-                Some(last) if gap.end.is_some() && last.is_followed_by(&gap) => last.end = gap.end,
+                Some(last_gap) if gap.end.is_some() && last_gap.is_followed_by(&gap) => {
+                    last_gap.end = gap.end
+                }
                 Some(_) | None => gaps.push(gap),
             },
         }

@@ -43,9 +43,9 @@ pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Res
 
 /// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
 pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
-    let invalid = || io::Error::from(io::ErrorKind::InvalidFilename);
-    let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid)?;
-    let directory = path.parent().ok_or_else(invalid)?;
+    let invalid_name = || io::Error::from(io::ErrorKind::InvalidFilename);
+    let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid_name)?;
+    let directory = path.parent().ok_or_else(invalid_name)?;
     if path.exists() {
         return Err(BackupError::Exists(path.display().to_string()));
     }
@@ -66,7 +66,7 @@ pub fn back_up_to(
     folder: &impl Folder,
     name: &str,
 ) -> Result<Contents, BackupError> {
-    write_in(storage, None, owner, folder, name)
+    write_backup_file(storage, None, owner, folder, name)
 }
 
 /// Like [`back_up_to`], but includes the database of a [state on disk](crate::state_machine::Stored).
@@ -83,10 +83,10 @@ pub fn back_up_with_database(
     folder: &impl Folder,
     name: &str,
 ) -> Result<Contents, BackupError> {
-    write_in(storage, Some(machine), owner, folder, name)
+    write_backup_file(storage, Some(machine), owner, folder, name)
 }
 
-fn write_in(
+fn write_backup_file(
     storage: &mut (impl Storage + ?Sized),
     machine: Option<&mut dyn StateMachine>,
     owner: &Owner,
@@ -103,7 +103,7 @@ fn write_in(
 pub struct BackupFile<F: Folder = SystemFolder> {
     folder: F,
     name: String,
-    out: BufWriter<FileWriter<F::File>>,
+    writer: BufWriter<FileWriter<F::File>>,
 }
 
 impl BackupFile {
@@ -123,8 +123,12 @@ impl<F: Folder> BackupFile<F> {
         if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
         }
-        let out = FileWriter { file: folder.create(&temporary_name(name))?, end: 0 };
-        Ok(BackupFile { folder, name: name.to_owned(), out: BufWriter::with_capacity(BUFFER_BYTES, out) })
+        let file_writer = FileWriter { file: folder.create(&temporary_name(name))?, end: 0 };
+        Ok(BackupFile {
+            folder,
+            name: name.to_owned(),
+            writer: BufWriter::with_capacity(BUFFER_BYTES, file_writer),
+        })
     }
 
     /// Makes the file durable, and gives it its name.
@@ -133,8 +137,8 @@ impl<F: Folder> BackupFile<F> {
     ///
     /// The error of the file system.
     pub fn finish(mut self) -> io::Result<()> {
-        self.out.flush()?;
-        self.out.get_mut().file.sync()?;
+        self.writer.flush()?;
+        self.writer.get_mut().file.sync()?;
         self.folder.rename(&temporary_name(&self.name), &self.name)?;
         self.folder.sync()?;
         self.folder.sync_name()
@@ -143,11 +147,11 @@ impl<F: Folder> BackupFile<F> {
 
 impl<F: Folder> Write for BackupFile<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.out.write(bytes)
+        self.writer.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.writer.flush()
     }
 }
 
@@ -210,7 +214,7 @@ pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
 }
 
 impl<R: Read> Backup<R> {
-    /// Restores the backup into a data directory. `open` opens the segment log in it.
+    /// Restores the backup into a data directory. `open_log` opens the segment log in it.
     ///
     /// The node becomes the only voter of its cluster. The restored data is durable when this returns.
     ///
@@ -221,13 +225,13 @@ impl<R: Read> Backup<R> {
     pub fn restore_to<F: Folder>(
         self,
         folder: &F,
-        open: impl FnOnce(F) -> Result<SegmentStorage<F>, StorageError>,
+        open_log: impl FnOnce(F) -> Result<SegmentStorage<F>, StorageError>,
     ) -> Result<Contents, BackupError> {
         check_vacant(folder)?;
         restart_restore(folder)?;
         let restore = || {
             self.check_database()?;
-            let contents = self.restore(&mut open(folder.share())?)?;
+            let contents = self.restore(&mut open_log(folder.share())?)?;
             remove_marker(folder).map_err(|error| failed(folder, &error))?;
             Ok(contents)
         };
@@ -254,9 +258,10 @@ pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError>
 #[cfg(feature = "config-base")]
 pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
-    let is_unused = has_unused_store(folder);
-    let is_data = |name: &String| (is_store_file(name) && !is_unused) || name.starts_with("quarantine");
-    Ok(!names.iter().any(|name| name == RESTORE_MARKER) && names.iter().any(is_data))
+    let is_store_unused = has_unused_store(folder);
+    let is_node_data =
+        |name: &String| (is_store_file(name) && !is_store_unused) || name.starts_with("quarantine");
+    Ok(!names.iter().any(|name| name == RESTORE_MARKER) && names.iter().any(is_node_data))
 }
 
 /// Removes the data and the marker of an incomplete restore. Returns whether there was one.
@@ -264,10 +269,12 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
 pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     match check_restored(folder) {
         Err(StorageError::Unfinished { .. }) => {
-            clear(folder).and_then(|()| remove_marker(folder)).map_err(|error| failed(folder, &error))?;
+            remove_store_files(folder)
+                .and_then(|()| remove_marker(folder))
+                .map_err(|error| failed(folder, &error))?;
             Ok(true)
         }
-        checked => checked.map(|()| false),
+        result => result.map(|()| false),
     }
 }
 
@@ -279,11 +286,11 @@ pub(crate) fn restart_restore<F: Folder>(folder: &F) -> Result<(), StorageError>
 fn mark_and_clear<F: Folder>(folder: &F) -> io::Result<()> {
     folder.create(RESTORE_MARKER)?.sync()?;
     folder.sync()?;
-    clear(folder)
+    remove_store_files(folder)
 }
 
 /// Removes the files of an incomplete restore.
-fn clear<F: Folder>(folder: &F) -> io::Result<()> {
+fn remove_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     folder.list()?.iter().filter(|name| is_store_file(name)).try_for_each(|name| folder.remove(name))
 }
 

@@ -35,7 +35,7 @@ pub const BACKUP_FORMAT: u32 = 1;
 /// Approximate size of the records in a part, in bytes.
 const PART_BYTES: usize = 1024 * 1024;
 /// Approximate memory for a change without its records, in bytes.
-const CHANGE_BYTES: usize = 128;
+const CHANGE_OVERHEAD_BYTES: usize = 128;
 /// Maximum size of a frame, in bytes. A larger value means that the file is damaged.
 const FRAME_BYTES_MAX: u64 = 1 << 36;
 
@@ -57,7 +57,7 @@ impl Format {
     }
 
     /// Returns the value with which the checksums begin, so that they cover the format.
-    fn seed(self) -> u64 {
+    fn checksum_seed(self) -> u64 {
         (self.number() - BACKUP_FORMAT).into()
     }
 }
@@ -95,7 +95,7 @@ pub(crate) struct Writer<W> {
     checksum: u64,
     part: Vec<Change>,
     part_bytes: usize,
-    parts: u64,
+    part_count: u64,
     /// Size of all records so far, in bytes.
     pub(crate) record_bytes: u64,
 }
@@ -106,24 +106,24 @@ impl<W: Write> Writer<W> {
         out.write_all(&format.number().to_le_bytes())?;
         Ok(Writer {
             out,
-            checksum: format.seed(),
+            checksum: format.checksum_seed(),
             part: Vec::new(),
             part_bytes: 0,
-            parts: 0,
+            part_count: 0,
             record_bytes: 0,
         })
     }
 
-    pub(crate) fn change(&mut self, change: Change) -> io::Result<()> {
+    pub(crate) fn write_change(&mut self, change: Change) -> io::Result<()> {
         let bytes = record_bytes(&change);
         self.record_bytes += to_u64(bytes);
-        self.part_bytes += bytes + CHANGE_BYTES;
+        self.part_bytes += bytes + CHANGE_OVERHEAD_BYTES;
         self.part.push(change);
-        if self.part_bytes >= PART_BYTES { self.end_part() } else { Ok(()) }
+        if self.part_bytes >= PART_BYTES { self.flush_part() } else { Ok(()) }
     }
 
-    pub(crate) fn put(&mut self, frame: &BackupFrame) -> io::Result<()> {
-        self.end_part()?;
+    pub(crate) fn write_frame(&mut self, frame: &BackupFrame) -> io::Result<()> {
+        self.flush_part()?;
         let bytes = codec::encode(frame);
         self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
         let length = to_u64(bytes.len());
@@ -133,19 +133,19 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn end(&mut self) -> io::Result<()> {
-        self.end_part()?;
-        self.put(&BackupFrame::End(self.parts))?;
+        self.flush_part()?;
+        self.write_frame(&BackupFrame::End(self.part_count))?;
         self.out.flush()
     }
 
-    fn end_part(&mut self) -> io::Result<()> {
+    fn flush_part(&mut self) -> io::Result<()> {
         if self.part.is_empty() {
             return Ok(());
         }
         let part = BackupFrame::Part(core::mem::take(&mut self.part));
-        self.parts += 1;
+        self.part_count += 1;
         self.part_bytes = 0;
-        self.put(&part)
+        self.write_frame(&part)
     }
 }
 
@@ -165,16 +165,17 @@ impl<R: Read> Reader<R> {
     pub(super) fn begin(mut input: R) -> Result<Reader<R>, BackupError> {
         let mut prefix = [0; MAGIC.len() + size_of::<u32>()];
         input.read_exact(&mut prefix).map_err(|_| BackupError::NoBackup)?;
-        let (magic, number) = prefix.split_last_chunk().expect("the prefix ends with the number");
+        let (magic, number_bytes) = prefix.split_last_chunk().expect("the prefix ends with the number");
         if magic != MAGIC {
             return Err(BackupError::NoBackup);
         }
-        let found = u32::from_le_bytes(*number);
-        let format = Format { has_database: found.is_multiple_of(2), is_interleaved: found > 2 };
-        if format.number() != found {
-            return Err(BackupError::Format { found });
+        let format_number = u32::from_le_bytes(*number_bytes);
+        let format =
+            Format { has_database: format_number.is_multiple_of(2), is_interleaved: format_number > 2 };
+        if format.number() != format_number {
+            return Err(BackupError::Format { found: format_number });
         }
-        Ok(Reader { input, checksum: format.seed(), format })
+        Ok(Reader { input, checksum: format.checksum_seed(), format })
     }
 
     /// Reads the head. Also returns whether the backup is of a cluster.
@@ -191,7 +192,7 @@ impl<R: Read> Reader<R> {
                 }
                 BackupFrame::OfCluster => is_of_cluster = true,
                 BackupFrame::Snapshot(bytes) => state.extend_from_slice(&bytes),
-                BackupFrame::Entries(more) => entries.extend(more),
+                BackupFrame::Entries(more_entries) => entries.extend(more_entries),
                 BackupFrame::Part(_)
                 | BackupFrame::End(_)
                 | BackupFrame::Database(_)
@@ -203,22 +204,22 @@ impl<R: Read> Reader<R> {
     }
 
     pub(super) fn read_frame(&mut self) -> Result<BackupFrame, BackupError> {
-        let truncated = |_| BackupError::Damaged("it is truncated".to_owned());
+        let truncated_error = |_| BackupError::Damaged("it is truncated".to_owned());
         let mut length = [0; 8];
-        let mut expected = [0; 8];
-        self.input.read_exact(&mut length).map_err(truncated)?;
-        self.input.read_exact(&mut expected).map_err(truncated)?;
+        let mut stored_checksum = [0; 8];
+        self.input.read_exact(&mut length).map_err(truncated_error)?;
+        self.input.read_exact(&mut stored_checksum).map_err(truncated_error)?;
         let length = u64::from_le_bytes(length);
         if length > FRAME_BYTES_MAX {
             return Err(BackupError::Damaged(format!("a piece has an impossible length of {length} bytes")));
         }
         let mut bytes = Vec::new();
-        let read = self.input.by_ref().take(length).read_to_end(&mut bytes)?;
-        if u64::try_from(read).ok() != Some(length) {
+        let read_bytes = self.input.by_ref().take(length).read_to_end(&mut bytes)?;
+        if u64::try_from(read_bytes).ok() != Some(length) {
             return Err(BackupError::Damaged("it is truncated".to_owned()));
         }
         self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
-        if self.checksum != u64::from_le_bytes(expected) {
+        if self.checksum != u64::from_le_bytes(stored_checksum) {
             return Err(BackupError::Damaged("the checksum of a piece does not match".to_owned()));
         }
         codec::decode_state(&bytes).map_err(|error| BackupError::Damaged(error.to_string()))

@@ -29,14 +29,14 @@ pub struct Backup<R> {
     /// The node as which it is restored.
     owner: Owner,
     is_of_cluster: bool,
-    wall: WallSeconds,
+    wall_time: WallSeconds,
     database: Option<DatabaseHandle>,
     /// The rules of that database, unless its state machine has loaded the backup.
     unchecked_rules: Option<Rules>,
     /// The snapshot that replaces the log, if the database imports a state in memory.
-    imported: Option<Snapshot>,
+    imported_snapshot: Option<Snapshot>,
     /// The ID of the independent cluster that it becomes.
-    new_id: Option<ClusterId>,
+    new_cluster_id: Option<ClusterId>,
 }
 
 impl<R: Read> Backup<R> {
@@ -81,11 +81,11 @@ impl<R: Read> Backup<R> {
             owner: head.owner.clone(),
             head,
             is_of_cluster,
-            wall: system_time(),
+            wall_time: system_time(),
             database: None,
             unchecked_rules: None,
-            imported: None,
-            new_id: None,
+            imported_snapshot: None,
+            new_cluster_id: None,
         })
     }
 
@@ -114,7 +114,7 @@ impl<R: Read> Backup<R> {
         self.unchecked_rules = None;
         self.check_database()?;
         let is_in_memory = !self.reader.format.has_database;
-        self.imported = self.durable().load_into(machine, is_in_memory).map_err(unloadable)?;
+        self.imported_snapshot = self.durable().load_into(machine, is_in_memory).map_err(unloadable_error)?;
         Ok(self)
     }
 
@@ -133,13 +133,13 @@ impl<R: Read> Backup<R> {
     /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the backup, and is no peer of it.
     #[must_use]
     pub fn independent(self, seed: Seed) -> Backup<R> {
-        Backup { new_id: Some(random_cluster_id(seed)), ..self }
+        Backup { new_cluster_id: Some(random_cluster_id(seed)), ..self }
     }
 
     /// Returns whether the restore creates an [independent](Self::independent) cluster.
     #[must_use]
     pub fn is_independent(&self) -> bool {
-        self.new_id.is_some()
+        self.new_cluster_id.is_some()
     }
 
     /// Returns the addresses of all members in the backup.
@@ -171,12 +171,12 @@ impl<R: Read> Backup<R> {
         }
         let Some(rules) = &self.unchecked_rules else { return Ok(()) };
         let cluster_state = self.durable().cluster_state()?;
-        if let Some(active) = cluster_state.rules() {
-            rules.check(active).map_err(unloadable)?;
+        if let Some(active_rules) = cluster_state.rules() {
+            rules.check(active_rules).map_err(unloadable_error)?;
         }
         // A wrapper can add the database in a later version.
         if !has_database && cluster_state.version() >= *rules.versions().end() {
-            return Err(unloadable(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
+            return Err(unloadable_error(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
         }
         Ok(())
     }
@@ -184,7 +184,7 @@ impl<R: Read> Backup<R> {
     /// Sets the wall-clock time from which the new index and term are derived. The default is the system time.
     #[must_use]
     pub fn at(self, wall: WallSeconds) -> Backup<R> {
-        Backup { wall, ..self }
+        Backup { wall_time: wall, ..self }
     }
 
     /// Returns the forced recovery that a restore would perform, without changing anything.
@@ -196,7 +196,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`StartError`] if the backup was not taken from a cluster member.
     pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
-        self.survivor_with(self.is_of_cluster.then(|| Copies::complete(self.owner.node)))
+        self.forced_recovery_with(self.is_of_cluster.then(|| Copies::complete(self.owner.node)))
     }
 
     /// Reads and checks the whole backup. Returns the recovery that a restore would perform, and the gaps that the backup of a
@@ -207,18 +207,18 @@ impl<R: Read> Backup<R> {
     /// [`BackupError`] if the backup is damaged or incomplete, or was not taken from a cluster member.
     pub fn preview(mut self) -> Result<(ForcedRecovery, Vec<Gap>), BackupError> {
         let (logs, copies) = self.read_rest(|_| Ok(()), |_| Ok(()))?;
-        Ok((self.survivor_with(copies)?, logs.gaps))
+        Ok((self.forced_recovery_with(copies)?, logs.gaps))
     }
 
-    fn survivor_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
+    fn forced_recovery_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
         let mut recovery = self.durable().survive_from(
             self.head.owner.node,
             self.owner.node,
-            self.wall,
-            (Origin::Restore, self.new_id),
+            self.wall_time,
+            (Origin::Restore, self.new_cluster_id),
         )?;
-        if let Some(imported) = &self.imported {
-            recovery = recovery.with_import(imported);
+        if let Some(imported_snapshot) = &self.imported_snapshot {
+            recovery = recovery.with_import(imported_snapshot);
         }
         if let Some(copies) = &copies {
             recovery = recovery.with_copies(copies);
@@ -268,13 +268,18 @@ impl<R: Read> Backup<R> {
         for gap in &logs.gaps {
             tracing::warn!("the backup lacks {gap}");
         }
-        let ForcedRecovery { batch, last, .. } = self.survivor_with(copies)?;
+        let ForcedRecovery { batch, last: last_index, .. } = self.forced_recovery_with(copies)?;
         if let Some(snapshot) = &batch.snapshot {
             storage.save(snapshot)?;
         }
         let standing = Some(self.formation_state()?);
-        storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
-        Ok(Contents { owner: self.owner, last, partitions: logs.ends.len(), record_bytes: logs.record_bytes })
+        storage.write(&WriteBatch { id: WriteId::new(logs.part_count + 1), standing, ..batch })?;
+        Ok(Contents {
+            owner: self.owner,
+            last: last_index,
+            partitions: logs.log_ends.len(),
+            record_bytes: logs.record_bytes,
+        })
     }
 
     /// Reads to the end of the backup, and passes on its records and the parts of its database.
@@ -288,14 +293,14 @@ impl<R: Read> Backup<R> {
         let mut copies = None;
         loop {
             match (self.reader.read_frame()?, &metadata) {
-                (BackupFrame::Part(changes), _) => write(&logs.write_for_part(changes, metadata.as_ref())?)?,
+                (BackupFrame::Part(changes), _) => write(&logs.batch_for_part(changes, metadata.as_ref())?)?,
                 (BackupFrame::Database(part), _) => import(&part)?,
                 (BackupFrame::Copied(topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
                     copies = Some(logs.copies(&self.owner, metadata, &topics));
                 }
-                (BackupFrame::End(count), _)
-                    if count == logs.parts && copies.is_some() == self.is_of_cluster =>
+                (BackupFrame::End(part_count), _)
+                    if part_count == logs.part_count && copies.is_some() == self.is_of_cluster =>
                 {
                     return Ok((logs, copies));
                 }
@@ -317,40 +322,41 @@ impl<R: Read> Backup<R> {
     }
 }
 
-fn unloadable(error: impl Into<StartError>) -> BackupError {
+fn unloadable_error(error: impl Into<StartError>) -> BackupError {
     BackupError::Unloadable(Box::new(error.into()))
 }
 
 /// The partition logs that were restored so far.
 #[derive(Default)]
 struct RestoredLogs {
-    ends: SortedMap<PartitionId, Offset>,
-    parts: u64,
+    log_ends: SortedMap<PartitionId, Offset>,
+    part_count: u64,
     record_bytes: u64,
     gaps: Vec<Gap>,
 }
 
 impl RestoredLogs {
     /// Returns the write for a part. With `metadata`, it leaves out partitions that were created after the state was taken.
-    fn write_for_part(
+    fn batch_for_part(
         &mut self,
-        mut logs: Vec<Change>,
+        mut changes: Vec<Change>,
         metadata: Option<&Metadata>,
     ) -> Result<WriteBatch, BackupError> {
-        logs.retain(|change| metadata.is_none_or(|metadata| metadata.partition(change.partition).is_some()));
-        include_first_batch(&mut logs);
-        for change in &logs {
+        changes
+            .retain(|change| metadata.is_none_or(|metadata| metadata.partition(change.partition).is_some()));
+        include_first_batch(&mut changes);
+        for change in &changes {
             self.check(change)?;
             self.record_bytes += to_u64(record_bytes(change));
         }
-        self.parts += 1;
-        Ok(WriteBatch { id: WriteId::new(self.parts), logs, ..WriteBatch::default() })
+        self.part_count += 1;
+        Ok(WriteBatch { id: WriteId::new(self.part_count), logs: changes, ..WriteBatch::default() })
     }
 
     /// Checks that a change continues its log. A store would accept a log with a gap, and then refuse to open.
     fn check(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
-        let end = self.ends.remove(partition);
-        let next = match what {
+        let end = self.log_ends.remove(partition);
+        let new_end = match what {
             What::Remove => return Ok(()),
             What::Restart(start) => Some(*start),
             What::Append(batch) if end == Some(batch.first) && batch.count > 0 => {
@@ -360,20 +366,20 @@ impl RestoredLogs {
             What::Committed(_) => end,
             What::Append(_) | What::Truncate(_) => None,
         };
-        let gap =
+        let gap_error =
             || BackupError::Damaged(format!("the records of partition {partition} are not consecutive"));
-        self.ends.insert(*partition, next.ok_or_else(gap)?);
+        self.log_ends.insert(*partition, new_end.ok_or_else(gap_error)?);
         Ok(())
     }
 
     /// Returns what the restored node has of the partitions of its cluster.
     fn copies(&self, owner: &Owner, metadata: &Metadata, topics: &BTreeSet<TopicId>) -> Copies {
-        let all = metadata.all_partitions().map(|(partition, _)| partition);
+        let partitions = metadata.all_partitions().map(|(partition, _)| partition);
         Copies {
             node: owner.node,
             deleted: metadata.topics().map(|(id, _)| id).filter(|id| !topics.contains(id)).collect(),
             partial: self.gaps.iter().filter(|gap| gap.end.is_none()).map(|gap| gap.partition).collect(),
-            missing: all.filter(|partition| !self.ends.contains_key(partition)).collect(),
+            missing: partitions.filter(|partition| !self.log_ends.contains_key(partition)).collect(),
         }
     }
 }
@@ -382,11 +388,14 @@ impl RestoredLogs {
 fn include_first_batch(part: &mut [Change]) {
     if let [
         Change { partition, what: What::Restart(start) },
-        Change { partition: next, what: What::Append(batch) },
+        Change { partition: batch_partition, what: What::Append(batch) },
         ..,
     ] = part
-        && partition == next
-        && start.value().checked_sub(batch.first.value()).is_some_and(|trimmed| trimmed < batch.count.into())
+        && partition == batch_partition
+        && start
+            .value()
+            .checked_sub(batch.first.value())
+            .is_some_and(|trimmed_count| trimmed_count < batch.count.into())
     {
         *start = batch.first;
     }
@@ -409,7 +418,7 @@ mod tests {
         let head = Head { owner, snapshot: snapshot.unwrap(), entries, hard_state, standing };
         let mut writer =
             Writer::begin(Vec::new(), Format { has_database: false, is_interleaved: false }).unwrap();
-        writer.put(&BackupFrame::Head(Box::new(head))).unwrap();
+        writer.write_frame(&BackupFrame::Head(Box::new(head))).unwrap();
         let check = |latest| {
             let unchecked = Some(Rules::new(KeyValue::NAME, 1..=latest));
             Backup { unchecked_rules: unchecked, ..Backup::read(writer.out.as_slice()).unwrap() }

@@ -49,17 +49,19 @@ pub fn back_up_with(
         return Err(StartError::NoMember.into());
     }
     durable.check(owner.node)?;
-    let handle = database::open(&durable, machine)?;
+    let database_handle = database::open(&durable, machine)?;
     // It only supplies the report.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
     let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
     let logs = logs.without_tombstones();
-    let last = entries.last().map_or(snapshot.at, |entry| entry.at).index;
-    let partitions = logs.iter().count();
-    let mut writer =
-        Writer::begin(out, Format { has_database: handle.is_some(), is_interleaved: partitions > 1 })?;
-    writer.put(&BackupFrame::Head(Box::new(Head {
+    let last_index = entries.last().map_or(snapshot.at, |entry| entry.at).index;
+    let partition_count = logs.iter().count();
+    let mut writer = Writer::begin(
+        out,
+        Format { has_database: database_handle.is_some(), is_interleaved: partition_count > 1 },
+    )?;
+    writer.write_frame(&BackupFrame::Head(Box::new(Head {
         owner: owner.clone(),
         snapshot,
         entries,
@@ -67,18 +69,28 @@ pub fn back_up_with(
         standing,
     })))?;
     let gaps = write_logs(storage, &logs, &metadata, on_gap, &mut writer)?;
-    if let Some(handle) = handle {
-        database::export(&handle, last, |part| writer.put(&BackupFrame::Database(part)))?;
+    if let Some(database_handle) = database_handle {
+        database::export(&database_handle, last_index, |part| {
+            writer.write_frame(&BackupFrame::Database(part))
+        })?;
     }
     writer.end()?;
-    let contents = Contents { owner: owner.clone(), last, partitions, record_bytes: writer.record_bytes };
+    let contents = Contents {
+        owner: owner.clone(),
+        last: last_index,
+        partitions: partition_count,
+        record_bytes: writer.record_bytes,
+    };
     let partitions_elsewhere = partitions_elsewhere(&metadata, owner.node);
     Ok(Report { contents, gaps, deleted_topics: Vec::new(), partitions_elsewhere })
 }
 
 fn partitions_elsewhere(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)> {
-    let elsewhere = metadata.all_partitions().filter(|(_, partition)| !partition.replicas.contains(&node));
-    elsewhere.filter_map(|(id, _)| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number))).collect()
+    let remote_partitions =
+        metadata.all_partitions().filter(|(_, partition)| !partition.replicas.contains(&node));
+    remote_partitions
+        .filter_map(|(id, _)| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number)))
+        .collect()
 }
 
 fn write_logs(
@@ -88,7 +100,7 @@ fn write_logs(
     on_gap: OnGap,
     writer: &mut Writer<impl Write>,
 ) -> Result<Vec<Gap>, BackupError> {
-    let mut started = BTreeSet::new();
+    let mut started_partitions = BTreeSet::new();
     let mut gaps = Vec::new();
     let mut result = Ok(());
     let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
@@ -96,10 +108,10 @@ fn write_logs(
             on_gap.record(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
         // The first batch may be partly trimmed.
-        if started.insert(partition) {
-            writer.change(Change { partition, what: What::Restart(batch.first) })?;
+        if started_partitions.insert(partition) {
+            writer.write_change(Change { partition, what: What::Restart(batch.first) })?;
         }
-        Ok(writer.change(Change { partition, what: What::Append(batch) })?)
+        Ok(writer.write_change(Change { partition, what: What::Append(batch) })?)
     };
     storage.read_all(logs, &mut |partition, batch| {
         // A store may also visit its tombstone logs.
@@ -110,11 +122,11 @@ fn write_logs(
     })?;
     result?;
     for (partition, log) in logs.iter() {
-        if !started.contains(&partition) {
-            writer.change(Change { partition, what: What::Restart(log.start()) })?;
+        if !started_partitions.contains(&partition) {
+            writer.write_change(Change { partition, what: What::Restart(log.start()) })?;
         }
-        writer.change(Change { partition, what: What::Trim(log.start()) })?;
-        writer.change(Change { partition, what: What::Committed(log.high_watermark()) })?;
+        writer.write_change(Change { partition, what: What::Trim(log.start()) })?;
+        writer.write_change(Change { partition, what: What::Committed(log.high_watermark()) })?;
     }
     Ok(gaps)
 }

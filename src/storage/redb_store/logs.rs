@@ -3,7 +3,7 @@
 use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
-use super::{RedbStorage, damaged, encode_record};
+use super::{RedbStorage, damage_error, encode_record};
 use crate::base::id::{Offset, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
 use crate::partition::log::{Change, Entry, Logs, Read, What};
@@ -52,10 +52,10 @@ impl RedbStorage {
                 log.place(Entry::of(&batch, ()));
             }
         }
-        let partial = logs.iter().find(|(_, log)| !log.is_whole()).map(|(id, _)| id);
-        match partial {
+        let incomplete_log = logs.iter().find(|(_, log)| !log.is_whole()).map(|(id, _)| id);
+        match incomplete_log {
             None => Ok(logs),
-            Some(id) => Err(damaged(&self.place, &name(key(id)), "some of its batches are missing")),
+            Some(id) => Err(damage_error(&self.place, &name(key(id)), "some of its batches are missing")),
         }
     }
 
@@ -82,40 +82,41 @@ impl RedbStorage {
         change: &Change,
     ) -> Result<(), StorageError> {
         let (topic, number) = key(change.partition);
-        let stored = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
-        let stored = stored.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
-        let Extent { mut start, mut end, mut high_watermark } = stored.unwrap_or_default();
+        let stored_extent = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
+        let stored_extent =
+            stored_extent.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
+        let Extent { mut start, mut end, mut high_watermark } = stored_extent.unwrap_or_default();
         match &change.what {
             What::Append(batch) => {
                 self.put_batch(batches, (topic, number), batch)?;
                 end = batch.end();
             }
-            What::Truncate(to) => {
-                self.drop_batches(batches, (topic, number), to.value(), u64::MAX)?;
-                self.shorten_last(batches, (topic, number), *to)?;
+            What::Truncate(offset) => {
+                self.drop_batches(batches, (topic, number), offset.value(), u64::MAX)?;
+                self.shorten_last_batch(batches, (topic, number), *offset)?;
                 self.drop_trimmed(batches, (topic, number), start)?;
-                end = end.min(*to).max(start);
+                end = end.min(*offset).max(start);
                 high_watermark = high_watermark.min(end);
             }
-            What::Trim(from) => {
-                start = start.max(*from);
+            What::Trim(new_start) => {
+                start = start.max(*new_start);
                 end = end.max(start);
                 self.drop_trimmed(batches, (topic, number), start)?;
             }
-            What::Restart(from) => {
+            What::Restart(new_start) => {
                 self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
-                start = *from;
-                end = *from;
-                high_watermark = *from;
+                start = *new_start;
+                end = *new_start;
+                high_watermark = *new_start;
             }
-            What::Committed(to) => high_watermark = *to,
+            What::Committed(offset) => high_watermark = *offset,
             What::Remove => {
                 self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
                 extents.remove((topic, number)).map_err(|error| self.storage_error(error))?;
                 return Ok(());
             }
         }
-        if stored.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
+        if stored_extent.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
             return Ok(());
         }
         let record = encode_record(&checksum_key(topic, number, 0), &Extent { start, end, high_watermark });
@@ -129,10 +130,10 @@ impl RedbStorage {
         (topic, number): LogKey,
         batch: &Batch,
     ) -> Result<(), StorageError> {
-        let first = batch.first.value();
-        let record = encode_record(&checksum_key(topic, number, first), batch);
+        let first_offset = batch.first.value();
+        let record = encode_record(&checksum_key(topic, number, first_offset), batch);
         batches
-            .insert((topic, number, first), record.as_slice())
+            .insert((topic, number, first_offset), record.as_slice())
             .map_err(|error| self.storage_error(error))?;
         Ok(())
     }
@@ -141,10 +142,10 @@ impl RedbStorage {
         &self,
         batches: &mut BatchTable<'_>,
         (topic, number): LogKey,
-        first: u64,
-        last: u64,
+        first_offset: u64,
+        last_offset: u64,
     ) -> Result<(), StorageError> {
-        let range = (topic, number, first)..=(topic, number, last);
+        let range = (topic, number, first_offset)..=(topic, number, last_offset);
         batches.retain_in(range, |_, _| false).map_err(|error| self.storage_error(error))
     }
 
@@ -156,24 +157,25 @@ impl RedbStorage {
         end: u64,
     ) -> Result<Option<Batch>, StorageError> {
         let range = (topic, number, 0)..(topic, number, end);
-        let last = batches.range(range).map_err(|error| self.storage_error(error))?.next_back();
-        let Some(last) = last.transpose().map_err(|error| self.storage_error(error))? else {
+        let last_row = batches.range(range).map_err(|error| self.storage_error(error))?.next_back();
+        let Some(last_row) = last_row.transpose().map_err(|error| self.storage_error(error))? else {
             return Ok(None);
         };
-        let (key, value) = last;
+        let (key, value) = last_row;
         self.decode_batch(key.value(), value.value()).map(Some)
     }
 
-    fn shorten_last(
+    fn shorten_last_batch(
         &self,
         batches: &mut BatchTable<'_>,
         key: LogKey,
         end: Offset,
     ) -> Result<(), StorageError> {
-        let Some(mut last) = self.last_batch(batches, key, end.value())? else { return Ok(()) };
-        if last.end() > end {
-            last.count = u32::try_from(end.value() - last.first.value()).unwrap_or(last.count);
-            self.put_batch(batches, key, &last)?;
+        let Some(mut last_batch) = self.last_batch(batches, key, end.value())? else { return Ok(()) };
+        if last_batch.end() > end {
+            last_batch.count =
+                u32::try_from(end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
+            self.put_batch(batches, key, &last_batch)?;
         }
         Ok(())
     }
@@ -184,10 +186,11 @@ impl RedbStorage {
         key: LogKey,
         start: Offset,
     ) -> Result<(), StorageError> {
-        let straddling = self.last_batch(batches, key, start.value())?.filter(|batch| batch.end() > start);
-        let below = straddling.map_or(start, |batch| batch.first).value();
-        match below.checked_sub(1) {
-            Some(last) => self.drop_batches(batches, key, 0, last),
+        let straddling_batch =
+            self.last_batch(batches, key, start.value())?.filter(|batch| batch.end() > start);
+        let first_kept_offset = straddling_batch.map_or(start, |batch| batch.first).value();
+        match first_kept_offset.checked_sub(1) {
+            Some(last_offset) => self.drop_batches(batches, key, 0, last_offset),
             None => Ok(()),
         }
     }
@@ -196,9 +199,11 @@ impl RedbStorage {
         let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let (topic, number) = key(read.partition);
-        let before = self.last_batch(&batches, (topic, number), read.from.value().saturating_add(1))?;
-        let first = before.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
-        let range = (topic, number, first.value())..=(topic, number, u64::MAX);
+        let candidate_batch =
+            self.last_batch(&batches, (topic, number), read.from.value().saturating_add(1))?;
+        let first_offset =
+            candidate_batch.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
+        let range = (topic, number, first_offset.value())..=(topic, number, u64::MAX);
         let mut batches_read: Vec<Batch> = Vec::new();
         let mut remaining_bytes = read.bytes;
         for record in batches.range(range).map_err(|error| self.storage_error(error))? {
@@ -206,7 +211,7 @@ impl RedbStorage {
             let batch = match self.decode_batch(key.value(), value.value()) {
                 // The read that begins at a damaged batch fails, so that the node knows which one to repair.
                 Err(_) if !batches_read.is_empty() => break,
-                opened => opened?,
+                result => result?,
             };
             let length = batch.records.len();
             if !batches_read.is_empty() && (length > remaining_bytes || batch.end() > read.until) {
@@ -227,7 +232,7 @@ impl RedbStorage {
         let (topic, number) = key(partition);
         let transaction = self.begin_write()?;
         let mut table = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
-        let mut repaired = 0;
+        let mut repaired_count = 0;
         for batch in batches {
             let key = (topic, number, batch.first.value());
             let is_damaged = match table.get(key).map_err(|error| self.storage_error(error))? {
@@ -242,12 +247,12 @@ impl RedbStorage {
                 }
                 let count = saturating_u32(end.value().saturating_sub(batch.first.value()));
                 self.put_batch(&mut table, (topic, number), &Batch { count, ..batch.clone() })?;
-                repaired += 1;
+                repaired_count += 1;
             }
         }
         drop(table);
         transaction.commit().map_err(|error| self.storage_error(error))?;
-        Ok(UpkeepResult::Repaired(repaired))
+        Ok(UpkeepResult::Repaired(repaired_count))
     }
 
     /// Returns the offset after a stored batch, without reading its value.
@@ -255,17 +260,18 @@ impl RedbStorage {
         &self,
         transaction: &WriteTransaction,
         batches: &BatchTable<'_>,
-        (topic, number, first): BatchKey,
+        (topic, number, first_offset): BatchKey,
     ) -> Result<Offset, StorageError> {
-        let range = (topic, number, first)..=(topic, number, u64::MAX);
-        let next = batches.range(range).map_err(|error| self.storage_error(error))?.nth(1);
-        if let Some((key, _)) = next.transpose().map_err(|error| self.storage_error(error))? {
+        let range = (topic, number, first_offset)..=(topic, number, u64::MAX);
+        let next_row = batches.range(range).map_err(|error| self.storage_error(error))?.nth(1);
+        if let Some((key, _)) = next_row.transpose().map_err(|error| self.storage_error(error))? {
             let (_, _, next_first) = key.value();
             return Ok(Offset::new(next_first));
         }
         let extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
         let extent = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
-        let extent = extent.ok_or_else(|| damaged(&self.place, &name((topic, number)), "it is missing"))?;
+        let extent =
+            extent.ok_or_else(|| damage_error(&self.place, &name((topic, number)), "it is missing"))?;
         Ok(self.decode_extent((topic, number), extent.value())?.end)
     }
 
@@ -273,11 +279,15 @@ impl RedbStorage {
         self.decode_record(&name((topic, number)), &checksum_key(topic, number, 0), value)
     }
 
-    fn decode_batch(&self, (topic, number, first): BatchKey, value: &[u8]) -> Result<Batch, StorageError> {
-        let name = format!("the batch at {first} of {}", name((topic, number)));
-        let batch: Batch = self.decode_record(&name, &checksum_key(topic, number, first), value)?;
-        if batch.first != Offset::new(first) {
-            return Err(damaged(&self.place, &name, &format!("it holds the batch at {}", batch.first)));
+    fn decode_batch(
+        &self,
+        (topic, number, first_offset): BatchKey,
+        value: &[u8],
+    ) -> Result<Batch, StorageError> {
+        let name = format!("the batch at {first_offset} of {}", name((topic, number)));
+        let batch: Batch = self.decode_record(&name, &checksum_key(topic, number, first_offset), value)?;
+        if batch.first != Offset::new(first_offset) {
+            return Err(damage_error(&self.place, &name, &format!("it holds the batch at {}", batch.first)));
         }
         Ok(batch)
     }
@@ -296,8 +306,8 @@ fn name((topic, number): LogKey) -> String {
 }
 
 /// Returns the key of a record in the form that its checksum covers.
-fn checksum_key(topic: u64, number: u32, first: u64) -> Vec<u8> {
-    [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first.to_le_bytes()].concat()
+fn checksum_key(topic: u64, number: u32, first_offset: u64) -> Vec<u8> {
+    [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first_offset.to_le_bytes()].concat()
 }
 
 #[cfg(test)]

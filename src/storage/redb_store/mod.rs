@@ -74,9 +74,9 @@ type PartKey = (u64, u64, u64);
 type SnapshotTable<'a> = redb::Table<'a, PartKey, &'static [u8]>;
 
 /// Returns the range of keys of all parts of a snapshot.
-fn parts_of(at: Position) -> core::ops::RangeInclusive<PartKey> {
-    let index = at.index.value();
-    let term = at.term.value();
+fn parts_of(position: Position) -> core::ops::RangeInclusive<PartKey> {
+    let index = position.index.value();
+    let term = position.term.value();
     (index, term, 0)..=(index, term, u64::MAX)
 }
 
@@ -182,15 +182,15 @@ impl RedbStorage {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
         let create = || builder.create_with_backend(RewritingBackend::new(backend));
-        let opened = catch_unwind(AssertUnwindSafe(create));
-        let database = match opened {
+        let result = catch_unwind(AssertUnwindSafe(create));
+        let database = match result {
             Ok(Ok(database)) => database,
             Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => return Err(StorageError::InUse { place }),
             Ok(Err(DatabaseError::Storage(redb::StorageError::Corrupted(reason)))) => {
-                return Err(damaged(&place, "the file", &reason));
+                return Err(damage_error(&place, "the file", &reason));
             }
             Ok(Err(error)) => return Err(StorageError::Open { place, reason: error.to_string() }),
-            Err(_) => return Err(damaged(&place, "the file", "its structure cannot be read")),
+            Err(_) => return Err(damage_error(&place, "the file", "its structure cannot be read")),
         };
         let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place };
         store.check_pages()?;
@@ -204,15 +204,15 @@ impl RedbStorage {
     /// the checksums of the records would not reveal.
     fn check_pages(&mut self) -> Result<(), StorageError> {
         let RedbStorage { database, place } = self;
-        let checked = catch_unwind(AssertUnwindSafe(|| database.check_integrity()));
-        match checked {
+        let result = catch_unwind(AssertUnwindSafe(|| database.check_integrity()));
+        match result {
             Ok(Ok(true)) => Ok(()),
-            Ok(Ok(false)) => Err(damaged(place, "the file", "the checksum of a page does not match")),
+            Ok(Ok(false)) => Err(damage_error(place, "the file", "the checksum of a page does not match")),
             Ok(Err(DatabaseError::Storage(redb::StorageError::Io(error)))) => {
                 Err(StorageError::Failed { place: place.clone(), reason: error.to_string() })
             }
-            Ok(Err(error)) => Err(damaged(place, "the file", &error.to_string())),
-            Err(_) => Err(damaged(place, "the file", "its structure cannot be read")),
+            Ok(Err(error)) => Err(damage_error(place, "the file", &error.to_string())),
+            Err(_) => Err(damage_error(place, "the file", "its structure cannot be read")),
         }
     }
 
@@ -235,7 +235,7 @@ impl RedbStorage {
                 }
             }
             let found: Option<Owner> = self.read_meta(&meta, "owner")?;
-            let found = found.ok_or_else(|| damaged(&self.place, "owner", "it is missing"))?;
+            let found = found.ok_or_else(|| damage_error(&self.place, "owner", "it is missing"))?;
             if found != *owner {
                 let place = self.place.clone();
                 let expected = owner.clone();
@@ -255,12 +255,12 @@ impl RedbStorage {
             let name = format!("log entry {}", key.value());
             let entry: Entry = self.decode_record(&name, &key.value().to_le_bytes(), value.value())?;
             if entry.at.index != LogIndex::new(key.value()) {
-                return Err(damaged(&self.place, &name, &format!("it holds entry {}", entry.at.index)));
+                return Err(damage_error(&self.place, &name, &format!("it holds entry {}", entry.at.index)));
             }
             entries.push(entry);
         }
         let snapshot = match self.read_meta::<SnapshotRecord>(&meta, "snapshot")? {
-            Some(current) => Some(self.read_snapshot(&transaction, current)?),
+            Some(stored_record) => Some(self.read_snapshot(&transaction, stored_record)?),
             None => None,
         };
         Ok(Durable {
@@ -330,12 +330,12 @@ impl RedbStorage {
             log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         if let Some(snapshot) = compact {
-            let covered = ..=snapshot.at.index.value();
-            log.retain_in(covered, |_, _| false).map_err(|error| self.storage_error(error))?;
+            let compacted_range = ..=snapshot.at.index.value();
+            log.retain_in(compacted_range, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
-        if let Some(first) = entries.first() {
-            let replaced = first.at.index.value()..;
-            log.retain_in(replaced, |_, _| false).map_err(|error| self.storage_error(error))?;
+        if let Some(first_entry) = entries.first() {
+            let replaced_range = first_entry.at.index.value()..;
+            log.retain_in(replaced_range, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         for entry in entries {
             let index = entry.at.index.value();
@@ -364,13 +364,13 @@ impl RedbStorage {
 
     /// Writes the state of a snapshot in parts. An empty state is one empty part.
     fn put_parts(&self, snapshots: &mut SnapshotTable<'_>, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let at = snapshot.at;
+        let position = snapshot.at;
         let mut parts: Vec<&[u8]> = snapshot.state.chunks(PART_BYTES).collect();
         if parts.is_empty() {
             parts.push(&[]);
         }
         for (number, part) in (0..).zip(parts) {
-            let key = (at.index.value(), at.term.value(), number);
+            let key = (position.index.value(), position.term.value(), number);
             snapshots.insert(key, part).map_err(|error| self.storage_error(error))?;
         }
         Ok(())
@@ -383,7 +383,7 @@ impl RedbStorage {
             let current = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|current| current.at);
             let mut snapshots =
                 transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
-            let is_current = |key: PartKey| current.is_some_and(|at| parts_of(at).contains(&key));
+            let is_current = |key: PartKey| current.is_some_and(|position| parts_of(position).contains(&key));
             snapshots
                 .retain_in::<PartKey, _>(.., |key, _| is_current(key))
                 .map_err(|error| self.storage_error(error))?;
@@ -397,23 +397,30 @@ impl RedbStorage {
     fn read_snapshot(
         &self,
         transaction: &redb::ReadTransaction,
-        current: SnapshotRecord,
+        stored_record: SnapshotRecord,
     ) -> Result<Snapshot, StorageError> {
         let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
         let mut state = BytesMut::new();
-        for part in snapshots.range(parts_of(current.at)).map_err(|error| self.storage_error(error))? {
+        for part in snapshots.range(parts_of(stored_record.at)).map_err(|error| self.storage_error(error))? {
             let (_, part) = part.map_err(|error| self.storage_error(error))?;
             state.extend_from_slice(part.value());
         }
-        let snapshot =
-            Snapshot { at: current.at, membership: current.membership.clone(), state: state.freeze() };
-        let found = SnapshotRecord::of(&snapshot);
-        if (found.length, found.checksum) != (current.length, current.checksum) {
+        let snapshot = Snapshot {
+            at: stored_record.at,
+            membership: stored_record.membership.clone(),
+            state: state.freeze(),
+        };
+        let actual_record = SnapshotRecord::of(&snapshot);
+        if (actual_record.length, actual_record.checksum) != (stored_record.length, stored_record.checksum) {
             let reason = format!(
                 "it has {} bytes with checksum {:016x}, not {} with {:016x}",
-                found.length, found.checksum, current.length, current.checksum
+                actual_record.length, actual_record.checksum, stored_record.length, stored_record.checksum
             );
-            return Err(damaged(&self.place, &format!("the snapshot at {}", current.at.index), &reason));
+            return Err(damage_error(
+                &self.place,
+                &format!("the snapshot at {}", stored_record.at.index),
+                &reason,
+            ));
         }
         Ok(snapshot)
     }
@@ -444,16 +451,16 @@ impl RedbStorage {
         key: &[u8],
         record: &[u8],
     ) -> Result<T, StorageError> {
-        let Some((expected, body)) = record.split_first_chunk::<8>() else {
-            return Err(damaged(&self.place, name, "it is shorter than its checksum"));
+        let Some((stored_checksum, body)) = record.split_first_chunk::<8>() else {
+            return Err(damage_error(&self.place, name, "it is shorter than its checksum"));
         };
-        let expected = u64::from_le_bytes(*expected);
-        let found = checksum(key, body);
-        if found != expected {
-            let reason = format!("its checksum is {found:016x}, not {expected:016x}");
-            return Err(damaged(&self.place, name, &reason));
+        let stored_checksum = u64::from_le_bytes(*stored_checksum);
+        let actual_checksum = checksum(key, body);
+        if actual_checksum != stored_checksum {
+            let reason = format!("its checksum is {actual_checksum:016x}, not {stored_checksum:016x}");
+            return Err(damage_error(&self.place, name, &reason));
         }
-        codec::decode(body).map_err(|error| damaged(&self.place, name, &error.to_string()))
+        codec::decode(body).map_err(|error| damage_error(&self.place, name, &error.to_string()))
     }
 
     fn storage_error(&self, error: impl Into<redb::Error>) -> StorageError {
@@ -463,7 +470,7 @@ impl RedbStorage {
     /// Runs `work`, and returns an error if redb panics because the structure of the file is damaged.
     fn catch_panic<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         catch_unwind(AssertUnwindSafe(work))
-            .unwrap_or_else(|_| Err(damaged(&self.place, "the file", "its structure cannot be read")))
+            .unwrap_or_else(|_| Err(damage_error(&self.place, "the file", "its structure cannot be read")))
     }
 }
 
@@ -507,7 +514,7 @@ fn checksum(key: &[u8], body: &[u8]) -> u64 {
     hasher.digest()
 }
 
-fn damaged(place: &str, record: &str, reason: &str) -> StorageError {
+fn damage_error(place: &str, record: &str, reason: &str) -> StorageError {
     StorageError::Damaged { place: place.to_owned(), record: record.to_owned(), reason: reason.to_owned() }
 }
 
@@ -521,7 +528,7 @@ mod tests {
     fn store_in_a_missing_directory_cannot_be_opened() {
         let directory = tempfile::tempdir().unwrap();
         let owner = Owner { cluster: "test".parse().unwrap(), node: NodeId::new(1).unwrap() };
-        let opened = RedbStorage::open(&directory.path().join("missing/store"), &owner);
-        assert!(matches!(opened, Err(StorageError::Open { .. })));
+        let result = RedbStorage::open(&directory.path().join("missing/store"), &owner);
+        assert!(matches!(result, Err(StorageError::Open { .. })));
     }
 }

@@ -34,12 +34,12 @@ impl<B: StorageBackend> RewritingBackend<B> {
         }
         let end = self.backend.len()?;
         let mut chunk = vec![0; CHUNK_BYTES];
-        let mut at = 0;
-        while at < end {
-            let length = to_usize(end - at).min(CHUNK_BYTES);
-            self.backend.read(at, &mut chunk[..length])?;
-            self.backend.write(at, &chunk[..length])?;
-            at += to_u64(length);
+        let mut offset = 0;
+        while offset < end {
+            let length = to_usize(end - offset).min(CHUNK_BYTES);
+            self.backend.read(offset, &mut chunk[..length])?;
+            self.backend.write(offset, &chunk[..length])?;
+            offset += to_u64(length);
         }
         self.backend.sync_data()?;
         self.is_rewritten.store(true, Ordering::Release);

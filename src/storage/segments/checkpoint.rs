@@ -19,7 +19,7 @@ use std::sync::mpsc::{self, TryRecvError};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::content::{LoadedSegment, read_file};
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::gap::Gap;
 use super::replay::{Replay, Successor};
@@ -34,39 +34,39 @@ const TEMPORARY_NAME: &str = "checkpoint.new";
 const FORMAT: u64 = 1;
 const CHECKSUM_BYTES: usize = 8;
 /// Minimum number of segments between two checkpoints.
-pub(super) const INTERVAL_MIN: u64 = 2;
+pub(super) const INTERVAL_SEGMENTS_MIN: u64 = 2;
 /// Minimum ratio of the bytes of segments between two checkpoints to those of a checkpoint.
 const SEGMENT_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
 /// Maximum number of intervals that one job replays, because a store that is closed waits for it.
 const INTERVALS_PER_JOB: u64 = 16;
 
-/// Reads the checkpoint, if it belongs to a log that consists of the segments `numbers`.
-pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Option<Replay> {
+/// Reads the checkpoint, if it belongs to a log that consists of the segments `segment_numbers`.
+pub(super) fn load(folder: &dyn AnyFolder, owner_hash: u64, segment_numbers: &[u64]) -> Option<Replay> {
     let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
     let (checksum, body) = bytes.split_first_chunk()?;
     if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, FORMAT) {
         return None;
     }
     let mut replay: Replay = codec::decode_state(body).ok()?;
-    if !replay.summaries.add_up() || !replay.index.adds_up() {
+    if !replay.summaries.add_up() || !replay.index.is_consistent() {
         return None;
     }
     replay.trim_summaries();
-    let first = *numbers.first()?;
-    let last = *replay.full.back()?;
-    while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
-        replay.snapshot_index_min = replay.snapshot_index_min.max(released.highest_index);
+    let first = *segment_numbers.first()?;
+    let last_segment = *replay.full_segments.back()?;
+    while let Some(released_segment) = replay.full_segments.pop_front_if(|segment| segment.number < first) {
+        replay.required_snapshot_index = replay.required_snapshot_index.max(released_segment.highest_index);
     }
     let expected_segments: Vec<u64> =
-        replay.full.iter().map(|full| full.number).chain([last.number + 1]).collect();
-    if !numbers.starts_with(&expected_segments) {
+        replay.full_segments.iter().map(|segment| segment.number).chain([last_segment.number + 1]).collect();
+    if !segment_numbers.starts_with(&expected_segments) {
         return None;
     }
-    let continues = match Successor::after(folder, last.number, owner)? {
+    let is_continued = match Successor::after(folder, last_segment.number, owner_hash)? {
         Successor::Record(first) => replay.continues_with(first.header),
-        Successor::Gap(gap) => gap.previous_end == last.end,
+        Successor::Gap(gap) => gap.previous_end == last_segment.end,
     };
-    continues.then_some(replay)
+    is_continued.then_some(replay)
 }
 
 /// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
@@ -89,34 +89,42 @@ pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
     u64::try_from(bytes.len()).ok()
 }
 
-/// Replays up to `segments_max` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
+/// Replays up to `segments_max` of the `full_segments` after the checkpoint, and saves the result. Returns its length in bytes.
 ///
 /// It gives up if a segment is released meanwhile, or has damage outside of payloads.
-fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_max: u64) -> Option<u64> {
-    let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
-    let mut replay = load(folder, owner, &numbers).unwrap_or_default();
-    for (replayed_count, expected) in full.iter().skip(replay.full.len()).enumerate() {
-        let number = expected.number;
+fn advance(
+    folder: &dyn AnyFolder,
+    owner_hash: u64,
+    full_segments: &[SegmentInfo],
+    segments_max: u64,
+) -> Option<u64> {
+    let segment_numbers: Vec<u64> = full_segments.iter().map(|segment| segment.number).collect();
+    let mut replay = load(folder, owner_hash, &segment_numbers).unwrap_or_default();
+    for (replayed_count, expected_segment) in
+        full_segments.iter().skip(replay.full_segments.len()).enumerate()
+    {
+        let number = expected_segment.number;
         // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
-        if replayed_count >= to_usize(segments_max) && replay.has_last_record() {
+        if replayed_count >= to_usize(segments_max) && replay.knows_last_record() {
             break;
         }
-        if expected.is_gap() {
-            let Ok(Some(gap)) = Gap::load(folder, "", number, owner) else { return None };
+        if expected_segment.is_gap() {
+            let Ok(Some(gap)) = Gap::load(folder, "", number, owner_hash) else { return None };
             replay.apply_gap(number, &gap);
             continue;
         }
         let mut content =
-            LoadedSegment::load_zeroing_lost(folder, &segment_name(number), number, owner).ok()?;
-        let replayed =
-            replay.replay_segment(&mut content, || Successor::after(folder, number, owner)).ok()?.full;
-        if replayed.end != expected.end {
+            LoadedSegment::load_with_bad_blocks_zeroed(folder, &segment_name(number), number, owner_hash)
+                .ok()?;
+        let replayed_segment =
+            replay.replay_segment(&mut content, || Successor::after(folder, number, owner_hash)).ok()?.info;
+        if replayed_segment.end != expected_segment.end {
             return None;
         }
-        replay.full.push_back(replayed);
+        replay.full_segments.push_back(replayed_segment);
         replay.entries.clear();
     }
-    if !replay.has_last_record() {
+    if !replay.knows_last_record() {
         return None;
     }
     save(folder, &replay)
@@ -139,25 +147,28 @@ impl Checkpoints {
     }
 
     /// Starts a job if enough segments were filled since the last one, and that has ended.
-    pub(super) fn start_if_due(&mut self, owner: u64, full: &[FullSegment]) {
+    pub(super) fn start_if_due(&mut self, owner_hash: u64, full_segments: &[SegmentInfo]) {
         match self.job.as_ref().map(mpsc::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return,
             Some(Ok(Some(length))) => self.length = length,
             Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
         }
         self.job = None;
-        let Some(last) = full.last().filter(|last| !last.is_gap()) else { return };
-        let interval = INTERVAL_MIN.max(self.length * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last.length);
-        if last.number + 1 < self.last_job_segment + interval {
+        let Some(last_segment) = full_segments.last().filter(|last_segment| !last_segment.is_gap()) else {
+            return;
+        };
+        let interval_segments =
+            INTERVAL_SEGMENTS_MIN.max(self.length * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last_segment.length);
+        if last_segment.number + 1 < self.last_job_segment + interval_segments {
             return;
         }
         let (sender, job) = mpsc::channel();
         self.job = Some(job);
-        self.last_job_segment = last.number + 1;
+        self.last_job_segment = last_segment.number + 1;
         let folder = self.folder.share();
-        let full = full.to_vec();
+        let full_segments = full_segments.to_vec();
         self.folder.run(Box::new(move || {
-            let length = advance(&*folder, owner, &full, interval * INTERVALS_PER_JOB);
+            let length = advance(&*folder, owner_hash, &full_segments, interval_segments * INTERVALS_PER_JOB);
             drop(folder);
             let _ = sender.send(length);
         }));

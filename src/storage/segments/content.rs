@@ -10,8 +10,8 @@ use super::folder::{AnyFile, AnyFolder};
 use super::format::Record;
 use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
-    ALIGNMENT, CHAIN_BYTES, HeaderError, OffsetFinder, RECORD_HEADER_BYTES, RecordHeader,
-    SEGMENT_HEADER_BYTES, Segment, record_bytes,
+    ALIGNMENT, CHAIN_LINK_RANGE, HeaderError, OffsetFinder, RECORD_HEADER_BYTES, RecordHeader,
+    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes,
 };
 use super::spares::segment_name;
 use crate::base::codec;
@@ -19,19 +19,19 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::log::{Entry, What};
 use crate::partition::records;
 use crate::storage::StorageError;
-use crate::storage::folder::{Bytes as FileBytes, is_lost};
+use crate::storage::folder::{Bytes as FileBytes, is_bad_block};
 
 /// Number of bytes that are given up together when the disk cannot read one of them.
 const BLOCK_BYTES: usize = 4096;
 
 /// A segment in memory.
 pub(super) struct LoadedSegment {
-    pub(super) segment: Segment,
+    pub(super) header: SegmentHeader,
     pub(super) bytes: Vec<u8>,
     /// The bytes that were corrected. The file still has the wrong ones.
     pub(super) corrections: Vec<Correction>,
     /// The last record that was read.
-    previous: Option<PreviousRecord>,
+    previous_record: Option<PreviousRecord>,
 }
 
 /// The correct value of a byte that is wrong in the file of a segment.
@@ -66,10 +66,10 @@ pub(super) struct DecodedRecord {
     pub(super) record: Record<'static>,
     /// Number of the segment, and offset of the first payload in it.
     segment: u64,
-    payloads_at: u64,
+    payloads_offset: u64,
     pub(super) payload_bytes: u64,
     /// Offsets of the payloads that are damaged.
-    pub(super) damaged: Vec<u64>,
+    pub(super) damaged_payloads: Vec<u64>,
     /// Whether a checksum confirms the rest of the record.
     pub(super) is_confirmed: bool,
 }
@@ -77,12 +77,12 @@ pub(super) struct DecodedRecord {
 impl DecodedRecord {
     /// Returns its changes of partition logs.
     pub(super) fn changes(&self) -> impl Iterator<Item = LocatedChange<'_>> {
-        logs::locate(self.record.logs(), self.segment, self.payloads_at)
+        logs::locate(self.record.logs(), self.segment, self.payloads_offset)
     }
 
     /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
-    pub(super) fn has_lost(&self, entry: &Entry<PayloadLocation>) -> bool {
-        entry.length == 0 || self.damaged.binary_search(&entry.records.at).is_ok()
+    pub(super) fn lacks_payload_of(&self, entry: &Entry<PayloadLocation>) -> bool {
+        entry.length == 0 || self.damaged_payloads.binary_search(&entry.records.at).is_ok()
     }
 }
 
@@ -99,7 +99,7 @@ impl SegmentError {
         let place = place.to_owned();
         let record = segment_name(number);
         match self {
-            SegmentError::System(error) if is_lost(&error) => {
+            SegmentError::System(error) if is_bad_block(&error) => {
                 StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
             }
             SegmentError::System(error) => StorageError::Failed { place, reason: error.to_string() },
@@ -121,41 +121,43 @@ impl LoadedSegment {
     pub(super) fn load(
         folder: &dyn AnyFolder,
         number: u64,
-        owner: u64,
+        owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
         let bytes =
             read_file(folder, &segment_name(number), FileBytes::read).map_err(SegmentError::System)?;
-        LoadedSegment::from_bytes(bytes, number, owner)
+        LoadedSegment::from_bytes(bytes, number, owner_hash)
     }
 
     /// Reads a segment from the file `name`, with zeros for the blocks that the disk has lost.
-    pub(super) fn load_zeroing_lost(
+    pub(super) fn load_with_bad_blocks_zeroed(
         folder: &dyn AnyFolder,
         name: &str,
         number: u64,
-        owner: u64,
+        owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
         LoadedSegment::from_bytes(
-            read_file(folder, name, read_zeroing_lost).map_err(SegmentError::System)?,
+            read_file(folder, name, read_with_bad_blocks_zeroed).map_err(SegmentError::System)?,
             number,
-            owner,
+            owner_hash,
         )
     }
 
-    fn from_bytes(bytes: Vec<u8>, number: u64, owner: u64) -> Result<LoadedSegment, SegmentError> {
-        let segment = match Segment::decode(&bytes) {
-            Err(HeaderError::Torn) => Segment::rebuild(&bytes, number, owner).ok_or(HeaderError::Torn),
+    fn from_bytes(bytes: Vec<u8>, number: u64, owner_hash: u64) -> Result<LoadedSegment, SegmentError> {
+        let header = match SegmentHeader::decode(&bytes) {
+            Err(HeaderError::Torn) => {
+                SegmentHeader::rebuild(&bytes, number, owner_hash).ok_or(HeaderError::Torn)
+            }
             decoded => decoded,
         };
-        let segment = segment.map_err(SegmentError::Header)?;
-        if segment.owner != owner {
+        let header = header.map_err(SegmentError::Header)?;
+        if header.owner_hash != owner_hash {
             return Err(SegmentError::Owner);
         }
-        if segment.number != number {
-            return Err(SegmentError::Body(format!("its header belongs to segment {}", segment.number)));
+        if header.number != number {
+            return Err(SegmentError::Body(format!("its header belongs to segment {}", header.number)));
         }
-        let mut content = LoadedSegment { segment, bytes, corrections: Vec::new(), previous: None };
-        content.correct_header(0, &segment.encode());
+        let mut content = LoadedSegment { header, bytes, corrections: Vec::new(), previous_record: None };
+        content.correct_header(0, &header.encode());
         Ok(content)
     }
 
@@ -171,7 +173,7 @@ impl LoadedSegment {
             }
         }
         actual.copy_from_slice(expected);
-        let name = segment_name(self.segment.number);
+        let name = segment_name(self.header.number);
         tracing::warn!(
             "the header at byte {offset} of {name} is damaged; it is corrected, but check the disk"
         );
@@ -181,30 +183,30 @@ impl LoadedSegment {
     /// Rebuilds the invalid header at `offset`, if a record must begin there and its body is intact.
     fn rebuild_header(&mut self, offset: u64) -> Option<RecordHeader> {
         let bytes = self.bytes.get(to_usize(offset)..)?;
-        let damaged = RecordHeader::decode_any(bytes)?;
+        let damaged_header = RecordHeader::decode_unchecked(bytes)?;
         let rest = &bytes[RECORD_HEADER_BYTES..];
-        let links = self.possible_links(offset, damaged)?;
-        let (record, used): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
+        let links = self.possible_links(offset, damaged_header)?;
+        let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
         let payload_bytes = to_usize(logs::payload_bytes(record.logs()));
-        let body = rest.get(..used.checked_add(payload_bytes)?)?;
-        let next = self.header(offset + record_bytes(body.len()));
+        let body = rest.get(..head_bytes.checked_add(payload_bytes)?)?;
+        let next_header = self.record_header(offset + record_bytes(body.len()));
         let mut candidates = links
             .into_iter()
-            .map(|link| self.segment.header_of(offset, link.serial, link.previous_checksum, body));
+            .map(|link| self.header.record_header(offset, link.serial, link.previous_checksum, body));
         // A header that continues a known predecessor is not stale.
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
         let header = candidates.find(|candidate| {
-            candidate.is_confirmed_by(&damaged)
-                || (has_predecessor && candidate.differs_only_in_checksum(&damaged))
-                || next.is_some_and(|next| next.previous_checksum == candidate.checksum)
+            candidate.is_confirmed_by(&damaged_header)
+                || (has_predecessor && candidate.differs_only_in_checksum(&damaged_header))
+                || next_header.is_some_and(|next_header| next_header.previous_checksum == candidate.checksum)
         })?;
         self.correct_header(offset, &header.encode());
         Some(header)
     }
 
     /// Returns the links that the damaged header at `offset` may have had, or `None` if no record must begin there.
-    fn possible_links(&self, offset: u64, damaged: RecordHeader) -> Option<Vec<ChainLink>> {
-        if let Some(PreviousRecord { end, header }) = self.previous
+    fn possible_links(&self, offset: u64, damaged_header: RecordHeader) -> Option<Vec<ChainLink>> {
+        if let Some(PreviousRecord { end, header }) = self.previous_record
             && end == offset
         {
             return Some(vec![ChainLink { serial: header.serial + 1, previous_checksum: header.checksum }]);
@@ -214,18 +216,18 @@ impl LoadedSegment {
         }
         // The predecessor is in another segment, so only damage to one byte of the link can be undone.
         let mut links = Vec::new();
-        for position in CHAIN_BYTES {
+        for position in CHAIN_LINK_RANGE {
             for mask in 1..=u8::MAX {
-                let mut bytes = damaged.encode();
+                let mut bytes = damaged_header.encode();
                 bytes[position] ^= mask;
-                if let Some(header) = RecordHeader::decode_any(&bytes)
-                    && self.segment.is_valid_header(offset, header)
+                if let Some(header) = RecordHeader::decode_unchecked(&bytes)
+                    && self.header.is_valid_header(offset, header)
                 {
                     links.push(ChainLink::of(header));
                 }
             }
         }
-        links.push(ChainLink::of(damaged));
+        links.push(ChainLink::of(damaged_header));
         Some(links)
     }
 
@@ -234,18 +236,18 @@ impl LoadedSegment {
     }
 
     /// Returns the header of the record at `offset`, if the whole record is valid.
-    pub(super) fn record(&mut self, offset: u64) -> Option<RecordHeader> {
-        let header = self.header(offset).or_else(|| self.rebuild_header(offset))?;
-        self.previous = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
-        let is_valid = self.segment.is_valid_body(offset, header, self.body(offset, header))
-            || self.correct(offset, header);
+    pub(super) fn valid_record(&mut self, offset: u64) -> Option<RecordHeader> {
+        let header = self.record_header(offset).or_else(|| self.rebuild_header(offset))?;
+        self.previous_record = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
+        let is_valid = self.header.is_valid_body(offset, header, self.body(offset, header))
+            || self.correct_flipped_bit(offset, header);
         is_valid.then_some(header)
     }
 
     /// Returns the header at `offset` if it is valid, whatever the state of its body.
-    pub(super) fn header(&self, offset: u64) -> Option<RecordHeader> {
+    pub(super) fn record_header(&self, offset: u64) -> Option<RecordHeader> {
         RecordHeader::decode(self.bytes.get(to_usize(offset)..)?)
-            .filter(|header| self.segment.is_valid_header(offset, *header))
+            .filter(|header| self.header.is_valid_header(offset, *header))
     }
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
@@ -253,31 +255,32 @@ impl LoadedSegment {
     /// Without a seal, no checksum confirms the rest of the body. But damage that extends from there into the first payload
     /// changes the length of the last batch, and then the lengths do not add up. Only high watermarks may follow that length:
     /// do not use them.
-    pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<DecodedRecord> {
-        let header = self.header(offset)?;
+    pub(super) fn decode_with_damaged_payload(&self, offset: u64) -> Option<DecodedRecord> {
+        let header = self.record_header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
         let payloads = decoded.changes().filter_map(|change| change.batch().map(|(_, entry)| entry.records));
         let is_damaged = |payload: &PayloadLocation| {
             payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
         };
-        let damaged: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
+        let damaged_payloads: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
         if logs::has_seal(decoded.record.logs()) {
-            let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_at)];
-            return logs::is_sealed(head, header.serial).then_some(DecodedRecord { damaged, ..decoded });
+            let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
+            return logs::is_sealed(head, header.serial)
+                .then_some(DecodedRecord { damaged_payloads, ..decoded });
         }
         let changes = decoded
             .changes()
             .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
         let ends_with_length = changes.last()?.batch().is_some();
-        let is_plausible = *damaged.first()? > decoded.payloads_at || ends_with_length;
-        is_plausible.then_some(DecodedRecord { damaged, is_confirmed: false, ..decoded })
+        let is_plausible = *damaged_payloads.first()? > decoded.payloads_offset || ends_with_length;
+        is_plausible.then_some(DecodedRecord { damaged_payloads, is_confirmed: false, ..decoded })
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
     pub(super) fn decode_despite_damaged_payload(&mut self, offset: u64) -> Option<DecodedRecord> {
-        match self.record(offset) {
+        match self.valid_record(offset) {
             Some(header) => self.decode(offset, header).ok(),
-            None => self.with_damaged_payload(offset),
+            None => self.decode_with_damaged_payload(offset),
         }
     }
 
@@ -286,44 +289,44 @@ impl LoadedSegment {
     }
 
     pub(super) fn decode(&self, offset: u64, header: RecordHeader) -> Result<DecodedRecord, SegmentError> {
-        let (record, used): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
+        let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
             .map_err(|error| SegmentError::Body(error.to_string()))?;
-        let payload_bytes = to_u64(header.length - used);
+        let payload_bytes = to_u64(header.length - head_bytes);
         if payload_bytes != logs::payload_bytes(record.logs()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
             return Err(SegmentError::Body(reason));
         }
-        let segment = self.segment.number;
-        let payloads_at = offset + to_u64(RECORD_HEADER_BYTES + used);
+        let segment = self.header.number;
+        let payloads_offset = offset + to_u64(RECORD_HEADER_BYTES + head_bytes);
         Ok(DecodedRecord {
             header,
             record,
             segment,
-            payloads_at,
+            payloads_offset,
             payload_bytes,
-            damaged: Vec::new(),
+            damaged_payloads: Vec::new(),
             is_confirmed: true,
         })
     }
 
     /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
-    fn correct(&mut self, offset: u64, header: RecordHeader) -> bool {
-        let Some(bit) = self.segment.flipped_bit(offset, header, self.body(offset, header)) else {
+    fn correct_flipped_bit(&mut self, offset: u64, header: RecordHeader) -> bool {
+        let Some(bit) = self.header.find_flipped_bit(offset, header, self.body(offset, header)) else {
             return false;
         };
         let byte = to_usize(offset) + RECORD_HEADER_BYTES + bit / 8;
         let mask = 1 << (bit % 8);
         self.bytes[byte] ^= mask;
-        let confirms = |change: LocatedChange<'_>| {
+        let is_now_intact = |change: LocatedChange<'_>| {
             let Some(payload) = change.batch().map(|(_, entry)| entry.records.range()) else { return false };
             payload.contains(&byte) && records::is_sound(&self.bytes[payload])
         };
-        if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(confirms)) {
+        if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(is_now_intact)) {
             self.bytes[byte] ^= mask;
             return false;
         }
-        let name = segment_name(self.segment.number);
+        let name = segment_name(self.header.number);
         tracing::warn!("a bit has flipped at byte {byte} of {name}; it is corrected, but check the disk");
         metrics::counter!("rivven_damage_found_total").increment(1);
         self.corrections.push(Correction { offset: to_u64(byte), byte: self.bytes[byte] });
@@ -351,9 +354,10 @@ impl LoadedSegment {
 }
 
 /// Reads the first record of a segment, if it is valid.
-pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<DecodedRecord> {
-    let mut content = LoadedSegment::load_zeroing_lost(folder, &segment_name(number), number, owner).ok()?;
-    let header = content.record(SEGMENT_HEADER_BYTES)?;
+pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<DecodedRecord> {
+    let mut content =
+        LoadedSegment::load_with_bad_blocks_zeroed(folder, &segment_name(number), number, owner_hash).ok()?;
+    let header = content.valid_record(SEGMENT_HEADER_BYTES)?;
     content.decode(SEGMENT_HEADER_BYTES, header).ok()
 }
 
@@ -364,21 +368,21 @@ pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner: u64) -> O
 pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64) -> bool {
     let length = content.length();
 
-    let offsets = OffsetFinder::new(&content.segment);
-    let is_later = |at: u64| {
-        let bytes = &content.bytes[to_usize(at)..];
+    let offset_finder = OffsetFinder::new(&content.header);
+    let has_later_record_at = |position: u64| {
+        let bytes = &content.bytes[to_usize(position)..];
         let Some(header) = RecordHeader::decode(bytes).filter(|header| header.serial > serial) else {
             return false;
         };
-        let original_offset = offsets.find(&header);
+        let original_offset = offset_finder.find(&header);
         // Few other bytes get this far, so that few bodies are read in vain.
         let is_possible = original_offset < length && original_offset.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
-        is_possible && content.segment.is_valid_body(original_offset, header, body)
+        is_possible && content.header.is_valid_body(original_offset, header, body)
     };
     // A write that has replaced the first record can begin in the padding of the segment's header.
-    let from = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
-    (from..length).step_by(to_usize(ALIGNMENT)).any(is_later)
+    let search_start = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
+    (search_start..length).step_by(to_usize(ALIGNMENT)).any(has_later_record_at)
 }
 
 /// Reads a whole file with `read`.
@@ -394,20 +398,20 @@ pub(super) fn read_file(
 }
 
 /// Fills `buffer` from a file, with zeros for the blocks that the disk has lost.
-pub(super) fn read_zeroing_lost(
+pub(super) fn read_with_bad_blocks_zeroed(
     file: &dyn AnyFile,
     mut offset: u64,
     mut buffer: &mut [u8],
 ) -> io::Result<()> {
     match file.read(offset, buffer) {
-        Err(error) if is_lost(&error) => {}
+        Err(error) if is_bad_block(&error) => {}
         read => return read,
     }
     while !buffer.is_empty() {
         let length = (BLOCK_BYTES - to_usize(offset) % BLOCK_BYTES).min(buffer.len());
         let (block, rest) = buffer.split_at_mut(length);
         match file.read(offset, block) {
-            Err(error) if is_lost(&error) => block.fill(0),
+            Err(error) if is_bad_block(&error) => block.fill(0),
             read => read?,
         }
         offset += to_u64(length);

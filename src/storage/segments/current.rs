@@ -6,7 +6,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::folder::{AnyFolder, File};
-use super::record::{SEGMENT_HEADER_BYTES, Segment};
+use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::spares::{Creation, Spare, create_zeroed, segment_name};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_u64;
@@ -14,7 +14,7 @@ use crate::base::primitives::to_u64;
 /// The segment to which new records are written.
 pub(super) struct CurrentSegment {
     pub(super) file: File,
-    pub(super) segment: Segment,
+    pub(super) header: SegmentHeader,
     pub(super) length: u64,
     /// Offset of the first record after the state.
     pub(super) records_start: u64,
@@ -29,7 +29,7 @@ pub(super) struct CurrentSegment {
 
 /// A segment that receives no more records.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct FullSegment {
+pub(super) struct SegmentInfo {
     pub(super) number: u64,
     /// Length of the file, in bytes.
     pub(super) length: u64,
@@ -41,10 +41,10 @@ pub(super) struct FullSegment {
     pub(super) highest_index: u64,
 }
 
-impl FullSegment {
+impl SegmentInfo {
     /// Describes a segment that a [gap](super::gap) has replaced.
-    pub(super) fn gap(number: u64, highest_index: u64) -> FullSegment {
-        FullSegment { number, length: 0, written_bytes: 0, end: 0, highest_index }
+    pub(super) fn gap(number: u64, highest_index: u64) -> SegmentInfo {
+        SegmentInfo { number, length: 0, written_bytes: 0, end: 0, highest_index }
     }
 
     pub(super) fn is_gap(&self) -> bool {
@@ -59,7 +59,7 @@ impl CurrentSegment {
     /// Its first record continues after the record with this serial number and checksum.
     pub(super) fn start(
         folder: &dyn AnyFolder,
-        segment: Segment,
+        header: SegmentHeader,
         length: u64,
         spare: Option<Spare>,
         serial: u64,
@@ -72,13 +72,13 @@ impl CurrentSegment {
                 (file, temporary_name, length)
             }
         };
-        file.write(0, &segment.encode())?;
+        file.write(0, &header.encode())?;
         file.sync()?;
-        folder.rename(temporary_name, &segment_name(segment.number))?;
+        folder.rename(temporary_name, &segment_name(header.number))?;
         folder.sync()?;
         Ok(CurrentSegment {
             file,
-            segment,
+            header,
             length,
             records_start: SEGMENT_HEADER_BYTES,
             end: SEGMENT_HEADER_BYTES,
@@ -102,7 +102,7 @@ impl CurrentSegment {
 
     /// Writes the record in `buffer` after the last one, without a sync.
     pub(super) fn write_record(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        self.write_record_with(buffer, |file, at, bytes| file.write(at, bytes))
+        self.write_record_with(buffer, |file, offset, bytes| file.write(offset, bytes))
     }
 
     /// Passes the record in `buffer` to `write`, with the offset after the last one.
@@ -112,7 +112,7 @@ impl CurrentSegment {
         write: impl FnOnce(&mut File, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let serial = self.serial + 1;
-        let checksum = self.segment.seal(self.end, serial, self.checksum, buffer);
+        let checksum = self.header.finish_record(self.end, serial, self.checksum, buffer);
         write(&mut self.file, self.end, buffer)?;
         self.serial = serial;
         self.checksum = checksum;
@@ -121,10 +121,10 @@ impl CurrentSegment {
     }
 
     /// Returns the description of this segment, after its last record.
-    pub(super) fn as_full(&self) -> FullSegment {
+    pub(super) fn info(&self) -> SegmentInfo {
         let CurrentSegment { length, end, highest_index, .. } = *self;
-        FullSegment {
-            number: self.segment.number,
+        SegmentInfo {
+            number: self.header.number,
             length,
             written_bytes: end - self.records_start,
             end,

@@ -17,7 +17,7 @@ pub(super) struct State {
     pub(super) hard_state: HardState,
     pub(super) snapshot: Option<SnapshotMetadata>,
     /// Last entry of the log. The earlier segments are needed until a snapshot covers it.
-    pub(super) last: LogIndex,
+    pub(super) last_index: LogIndex,
     /// Extents of the partition logs. Filled in only when a segment begins.
     pub(super) logs: Vec<LogState>,
 }

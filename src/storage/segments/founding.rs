@@ -4,7 +4,7 @@ use super::content::{LoadedSegment, has_later_record, read_file};
 use super::file_names::is_store_file;
 use super::folder::AnyFolder;
 use super::format::{Change, Record};
-use super::record::{SEGMENT_HEADER_BYTES, Segment, record_bytes};
+use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
 use super::spares::{Creation, segment_name};
 use crate::formation::FormationState;
 use crate::storage::folder::Bytes;
@@ -22,16 +22,16 @@ pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
 /// Returns whether the first segment has at most the founding record, or `None` if it cannot be read.
 fn is_unused(folder: &dyn AnyFolder) -> Option<bool> {
     let bytes = read_file(folder, &segment_name(1), Bytes::read).ok()?;
-    let owner = Segment::decode(&bytes).ok()?.owner;
-    let mut content = LoadedSegment::load(folder, 1, owner).ok()?;
-    let Some(first) = content.decode_despite_damaged_payload(SEGMENT_HEADER_BYTES) else {
+    let owner_hash = SegmentHeader::decode(&bytes).ok()?.owner_hash;
+    let mut content = LoadedSegment::load(folder, 1, owner_hash).ok()?;
+    let Some(first_record) = content.decode_despite_damaged_payload(SEGMENT_HEADER_BYTES) else {
         return Some(!has_later_record(&content, SEGMENT_HEADER_BYTES, 0));
     };
     // The first write of a node has its boot number.
     let is_founding_record = matches!(
-        first.record,
+        first_record.record,
         Record::Batch(Change { boot: None, standing: Some(FormationState::Pledged(_)), .. })
     );
-    let end = SEGMENT_HEADER_BYTES + record_bytes(first.header.length);
-    Some(is_founding_record && !has_later_record(&content, end, first.header.serial))
+    let end = SEGMENT_HEADER_BYTES + record_bytes(first_record.header.length);
+    Some(is_founding_record && !has_later_record(&content, end, first_record.header.serial))
 }

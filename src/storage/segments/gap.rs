@@ -44,14 +44,14 @@ impl Gap {
         folder: &dyn AnyFolder,
         prefix: &str,
         number: u64,
-        owner: u64,
+        owner_hash: u64,
     ) -> Result<Option<Gap>, SegmentError> {
         let bytes = match read_file(folder, &format!("{prefix}{}", name(number)), FileBytes::read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(SegmentError::System)?,
         };
         if let Some((stored_checksum, body)) = bytes.split_first_chunk()
-            && *stored_checksum == checksum(body, number, owner)
+            && *stored_checksum == checksum(body, number, owner_hash)
             && let Ok(gap) = codec::decode_state(body)
         {
             return Ok(Some(gap));
@@ -64,10 +64,10 @@ impl Gap {
         self.live_ends.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
     }
 
-    pub(super) fn save(&self, folder: &dyn AnyFolder, number: u64, owner: u64) -> io::Result<()> {
+    pub(super) fn save(&self, folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> io::Result<()> {
         let body = codec::encode(self);
         let mut file = folder.create(TEMPORARY_NAME)?;
-        file.write(0, &[&checksum(&body, number, owner)[..], &body].concat())?;
+        file.write(0, &[&checksum(&body, number, owner_hash)[..], &body].concat())?;
         file.sync()?;
         folder.rename(TEMPORARY_NAME, &name(number))
     }
@@ -83,6 +83,6 @@ pub(super) fn name(number: u64) -> String {
     segment_name(number) + GAP_SUFFIX
 }
 
-fn checksum(body: &[u8], number: u64, owner: u64) -> [u8; 8] {
-    xxh3_64_with_seed(body, owner ^ number).to_le_bytes()
+fn checksum(body: &[u8], number: u64, owner_hash: u64) -> [u8; 8] {
+    xxh3_64_with_seed(body, owner_hash ^ number).to_le_bytes()
 }

@@ -3,11 +3,11 @@
 use std::io;
 
 use super::content::SegmentError;
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::gap::{self, Gap, quarantine};
 use super::segment_log::SegmentLog;
-use super::spares::{is_full, segment_name};
-use crate::storage::folder::is_lost;
+use super::spares::{is_disk_full, segment_name};
+use crate::storage::folder::is_bad_block;
 
 impl SegmentLog {
     /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
@@ -19,7 +19,7 @@ impl SegmentLog {
         while self.mover.is_idle()
             && let Some(number) = self.scrub.next_to_replace()
         {
-            if self.needs_snapshot(number) || number == self.current.segment.number {
+            if self.needs_snapshot(number) || number == self.current.header.number {
                 break;
             }
             if self.index.is_in_use(number) {
@@ -30,7 +30,7 @@ impl SegmentLog {
                 break;
             }
             match self.write_gap(number) {
-                Err(error) if is_full(&error) => break,
+                Err(error) if is_disk_full(&error) => break,
                 result => result?,
             }
             self.folder.sync()?;
@@ -42,16 +42,17 @@ impl SegmentLog {
 
     /// Returns whether the segments up to this one have entries that no snapshot covers.
     pub(super) fn needs_snapshot(&self, number: u64) -> bool {
-        let all = self.full.iter().copied().chain([self.current.as_full()]);
-        all.take_while(|full| full.number <= number)
-            .any(|full| full.highest_index > self.state.snapshot_index())
+        let segments = self.full_segments.iter().copied().chain([self.current.info()]);
+        segments
+            .take_while(|segment| segment.number <= number)
+            .any(|segment| segment.highest_index > self.state.snapshot_index())
     }
 
     /// Writes a gap again if its file is damaged or missing.
     pub(super) fn verify_gap(&mut self, number: u64) -> io::Result<()> {
-        match Gap::load(&*self.folder, "", number, self.owner) {
+        match Gap::load(&*self.folder, "", number, self.owner_hash) {
             Ok(Some(_)) => return Ok(()),
-            Err(SegmentError::System(error)) if !is_lost(&error) => {
+            Err(SegmentError::System(error)) if !is_bad_block(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {}", gap::name(number));
                 return Ok(());
             }
@@ -64,33 +65,33 @@ impl SegmentLog {
         );
         metrics::counter!("rivven_damage_found_total").increment(1);
         match self.write_gap(number) {
-            Err(error) if is_full(&error) => Ok(()),
+            Err(error) if is_disk_full(&error) => Ok(()),
             result => result.and_then(|()| self.folder.sync()),
         }
     }
 
     fn write_gap(&mut self, number: u64) -> io::Result<()> {
-        let position = self.full.partition_point(|full| full.number < number);
-        let earlier = self.index.all_extents().filter(|(_, extent)| extent.segment < number);
+        let position = self.full_segments.partition_point(|segment| segment.number < number);
+        let earlier_extents = self.index.all_extents().filter(|(_, extent)| extent.segment < number);
         let gap = Gap {
             previous_end: self.segment(number - 1).map_or(0, |previous| previous.end),
-            highest_index: self.full[position].highest_index,
-            live_ends: earlier.map(|(partition, extent)| (partition, extent.end)).collect(),
+            highest_index: self.full_segments[position].highest_index,
+            live_ends: earlier_extents.map(|(partition, extent)| (partition, extent.end)).collect(),
         };
-        gap.save(&*self.folder, number, self.owner)?;
-        self.full[position] = FullSegment::gap(number, gap.highest_index);
+        gap.save(&*self.folder, number, self.owner_hash)?;
+        self.full_segments[position] = SegmentInfo::gap(number, gap.highest_index);
         Ok(())
     }
 
     /// Removes the file of a damaged segment instead of using it again. Keeps it if it has records that were not repaired.
     pub(super) fn discard(&mut self, number: u64) -> io::Result<()> {
         self.forget_segment(number);
-        let removed = if self.mover.has_found_damage(number) {
+        let result = if self.mover.has_found_damage(number) {
             quarantine(&*self.folder, number)
         } else {
             self.folder.remove(&segment_name(number))
         };
-        match removed {
+        match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }

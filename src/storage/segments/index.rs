@@ -21,7 +21,7 @@ use crate::partition::log::{Entry, What};
 /// Approximate size of a batch in a segment without its payload, in bytes.
 const BATCH_OVERHEAD_BYTES: u64 = 64;
 /// Maximum number of parts from which the size of a log is computed.
-const SAMPLED_MAX: usize = 256;
+const SAMPLED_EXTENTS_MAX: usize = 256;
 
 /// Location of all parts of all logs, and the live bytes in each segment.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -81,12 +81,13 @@ impl LogExtent {
     }
 
     /// Returns the part between these offsets. Its size in bytes is estimated.
-    fn between(&self, first: Offset, end: Offset) -> LogExtent {
+    fn slice(&self, first: Offset, end: Offset) -> LogExtent {
         let first = self.first.max(first);
         let end = self.end.min(end);
-        let length = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
-        let share = u128::from(self.bytes) * length(first, end) / length(self.first, self.end).max(1);
-        LogExtent { first, end, bytes: u64::try_from(share).unwrap_or(self.bytes), ..*self }
+        let record_count = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
+        let estimated_bytes =
+            u128::from(self.bytes) * record_count(first, end) / record_count(self.first, self.end).max(1);
+        LogExtent { first, end, bytes: u64::try_from(estimated_bytes).unwrap_or(self.bytes), ..*self }
     }
 
     fn is_empty(&self) -> bool {
@@ -107,18 +108,20 @@ impl Index {
         log.start = start;
         log.end = end;
         log.high_watermark = high_watermark;
-        log.cut(&mut self.live);
+        log.drop_extents_outside_range(&mut self.live);
     }
 
-    /// Returns whether the segments from `first` on contain every record of every log.
-    pub(super) fn is_complete_from(&self, first: u64) -> bool {
-        let follow = |at: Offset, next: &LogExtent| (next.first <= at).then_some(next.end);
-        let is_complete = |log: &Log| log.extents.iter().try_fold(log.start, follow) == Some(log.end);
-        self.live.range(..first).next().is_none() && self.logs.values().all(is_complete)
+    /// Returns whether the segments from `first_segment` on contain every record of every log.
+    pub(super) fn is_complete_from(&self, first_segment: u64) -> bool {
+        let extend_coverage =
+            |covered_end: Offset, next: &LogExtent| (next.first <= covered_end).then_some(next.end);
+        let is_complete =
+            |log: &Log| log.extents.iter().try_fold(log.start, extend_coverage) == Some(log.end);
+        self.live.range(..first_segment).next().is_none() && self.logs.values().all(is_complete)
     }
 
     /// Returns whether the live data of each segment is the sum of its extents.
-    pub(super) fn adds_up(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         let mut sums = SortedMap::<u64, LiveData>::new();
         for (_, extent) in self.all_extents() {
             let sum = sums.entry(extent.segment).or_default();
@@ -145,9 +148,9 @@ impl Index {
     /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
     pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
         let log = self.logs.get(&partition);
-        let last = log.and_then(|log| log.extents.back());
+        let last_extent = log.and_then(|log| log.extents.back());
         entry.first == log.map_or(Offset::default(), |log| log.end)
-            && last.is_none_or(|last| last.epoch <= entry.epoch)
+            && last_extent.is_none_or(|last_extent| last_extent.epoch <= entry.epoch)
     }
 
     /// Returns the extents of all logs.
@@ -171,9 +174,9 @@ impl Index {
     /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its parts.
     pub(super) fn bytes_of(&self, partition: PartitionId) -> u64 {
         let Some(Log { extents, .. }) = self.logs.get(&partition) else { return 0 };
-        let sample = extents.iter().step_by(extents.len().div_ceil(SAMPLED_MAX).max(1));
-        let sampled = to_u64(sample.len()).max(1);
-        sample.map(|extent| extent.bytes).sum::<u64>() * to_u64(extents.len()) / sampled
+        let sample = extents.iter().step_by(extents.len().div_ceil(SAMPLED_EXTENTS_MAX).max(1));
+        let sample_count = to_u64(sample.len()).max(1);
+        sample.map(|extent| extent.bytes).sum::<u64>() * to_u64(extents.len()) / sample_count
     }
 
     /// Returns the parts of all logs.
@@ -193,17 +196,17 @@ impl Index {
     fn append(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
         let log = self.logs.entry(partition).or_insert_with(|| Log::new(Offset::default()));
         log.end = entry.end();
-        let new = LogExtent::of(entry);
-        let live = self.live.entry(new.segment).or_default();
-        live.bytes += new.bytes;
+        let new_extent = LogExtent::of(entry);
+        let live = self.live.entry(new_extent.segment).or_default();
+        live.bytes += new_extent.bytes;
         match log.extents.back_mut() {
-            Some(last) if last.continues_with(&new) => {
-                last.end = new.end;
-                last.bytes += new.bytes;
+            Some(last_extent) if last_extent.continues_with(&new_extent) => {
+                last_extent.end = new_extent.end;
+                last_extent.bytes += new_extent.bytes;
             }
             Some(_) | None => {
                 live.extents += 1;
-                log.extents.push_back(new);
+                log.extents.push_back(new_extent);
             }
         }
     }
@@ -213,35 +216,35 @@ impl Index {
         let Some(log) = self.logs.get_mut(&partition) else { return };
         let from = entry.first.max(log.start);
         let position = log.extents.partition_point(|extent| extent.end <= from);
-        let new = LogExtent { first: from, ..LogExtent::of(entry) };
+        let new_extent = LogExtent { first: from, ..LogExtent::of(entry) };
         // At a start, the earlier place of the batch may be in a segment that was released.
-        let is_known = log.extents.get(position).is_some_and(|old| old.first <= from);
-        let old = if is_known && let Some(old) = log.extents.remove(position) {
-            subtract_live(&mut self.live, &old);
-            old
+        let has_old_extent = log.extents.get(position).is_some_and(|old_extent| old_extent.first <= from);
+        let old_extent = if has_old_extent && let Some(old_extent) = log.extents.remove(position) {
+            subtract_live(&mut self.live, &old_extent);
+            old_extent
         } else {
-            new
+            new_extent
         };
-        let before = old.between(old.first, from);
+        let prefix = old_extent.slice(old_extent.first, from);
         // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
-        let after = LogExtent {
-            bytes: old.bytes.saturating_sub(before.bytes + new.bytes),
-            ..old.between(new.end, old.end)
+        let suffix = LogExtent {
+            bytes: old_extent.bytes.saturating_sub(prefix.bytes + new_extent.bytes),
+            ..old_extent.slice(new_extent.end, old_extent.end)
         };
-        let mut next = position;
-        for part in [before, new, after].into_iter().filter(|part| !part.is_empty()) {
+        let mut insert_position = position;
+        for part in [prefix, new_extent, suffix].into_iter().filter(|part| !part.is_empty()) {
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
-            if next > 0
-                && let Some(last) = log.extents.get_mut(next - 1)
-                && last.continues_with(&part)
+            if insert_position > 0
+                && let Some(last_extent) = log.extents.get_mut(insert_position - 1)
+                && last_extent.continues_with(&part)
             {
-                last.end = part.end;
-                last.bytes += part.bytes;
+                last_extent.end = part.end;
+                last_extent.bytes += part.bytes;
             } else {
                 live.extents += 1;
-                log.extents.insert(next, part);
-                next += 1;
+                log.extents.insert(insert_position, part);
+                insert_position += 1;
             }
         }
     }
@@ -252,28 +255,28 @@ impl Index {
         match change {
             What::Append(_) => {}
             What::Restart(start) => {
-                let before = logs.insert(partition, Log::new(*start));
-                for removed in before.iter().flat_map(|log| &log.extents) {
-                    subtract_live(live, removed);
+                let old_log = logs.insert(partition, Log::new(*start));
+                for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
+                    subtract_live(live, removed_extent);
                 }
             }
             What::Remove => {
-                let before = logs.remove(&partition);
-                for removed in before.iter().flat_map(|log| &log.extents) {
-                    subtract_live(live, removed);
+                let old_log = logs.remove(&partition);
+                for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
+                    subtract_live(live, removed_extent);
                 }
             }
             What::Truncate(end) => {
                 let Some(log) = logs.get_mut(&partition) else { return };
                 log.end = log.end.min(*end).max(log.start);
                 log.high_watermark = log.high_watermark.min(log.end);
-                log.cut(live);
+                log.drop_extents_outside_range(live);
             }
             What::Trim(start) => {
                 let Some(log) = logs.get_mut(&partition) else { return };
                 log.start = log.start.max(*start);
                 log.end = log.end.max(log.start);
-                log.cut(live);
+                log.drop_extents_outside_range(live);
             }
             What::Committed(end) => {
                 if let Some(log) = logs.get_mut(&partition) {
@@ -292,10 +295,10 @@ impl Index {
         self.live.get(&segment).map_or(0, |live| live.bytes)
     }
 
-    /// Returns the live bytes in the segments up to `last`, and in all segments.
-    pub(super) fn live_bytes(&self, last: u64) -> LiveBytes {
-        let up_to_last: u64 = self.live.range(..=last).map(|(_, live)| live.bytes).sum();
-        let after_last: u64 = self.live.range(last + 1..).map(|(_, live)| live.bytes).sum();
+    /// Returns the live bytes in the segments up to `last_segment`, and in all segments.
+    pub(super) fn live_bytes(&self, last_segment: u64) -> LiveBytes {
+        let up_to_last: u64 = self.live.range(..=last_segment).map(|(_, live)| live.bytes).sum();
+        let after_last: u64 = self.live.range(last_segment + 1..).map(|(_, live)| live.bytes).sum();
         LiveBytes { up_to_last, total: up_to_last + after_last }
     }
 
@@ -306,20 +309,20 @@ impl Index {
 
 impl Log {
     /// Removes the parts before the start and after the end of the log.
-    fn cut(&mut self, live: &mut SortedMap<u64, LiveData>) {
+    fn drop_extents_outside_range(&mut self, live: &mut SortedMap<u64, LiveData>) {
         let start = self.start;
         let end = self.end;
         let is_outside = |extent: &mut LogExtent| extent.first < start || end < extent.end;
-        while let Some(first) = self.extents.pop_front_if(is_outside) {
-            subtract_live(live, &first);
-            if let Some(remainder) = add_live(live, first.between(start, end)) {
+        while let Some(first_extent) = self.extents.pop_front_if(is_outside) {
+            subtract_live(live, &first_extent);
+            if let Some(remainder) = add_live(live, first_extent.slice(start, end)) {
                 self.extents.push_front(remainder);
                 break;
             }
         }
-        while let Some(last) = self.extents.pop_back_if(is_outside) {
-            subtract_live(live, &last);
-            if let Some(remainder) = add_live(live, last.between(start, end)) {
+        while let Some(last_extent) = self.extents.pop_back_if(is_outside) {
+            subtract_live(live, &last_extent);
+            if let Some(remainder) = add_live(live, last_extent.slice(start, end)) {
                 self.extents.push_back(remainder);
                 break;
             }
@@ -332,19 +335,19 @@ fn add_live(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option
     if remainder.is_empty() {
         return None;
     }
-    let segment = live.entry(remainder.segment).or_default();
-    segment.extents += 1;
-    segment.bytes += remainder.bytes;
+    let live_data = live.entry(remainder.segment).or_default();
+    live_data.extents += 1;
+    live_data.bytes += remainder.bytes;
     Some(remainder)
 }
 
 /// Subtracts a removed extent from the live data of its segment.
-fn subtract_live(live: &mut SortedMap<u64, LiveData>, removed: &LogExtent) {
-    let Some(segment) = live.get_mut(&removed.segment) else { return };
-    segment.extents -= 1;
-    segment.bytes -= removed.bytes;
-    if segment.extents == 0 {
-        live.remove(&removed.segment);
+fn subtract_live(live: &mut SortedMap<u64, LiveData>, removed_extent: &LogExtent) {
+    let Some(live_data) = live.get_mut(&removed_extent.segment) else { return };
+    live_data.extents -= 1;
+    live_data.bytes -= removed_extent.bytes;
+    if live_data.extents == 0 {
+        live.remove(&removed_extent.segment);
     }
 }
 
@@ -389,7 +392,7 @@ mod tests {
         for change in changes {
             let mut index = index();
             change(index.live.get_mut(&1).unwrap());
-            assert!(!index.adds_up());
+            assert!(!index.is_consistent());
         }
     }
 
@@ -401,7 +404,7 @@ mod tests {
         assert_eq!(extents(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
         index.relocate(LOG, &batch(490, 3));
         assert!(!index.is_in_use(1));
-        assert!(index.adds_up());
+        assert!(index.is_consistent());
         index.change(LOG, &What::Truncate(Offset::new(495)));
         assert_eq!((extents(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
         index.change(LOG, &What::Remove);

@@ -56,8 +56,8 @@ impl Fingerprint {
 }
 
 impl PayloadLocation {
-    pub(super) fn new(segment: u64, at: u64, length: u32) -> PayloadLocation {
-        PayloadLocation { segment, at, length, fingerprint: Fingerprint::default() }
+    pub(super) fn new(segment: u64, offset: u64, length: u32) -> PayloadLocation {
+        PayloadLocation { segment, at: offset, length, fingerprint: Fingerprint::default() }
     }
 
     /// Returns the bytes that the payload takes in its segment.
@@ -183,13 +183,14 @@ impl LogWrites {
 
 /// Fills in the seal at the end of `head`, which is the body of the record `serial` without its payloads.
 pub(super) fn seal(head: &mut [u8], serial: u64) {
-    let (covered, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
-    seal.copy_from_slice(&checksum(covered, serial));
+    let (covered_bytes, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
+    seal.copy_from_slice(&checksum(covered_bytes, serial));
 }
 
 /// Returns whether `head` ends with a valid seal.
 pub(super) fn is_sealed(head: &[u8], serial: u64) -> bool {
-    head.split_last_chunk::<SEAL_BYTES>().is_some_and(|(covered, seal)| *checksum(covered, serial) == *seal)
+    head.split_last_chunk::<SEAL_BYTES>()
+        .is_some_and(|(covered_bytes, seal)| *checksum(covered_bytes, serial) == *seal)
 }
 
 /// Returns whether these changes end with a seal, valid or not.
@@ -198,8 +199,8 @@ pub(super) fn has_seal(records: &[LogRecord]) -> bool {
 }
 
 /// Returns the seal for these bytes. Its highest bit is set, so that its encoding always has [`SEAL_BYTES`].
-fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
-    codec::encode(&(xxh3_64_with_seed(covered, serial) | 1 << 63))
+fn checksum(covered_bytes: &[u8], serial: u64) -> Vec<u8> {
+    codec::encode(&(xxh3_64_with_seed(covered_bytes, serial) | 1 << 63))
 }
 
 /// Returns the batch without a payload that stands for lost records.
@@ -217,11 +218,11 @@ pub(super) fn placeholder(offsets: Range<Offset>, epoch: LeaderEpoch) -> Batch {
 
 /// Returns the length of the payloads that belong to these changes, in bytes.
 pub(super) fn payload_bytes(records: &[LogRecord]) -> u64 {
-    let length = |record: &LogRecord| match record.operation {
-        LogOperation::Append(head) | LogOperation::Moved(head) => u64::from(head.length),
+    let payload_length = |record: &LogRecord| match record.operation {
+        LogOperation::Append(header) | LogOperation::Moved(header) => u64::from(header.length),
         LogOperation::Change(_) => 0,
     };
-    records.iter().map(length).sum()
+    records.iter().map(payload_length).sum()
 }
 
 /// A change of a partition's log, with the location of its payload.
@@ -247,21 +248,25 @@ impl LocatedChange<'_> {
     }
 }
 
-/// Returns these changes with the locations of their payloads, which begin at `at` in `segment`.
+/// Returns these changes with the locations of their payloads, which begin at `offset` in `segment`.
 pub(super) fn locate(
     records: &[LogRecord],
     segment: u64,
-    mut at: u64,
+    mut offset: u64,
 ) -> impl Iterator<Item = LocatedChange<'_>> {
     let mut location = move |length: u32| {
-        let location = PayloadLocation::new(segment, at, length);
-        at += u64::from(length);
+        let location = PayloadLocation::new(segment, offset, length);
+        offset += u64::from(length);
         location
     };
     let changes = records.iter().filter(|record| record.partition != SEAL_PARTITION);
     changes.map(move |LogRecord { partition, operation }| match operation {
-        LogOperation::Append(head) => LocatedChange::Appended(*partition, head.entry(location(head.length))),
-        LogOperation::Moved(head) => LocatedChange::Moved(*partition, head.entry(location(head.length))),
+        LogOperation::Append(header) => {
+            LocatedChange::Appended(*partition, header.entry(location(header.length)))
+        }
+        LogOperation::Moved(header) => {
+            LocatedChange::Moved(*partition, header.entry(location(header.length)))
+        }
         LogOperation::Change(what) => LocatedChange::Changed(*partition, what),
     })
 }
@@ -290,11 +295,11 @@ pub(super) fn from_states(states: &[LogState]) -> Logs<()> {
 
 /// Returns whether one of these changes may delete batches.
 pub(super) fn may_delete_batches(records: &[LogRecord]) -> bool {
-    let deletes = |record: &LogRecord| match &record.operation {
+    let may_delete = |record: &LogRecord| match &record.operation {
         LogOperation::Append(_)
         | LogOperation::Moved(_)
         | LogOperation::Change(What::Append(_) | What::Committed(_)) => false,
         LogOperation::Change(What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove) => true,
     };
-    records.iter().any(deletes)
+    records.iter().any(may_delete)
 }

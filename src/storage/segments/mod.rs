@@ -82,7 +82,7 @@ use self::current::CurrentSegment;
 use self::format::{Change, Record, SnapshotMetadata, State};
 use self::logs::{LogRecord, LogWrites};
 use self::positions::BatchPositions;
-use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, Segment, record_bytes};
+use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
 use self::recovery::lost_records_error;
 use self::snapshots::SnapshotFiles;
 use super::{SnapshotSaver, Storage, StorageError};
@@ -132,24 +132,24 @@ impl SegmentLog {
         };
         let record = Record::Batch(change);
         self.encode(&record);
-        let before_payloads = self.buffer.len();
+        let payloads_start = self.buffer.len();
         log_writes.copy_payloads_to(&mut self.buffer);
         let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
         if !batch.entries.is_empty() && !is_compacted {
-            self.keep_margin()?;
+            self.check_margin()?;
         }
         let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
-            logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
+            logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..payloads_start], self.current.serial + 1);
         }
-        let last = batch.entries.last().map_or(0, |entry| entry.at.index.value());
-        self.current.highest_index = self.current.highest_index.max(last);
-        let at = self.current.end + to_u64(before_payloads);
+        let last_index = batch.entries.last().map_or(0, |entry| entry.at.index.value());
+        self.current.highest_index = self.current.highest_index.max(last_index);
+        let payloads_offset = self.current.end + to_u64(payloads_start);
         self.write_and_sync()?;
-        self.is_confirmed = false;
-        let segment = self.current.segment.number;
+        self.is_last_batch_confirmed = false;
+        let segment_number = self.current.header.number;
         let mut payloads = log_writes.payloads().iter();
-        for change in logs::locate(&log_writes.records, segment, at) {
+        for change in logs::locate(&log_writes.records, segment_number, payloads_offset) {
             self.index.apply(&change);
             if let Some((partition, entry)) = change.batch() {
                 self.position_cache.add_batch(
@@ -165,8 +165,8 @@ impl SegmentLog {
         if is_compacted {
             let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
             lock(&self.snapshot_state).current = snapshot_position;
-            self.spares.record_demand(segment - self.last_compaction_segment);
-            self.last_compaction_segment = segment;
+            self.spares.record_demand(segment_number - self.last_compaction_segment);
+            self.last_compaction_segment = segment_number;
             if self.has_reported_full {
                 self.snapshots.remove_obsolete()?;
             }
@@ -174,10 +174,10 @@ impl SegmentLog {
         let may_have_dead_segment =
             has_emptied_segment || is_compacted || logs::may_delete_batches(&log_writes.records);
         if has_written_state || may_have_dead_segment {
-            self.free_segments()?;
+            self.release_segments()?;
         }
         if has_written_state && self.index.partitions().next().is_some() {
-            self.checkpoints.start_if_due(self.owner, self.full.make_contiguous());
+            self.checkpoints.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
         }
         self.preallocate_if_due();
         Ok(())
@@ -188,72 +188,76 @@ impl SegmentLog {
     /// A separate sync is what latency monitors and fault injectors look for. So it is merged with the write only where a
     /// system call matters: in a series of short records.
     fn write_and_sync(&mut self) -> io::Result<()> {
-        if self.is_confirmed || self.buffer.len() > SHORT_RECORD_BYTES {
+        if self.is_last_batch_confirmed || self.buffer.len() > SHORT_RECORD_BYTES {
             self.current.write_record(&mut self.buffer)?;
             self.current.file.sync()?;
             return Ok(());
         }
-        self.current
-            .write_record_with(&mut self.buffer, |file, at, bytes| self.folder.write_synced(file, at, bytes))
+        self.current.write_record_with(&mut self.buffer, |file, offset, bytes| {
+            self.folder.write_synced(file, offset, bytes)
+        })
     }
 
     /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
     ///
     /// The state is missing if the segment was created just before a crash. It is made durable before the
-    /// records after it. The record has this many `batches` of partitions. Returns whether a state was written.
-    fn rotate_if_needed(&mut self, batches: usize) -> io::Result<bool> {
+    /// records after it. The record has this many `batch_count` of partitions. Returns whether a state was written.
+    fn rotate_if_needed(&mut self, batch_count: usize) -> io::Result<bool> {
         let lacks_state = self.current.lacks_state();
-        let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        let has_holes = self.scrub.has_holes(self.current.segment.number);
+        let needed_bytes = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        let has_holes = self.scrub.has_holes(self.current.header.number);
         let must_rotate = if self.is_out_of_space {
             false
         } else if has_holes {
             true
-        } else if self.displaces_trailer(needed, batches) {
+        } else if self.displaces_trailer(needed_bytes, batch_count) {
             self.ensure_spares(0)?
         } else {
             false
         };
-        if !lacks_state && !must_rotate && self.current.end + needed <= self.current.length {
+        if !lacks_state && !must_rotate && self.current.end + needed_bytes <= self.current.length {
             return Ok(false);
         }
-        let batch = core::mem::take(&mut self.buffer);
+        let batch_record = core::mem::take(&mut self.buffer);
         self.state.logs = self.index.states();
         self.encode(&Record::State(Cow::Owned(self.state.clone())));
-        let state_and_record_bytes = needed + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        let state_and_record_bytes = needed_bytes + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         if lacks_state {
             // Even if the batch goes to the next segment, because a start takes an empty segment before another one for damage.
             self.current.write_state(&mut self.buffer.clone())?;
         }
-        if must_rotate || self.current.end + needed > self.current.length {
+        if must_rotate || self.current.end + needed_bytes > self.current.length {
             self.rotate(state_and_record_bytes)?;
         }
-        self.buffer = batch;
+        self.buffer = batch_record;
         Ok(true)
     }
 
-    /// Returns whether a record of `needed` bytes fits into the current segment, but only in place of its trailer.
+    /// Returns whether a record of `needed_bytes` bytes fits into the current segment, but only in place of its trailer.
     ///
     /// A trailer is not worth more than a quarter of the segment.
-    fn displaces_trailer(&self, needed: u64, batches: usize) -> bool {
+    fn displaces_trailer(&self, needed_bytes: u64, batch_count: usize) -> bool {
         let CurrentSegment { length, records_start, end, .. } = self.current;
-        let positions = self.position_cache.get(self.current.segment.number);
-        let trailer = to_u64(positions.map_or(0, |positions| positions.trailer_bytes(batches)));
+        let positions = self.position_cache.get(self.current.header.number);
+        let trailer_bytes = to_u64(positions.map_or(0, |positions| positions.trailer_bytes(batch_count)));
         let has_records = records_start < end;
-        let fits_only_without_trailer = (end + needed..end + needed + trailer).contains(&length);
-        has_records && needed <= length / 4 && fits_only_without_trailer
+        let fits_only_without_trailer =
+            (end + needed_bytes..end + needed_bytes + trailer_bytes).contains(&length);
+        has_records && needed_bytes <= length / 4 && fits_only_without_trailer
     }
 
     /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no space.
     fn write_trailer(&mut self) -> io::Result<()> {
-        let full = self.current.as_full();
-        let Some(positions) = self.position_cache.get(full.number) else { return Ok(()) };
+        let segment = self.current.info();
+        let Some(positions) = self.position_cache.get(segment.number) else { return Ok(()) };
         let has_batches = positions.trailer_bytes(0) > 0;
         if !has_batches || positions.has_damage || !positions.corrections.is_empty() {
             return Ok(());
         }
-        let Some((at, bytes)) = trailer::encode(positions, self.owner, &full) else { return Ok(()) };
-        self.current.file.write(at, &bytes)?;
+        let Some((offset, bytes)) = trailer::encode(positions, self.owner_hash, &segment) else {
+            return Ok(());
+        };
+        self.current.file.write(offset, &bytes)?;
         self.current.file.sync()
     }
 
@@ -263,11 +267,15 @@ impl SegmentLog {
         codec::encode_into(record, &mut self.buffer);
     }
 
-    /// Begins the next segment with the state in the buffer, and with space for `needed` bytes.
-    fn rotate(&mut self, needed: u64) -> io::Result<()> {
+    /// Begins the next segment with the state in the buffer, and with space for `needed_bytes` bytes.
+    fn rotate(&mut self, needed_bytes: u64) -> io::Result<()> {
         self.write_trailer()?;
-        let segment = Segment { number: self.current.segment.number + 1, salt: self.salt, owner: self.owner };
-        let length = self.segment_bytes.max(SEGMENT_HEADER_BYTES + needed);
+        let header = SegmentHeader {
+            number: self.current.header.number + 1,
+            salt: self.salt,
+            owner_hash: self.owner_hash,
+        };
+        let length = self.segment_bytes.max(SEGMENT_HEADER_BYTES + needed_bytes);
         let mut spare = self.spares.take(length);
         if spare.is_none() {
             self.preallocator.wait();
@@ -275,16 +283,16 @@ impl SegmentLog {
         }
         let next = CurrentSegment::start(
             &*self.folder,
-            segment,
+            header,
             length,
             spare,
             self.current.serial,
             self.current.checksum,
         )?;
         let previous = core::mem::replace(&mut self.current, next);
-        self.full.push_back(previous.as_full());
+        self.full_segments.push_back(previous.info());
         self.is_margin_rationed = false;
-        self.position_cache.add_current(segment.number, BatchPositions::default());
+        self.position_cache.add_current(header.number, BatchPositions::default());
         self.current.write_state(&mut self.buffer)
     }
 
@@ -318,10 +326,10 @@ impl State {
             self.snapshot = Some(metadata.clone());
         }
         if let Some(snapshot) = &change.snapshot {
-            self.last = snapshot.at.index;
+            self.last_index = snapshot.at.index;
         }
-        if let Some(last) = change.entries.last() {
-            self.last = last.at.index;
+        if let Some(last_entry) = change.entries.last() {
+            self.last_index = last_entry.at.index;
         }
     }
 }
@@ -397,7 +405,7 @@ impl Storage for SegmentLog {
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
-        self.confirm_last().map_err(|error| self.storage_error(&error))
+        self.confirm_last_batch().map_err(|error| self.storage_error(&error))
     }
 
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {

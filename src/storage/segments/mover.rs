@@ -29,33 +29,37 @@ impl SegmentLog {
         if !self.is_moving() {
             return Ok(false);
         }
-        let mut moved = LogWrites::default();
+        let mut moved_writes = LogWrites::default();
         // A write that exceeds a segment needs a new file, for which a full disk has no space.
-        let mut bytes = MOVED_BYTES_PER_WRITE.min(to_usize(self.segment_bytes / 2));
-        while bytes > 0
+        let mut remaining_bytes = MOVED_BYTES_PER_WRITE.min(to_usize(self.segment_bytes / 2));
+        while remaining_bytes > 0
             && let Some((partition, mut from)) = self.mover.pending.pop_front()
         {
             let extent =
                 self.index.extents(partition, from).find(|extent| extent.segment == self.mover.segment);
             let Some(extent) = extent else { continue };
-            let read = Read { partition, from: from.max(extent.first), until: extent.end, bytes };
+            let read =
+                Read { partition, from: from.max(extent.first), until: extent.end, bytes: remaining_bytes };
             let batches = match self.read_batches(&read)? {
                 Ok(batches) => batches,
-                Err(lost) => {
-                    tracing::error!("{}", lost_records_error(self.folder.place(), partition, lost.clone()));
+                Err(lost_offsets) => {
+                    tracing::error!(
+                        "{}",
+                        lost_records_error(self.folder.place(), partition, lost_offsets.clone())
+                    );
                     self.mover.is_damaged |= self.position_cache.has_damage(extent.segment);
-                    vec![placeholder(lost, extent.epoch)]
+                    vec![placeholder(lost_offsets, extent.epoch)]
                 }
             };
             for batch in batches {
                 from = batch.end();
-                bytes = bytes.saturating_sub(batch.records.len());
-                moved.push_moved(partition, batch);
+                remaining_bytes = remaining_bytes.saturating_sub(batch.records.len());
+                moved_writes.push_moved(partition, batch);
             }
             self.mover.pending.push_front((partition, from));
         }
-        moved.append(core::mem::take(log_writes));
-        *log_writes = moved;
+        moved_writes.append(core::mem::take(log_writes));
+        *log_writes = moved_writes;
         Ok(self.mover.is_idle())
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use super::content::{LoadedSegment, SegmentError};
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::logs::PayloadLocation;
 use super::positions::BatchPositions;
@@ -12,12 +12,12 @@ use super::spares::segment_name;
 use crate::base::id::PartitionId;
 use crate::base::sorted_map::SortedMap;
 use crate::partition::log::Entry;
-use crate::storage::folder::is_lost;
+use crate::storage::folder::is_bad_block;
 
 /// Maximum number of sections of trailers that are kept.
 const SECTIONS_MAX: usize = 64;
 /// Their maximum share of the cache's limit, as a divisor.
-const SECTIONS_SHARE: usize = 8;
+const SECTIONS_DIVISOR: usize = 8;
 
 /// Batch positions of recently read segments.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) struct PositionCache {
     /// The oldest comes first.
     sections: VecDeque<CachedSection>,
     /// Number of lookups so far.
-    clock: u64,
+    lookup_count: u64,
     bytes_max: usize,
 }
 
@@ -48,12 +48,12 @@ struct CachedSection {
 
 impl PositionCache {
     pub(super) fn new(bytes_max: usize) -> PositionCache {
-        PositionCache { segments: SortedMap::new(), sections: VecDeque::new(), clock: 0, bytes_max }
+        PositionCache { segments: SortedMap::new(), sections: VecDeque::new(), lookup_count: 0, bytes_max }
     }
 
     /// Adds the segment that receives records from now on. It is not evicted, because its trailer is yet to be written.
     pub(super) fn add_current(&mut self, segment: u64, positions: BatchPositions) {
-        self.segments.insert(segment, CachedSegment { last_used: self.clock, positions });
+        self.segments.insert(segment, CachedSegment { last_used: self.lookup_count, positions });
         self.evict(segment);
     }
 
@@ -90,11 +90,11 @@ impl PositionCache {
     }
 
     pub(super) fn add_section(&mut self, segment: u64, partition: PartitionId, positions: BatchPositions) {
-        let mut bytes: usize = self.sections.iter().map(|section| section.positions.bytes()).sum();
-        while (self.sections.len() >= SECTIONS_MAX || bytes > self.bytes_max / SECTIONS_SHARE)
-            && let Some(oldest) = self.sections.pop_front()
+        let mut sections_bytes: usize = self.sections.iter().map(|section| section.positions.bytes()).sum();
+        while (self.sections.len() >= SECTIONS_MAX || sections_bytes > self.bytes_max / SECTIONS_DIVISOR)
+            && let Some(oldest_section) = self.sections.pop_front()
         {
-            bytes -= oldest.positions.bytes();
+            sections_bytes -= oldest_section.positions.bytes();
         }
         self.sections.push_back(CachedSection { segment, partition, positions });
     }
@@ -112,33 +112,36 @@ impl PositionCache {
     pub(super) fn get_or_scan(
         &mut self,
         folder: &dyn AnyFolder,
-        owner: u64,
-        full: &FullSegment,
+        owner_hash: u64,
+        segment: &SegmentInfo,
     ) -> io::Result<&BatchPositions> {
-        let segment = full.number;
-        self.clock += 1;
-        if !self.contains(segment) {
-            let positions = scan(folder, owner, full)?;
-            self.segments.insert(segment, CachedSegment { last_used: self.clock, positions });
-            self.evict(segment);
+        let segment_number = segment.number;
+        self.lookup_count += 1;
+        if !self.contains(segment_number) {
+            let positions = scan(folder, owner_hash, segment)?;
+            self.segments.insert(segment_number, CachedSegment { last_used: self.lookup_count, positions });
+            self.evict(segment_number);
         }
-        let cached = self.segments.entry(segment).or_default();
-        cached.last_used = self.clock;
+        let cached = self.segments.entry(segment_number).or_default();
+        cached.last_used = self.lookup_count;
         Ok(&cached.positions)
     }
 
-    /// Evicts the least recently read segments until the cache fits, but never `pinned` or the newest one.
-    fn evict(&mut self, pinned: u64) {
+    /// Evicts the least recently read segments until the cache fits, but never `pinned_segment` or the newest one.
+    fn evict(&mut self, pinned_segment: u64) {
         let mut cached_bytes: usize = self.segments.values().map(|cached| cached.positions.bytes()).sum();
-        let newest = self.segments.keys().next_back().copied();
+        let newest_segment = self.segments.keys().next_back().copied();
         while cached_bytes > self.bytes_max {
-            let candidates =
-                self.segments.iter().filter(|(segment, _)| **segment != pinned && Some(**segment) != newest);
-            let Some((&oldest, cached)) = candidates.min_by_key(|(_, cached)| cached.last_used) else {
+            let candidates = self
+                .segments
+                .iter()
+                .filter(|(segment, _)| **segment != pinned_segment && Some(**segment) != newest_segment);
+            let Some((&least_recent_segment, cached)) = candidates.min_by_key(|(_, cached)| cached.last_used)
+            else {
                 break;
             };
             cached_bytes -= cached.positions.bytes();
-            self.segments.remove(&oldest);
+            self.segments.remove(&least_recent_segment);
         }
         metrics::gauge!("rivven_record_index_bytes")
             .set(u32::try_from(cached_bytes).map_or(f64::MAX, f64::from));
@@ -146,15 +149,24 @@ impl PositionCache {
 }
 
 /// Reads a segment, and finds its batches.
-pub(super) fn scan(folder: &dyn AnyFolder, owner: u64, full: &FullSegment) -> io::Result<BatchPositions> {
-    let mut loaded = LoadedSegment::load(folder, full.number, owner);
-    let has_lost_sectors = matches!(&loaded, Err(SegmentError::System(error)) if is_lost(error));
+pub(super) fn scan(
+    folder: &dyn AnyFolder,
+    owner_hash: u64,
+    segment: &SegmentInfo,
+) -> io::Result<BatchPositions> {
+    let mut load_result = LoadedSegment::load(folder, segment.number, owner_hash);
+    let has_lost_sectors = matches!(&load_result, Err(SegmentError::System(error)) if is_bad_block(error));
     if has_lost_sectors {
-        loaded = LoadedSegment::load_zeroing_lost(folder, &segment_name(full.number), full.number, owner);
+        load_result = LoadedSegment::load_with_bad_blocks_zeroed(
+            folder,
+            &segment_name(segment.number),
+            segment.number,
+            owner_hash,
+        );
     }
     let mut positions = BatchPositions::default();
-    match loaded {
-        Ok(content) => positions = scan_content(content, full.end),
+    match load_result {
+        Ok(content) => positions = scan_content(content, segment.end),
         Err(SegmentError::System(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(
             SegmentError::System(_) | SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_),
@@ -168,16 +180,16 @@ pub(super) fn scan(folder: &dyn AnyFolder, owner: u64, full: &FullSegment) -> io
 /// Finds the batches in the confirmed records before `end`. Those with a damaged payload become placeholders.
 pub(super) fn scan_content(mut content: LoadedSegment, end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
-    let hole = content.scan(end, |decoded, bytes| {
-        positions.has_damage |= !decoded.damaged.is_empty();
+    let first_hole = content.scan(end, |decoded, bytes| {
+        positions.has_damage |= !decoded.damaged_payloads.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
-            let length = if decoded.has_lost(entry) { 0 } else { entry.length };
+            let length = if decoded.lacks_payload_of(entry) { 0 } else { entry.length };
             let payload = bytes.get(entry.records.range()).unwrap_or_default();
             positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);
         }
     });
-    positions.has_holes = hole.is_some();
+    positions.has_holes = first_hole.is_some();
     positions.has_damage |= positions.has_holes;
     positions.corrections = content.corrections;
     positions

@@ -34,7 +34,7 @@ pub(super) struct BatchPositions {
     blocks: SortedMap<PartitionId, Vec<Block>>,
     bytes: usize,
     /// Upper bound on their size in a trailer, in bytes.
-    stored_bytes: usize,
+    trailer_bytes_max: usize,
     /// The bytes that are wrong in the file.
     pub(super) corrections: Vec<Correction>,
     /// Whether some records of the segment are invalid.
@@ -88,26 +88,34 @@ impl BatchPositions {
     }
 
     /// Returns the offset after missing records that begin at `from`.
-    pub(super) fn end_of_gap(&self, partition: PartitionId, extent: &LogExtent, from: Offset) -> Offset {
-        let later = self.blocks_of(partition, extent).map(|block| block.first).filter(|first| from < *first);
-        later.fold(extent.end, Offset::min)
+    pub(super) fn end_of_missing_records(
+        &self,
+        partition: PartitionId,
+        extent: &LogExtent,
+        from: Offset,
+    ) -> Offset {
+        let later_starts =
+            self.blocks_of(partition, extent).map(|block| block.first).filter(|first| from < *first);
+        later_starts.fold(extent.end, Offset::min)
     }
 
     /// Returns the offsets in an extent whose batches are missing or have no payload.
     pub(super) fn lost(&self, partition: PartitionId, extent: &LogExtent) -> Vec<Range<Offset>> {
-        let mut lost = Vec::new();
+        let mut lost_ranges = Vec::new();
         let mut from = extent.first;
         while from < extent.end {
             let batches = self.find(partition, extent, from);
-            let end = batches.last().map_or_else(|| self.end_of_gap(partition, extent, from), Entry::end);
+            let end = batches
+                .last()
+                .map_or_else(|| self.end_of_missing_records(partition, extent, from), Entry::end);
             if batches.is_empty() {
-                lost.push(from..end);
+                lost_ranges.push(from..end);
             }
             let placeholders = batches.iter().filter(|entry| entry.length == 0);
-            lost.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
+            lost_ranges.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
             from = end;
         }
-        lost
+        lost_ranges
     }
 
     /// Returns the blocks that can belong to an extent. One of another epoch was truncated, even if the record that did so is
@@ -127,7 +135,7 @@ impl BatchPositions {
 
     /// Returns an upper bound on the size of the trailer after `more_batches` further batches, in bytes.
     pub(super) fn trailer_bytes(&self, more_batches: usize) -> usize {
-        self.stored_bytes + more_batches * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)
+        self.trailer_bytes_max + more_batches * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)
     }
 
     /// Iterates over the partitions in ascending order, each with its encoded blocks.
@@ -156,11 +164,12 @@ impl BatchPositions {
         let Entry { first, epoch, count, stamp, time, length, records } = *entry;
         self.has_placeholders |= length == 0;
         let blocks = self.blocks.entry(partition).or_default();
-        let continues =
-            |last: &mut Block| last.end == first && last.epoch == epoch && last.encoded.len() < BLOCK_BYTES;
-        let mut block = blocks.pop_if(continues).unwrap_or_else(|| {
+        let can_extend = |last_block: &mut Block| {
+            last_block.end == first && last_block.epoch == epoch && last_block.encoded.len() < BLOCK_BYTES
+        };
+        let mut block = blocks.pop_if(can_extend).unwrap_or_else(|| {
             self.bytes += EMPTY_BLOCK_BYTES;
-            self.stored_bytes += STORED_BLOCK_BYTES_MAX;
+            self.trailer_bytes_max += STORED_BLOCK_BYTES_MAX;
             Block { first, end: first, epoch, encoded: Vec::new() }
         });
         let capacity_before = block.encoded.capacity();
@@ -175,7 +184,7 @@ impl BatchPositions {
         };
         codec::encode_into(&packed, &mut block.encoded);
         self.bytes += block.encoded.capacity() - capacity_before;
-        self.stored_bytes += block.encoded.len() - length_before;
+        self.trailer_bytes_max += block.encoded.len() - length_before;
         block.end = entry.end();
         blocks.push(block);
     }
@@ -188,13 +197,13 @@ impl Block {
         let mut rest = &self.encoded[..];
         let mut batches = Vec::new();
         while first < end.min(self.end) {
-            let (packed, used) = codec::decode_prefix(rest).expect("it was encoded here");
+            let (packed, consumed_bytes) = codec::decode_prefix(rest).expect("it was encoded here");
             let PackedPosition { count, stamp, time, length, at, fingerprint } = packed;
             let count = count.min(saturating_u32(end.value() - first.value()));
             let records = PayloadLocation { segment, at, length, fingerprint };
             let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
             first = entry.end();
-            rest = &rest[used..];
+            rest = &rest[consumed_bytes..];
             if from < first {
                 batches.push(entry);
             }

@@ -5,8 +5,8 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::content::read_zeroing_lost;
-use super::current::FullSegment;
+use super::content::read_with_bad_blocks_zeroed;
+use super::current::SegmentInfo;
 use super::folder::AnyFile;
 use super::logs::{Fingerprint, PayloadLocation};
 use super::positions::BatchPositions;
@@ -23,7 +23,7 @@ use crate::partition::replica::io::Batch;
 /// Maximum number of other bytes between two payloads that are read together. Copying them costs less than a call.
 const GAP_BYTES_MAX: usize = 4096;
 /// Bytes by which such a gap may exceed the payload after it, which is enough for the headers of a record.
-const GAP_ALLOWANCE: usize = 128;
+const GAP_ALLOWANCE_BYTES: usize = 128;
 /// Maximum number of trailers that one read consults, because writes wait for it.
 const TRAILERS_PER_READ: usize = 16;
 /// Number of failed reads after which a damaged segment is scanned again. A bad sector can take seconds, but may recover.
@@ -42,9 +42,9 @@ impl SegmentLog {
         let was_cached = self.position_cache.contains(extent.segment);
         let mut batches = self.read_intact(&read)?;
         if batches.is_empty() && was_cached {
-            self.failed_reads += 1;
+            self.failed_read_count += 1;
             if !self.position_cache.has_damage(extent.segment)
-                || self.failed_reads.is_multiple_of(FAILURES_PER_SCAN)
+                || self.failed_read_count.is_multiple_of(FAILURES_PER_SCAN)
             {
                 self.position_cache.remove(extent.segment);
             }
@@ -60,23 +60,23 @@ impl SegmentLog {
         metrics::counter!("rivven_damage_found_total").increment(1);
         let positions = self.positions(extent.segment)?;
         let damaged_end = positions.find(read.partition, &extent, read.from).first().map(Entry::end);
-        let lost_end =
-            damaged_end.unwrap_or_else(|| positions.end_of_gap(read.partition, &extent, read.from));
+        let lost_end = damaged_end
+            .unwrap_or_else(|| positions.end_of_missing_records(read.partition, &extent, read.from));
         Ok(Err(read.from..lost_end))
     }
 
     /// Reads batches, up to the first one that is damaged. Does not look for the cause.
     pub(super) fn read_intact(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
         let entries = self.select(read)?;
-        let are_close = |before: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
-            let gap = next.records.range().start.checked_sub(before.records.range().end);
-            let gap_max = GAP_BYTES_MAX.min(next.records.range().len() + GAP_ALLOWANCE);
-            before.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= gap_max)
+        let are_close = |previous: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
+            let gap = next.records.range().start.checked_sub(previous.records.range().end);
+            let gap_max = GAP_BYTES_MAX.min(next.records.range().len() + GAP_ALLOWANCE_BYTES);
+            previous.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= gap_max)
         };
         let mut batches = Vec::with_capacity(entries.len());
-        for adjacent in entries.chunk_by(are_close) {
-            let mut payloads = self.read_payloads(adjacent)?;
-            for entry in adjacent {
+        for adjacent_entries in entries.chunk_by(are_close) {
+            let mut payloads = self.read_payloads(adjacent_entries)?;
+            for entry in adjacent_entries {
                 let payload = payloads.split_to(entry.records.range().len());
                 if !records::is_sound(&payload) || Fingerprint::of(&payload) != entry.records.fingerprint {
                     return Ok(batches);
@@ -92,100 +92,100 @@ impl SegmentLog {
         let mut selected = Vec::new();
         let mut from = read.from;
         let mut remaining_bytes = read.bytes;
-        let mut trailers = 0;
+        let mut trailer_count = 0;
         loop {
             let Some(extent) = self.index.extents(read.partition, from).next() else { return Ok(selected) };
-            let next = if self.position_cache.contains(extent.segment) {
+            let next_entries = if self.position_cache.contains(extent.segment) {
                 self.positions(extent.segment)?.find(read.partition, &extent, from)
-            } else if trailers < TRAILERS_PER_READ
+            } else if trailer_count < TRAILERS_PER_READ
                 && let Some(positions) = self.section(extent.segment, read.partition)
             {
-                trailers += 1;
+                trailer_count += 1;
                 positions.find(read.partition, &extent, from)
             } else if selected.is_empty() {
                 self.positions(extent.segment)?.find(read.partition, &extent, from)
             } else {
                 return Ok(selected);
             };
-            if next.is_empty() {
+            if next_entries.is_empty() {
                 return Ok(selected);
             }
-            for entry in next {
-                let bytes = entry.records.range().len();
+            for entry in next_entries {
+                let payload_bytes = entry.records.range().len();
                 let fits = entry.end() <= read.until
-                    && bytes <= remaining_bytes
+                    && payload_bytes <= remaining_bytes
                     && selected.len() < Knob::BatchesPerRead.or(BATCHES_PER_READ);
                 if !fits && !selected.is_empty() {
                     return Ok(selected);
                 }
                 from = entry.end();
-                remaining_bytes = remaining_bytes.saturating_sub(bytes);
+                remaining_bytes = remaining_bytes.saturating_sub(payload_bytes);
                 selected.push(entry);
             }
         }
     }
 
     /// Reads the payloads of batches that follow each other in one segment. Returns them without what lies between.
-    fn read_payloads(&mut self, adjacent: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
-        let first = adjacent.first().expect("a chunk is not empty");
-        let last = adjacent.last().expect("a chunk is not empty");
-        let PayloadLocation { segment, at, .. } = first.records;
-        let mut bytes = vec![0; last.records.range().end - to_usize(at)];
-        read_zeroing_lost(self.file(segment)?, at, &mut bytes)?;
+    fn read_payloads(&mut self, adjacent_entries: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
+        let first = adjacent_entries.first().expect("a chunk is not empty");
+        let last = adjacent_entries.last().expect("a chunk is not empty");
+        let PayloadLocation { segment, at: offset, .. } = first.records;
+        let mut bytes = vec![0; last.records.range().end - to_usize(offset)];
+        read_with_bad_blocks_zeroed(self.file(segment)?, offset, &mut bytes)?;
         for correction in self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
         {
-            if let Some(within) = correction.offset.checked_sub(at)
-                && let Some(byte) = bytes.get_mut(to_usize(within))
+            if let Some(position) = correction.offset.checked_sub(offset)
+                && let Some(byte) = bytes.get_mut(to_usize(position))
             {
                 *byte = correction.byte;
             }
         }
-        let mut length = 0;
-        for payload in adjacent.iter().map(|entry| entry.records.range()) {
-            bytes.copy_within(payload.start - to_usize(at)..payload.end - to_usize(at), length);
-            length += payload.len();
+        let mut packed_bytes = 0;
+        for payload in adjacent_entries.iter().map(|entry| entry.records.range()) {
+            bytes.copy_within(payload.start - to_usize(offset)..payload.end - to_usize(offset), packed_bytes);
+            packed_bytes += payload.len();
         }
-        bytes.truncate(length);
+        bytes.truncate(packed_bytes);
         Ok(bytes.into_boxed_slice().into())
     }
 
     fn file(&mut self, segment: u64) -> io::Result<&dyn AnyFile> {
-        if segment == self.current.segment.number {
+        if segment == self.current.header.number {
             return Ok(&*self.current.file);
         }
-        let open = match self.last_read.take() {
-            Some(open) if open.number == segment => open,
+        let open_segment = match self.last_read_segment.take() {
+            Some(open_segment) if open_segment.number == segment => open_segment,
             Some(_) | None => {
                 OpenSegment { number: segment, file: self.folder.open(&segment_name(segment))? }
             }
         };
-        Ok(&*self.last_read.insert(open).file)
+        Ok(&*self.last_read_segment.insert(open_segment).file)
     }
 
     /// Returns the positions of a partition's batches from the trailer of a segment, unless the segment must be scanned.
-    fn section(&mut self, segment: u64, partition: PartitionId) -> Option<&BatchPositions> {
-        if segment == self.current.segment.number || self.scrub.has_holes(segment) {
+    fn section(&mut self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
+        if segment_number == self.current.header.number || self.scrub.has_holes(segment_number) {
             return None;
         }
-        if self.position_cache.section(segment, partition).is_none() {
-            let full = self.segment(segment)?;
-            let owner = self.owner;
-            let positions = trailer::read(self.file(segment).ok()?, owner, &full, partition)?;
-            self.position_cache.add_section(segment, partition, positions);
+        if self.position_cache.section(segment_number, partition).is_none() {
+            let info = self.segment(segment_number)?;
+            let owner_hash = self.owner_hash;
+            let positions = trailer::read(self.file(segment_number).ok()?, owner_hash, &info, partition)?;
+            self.position_cache.add_section(segment_number, partition, positions);
         }
-        self.position_cache.section(segment, partition)
+        self.position_cache.section(segment_number, partition)
     }
 
     /// Returns the positions of all batches in a segment, and scans it if necessary.
-    fn positions(&mut self, segment: u64) -> io::Result<&BatchPositions> {
-        let full = self.segment(segment).unwrap_or_else(|| self.current.as_full());
-        self.position_cache.get_or_scan(&*self.folder, self.owner, &full)
+    fn positions(&mut self, segment_number: u64) -> io::Result<&BatchPositions> {
+        let info = self.segment(segment_number).unwrap_or_else(|| self.current.info());
+        self.position_cache.get_or_scan(&*self.folder, self.owner_hash, &info)
     }
 
     /// Returns the description of a segment, unless it was released.
-    pub(super) fn segment(&self, number: u64) -> Option<FullSegment> {
-        let position = self.full.partition_point(|full| full.number < number);
-        let candidate = self.full.get(position).copied().unwrap_or_else(|| self.current.as_full());
+    pub(super) fn segment(&self, number: u64) -> Option<SegmentInfo> {
+        let position = self.full_segments.partition_point(|info| info.number < number);
+        let candidate = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
         (candidate.number == number).then_some(candidate)
     }
 }

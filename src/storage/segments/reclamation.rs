@@ -33,7 +33,7 @@ use super::gap;
 use super::index::Index;
 use super::record::record_bytes;
 use super::segment_log::SegmentLog;
-use super::spares::{Creation, DISK_FULL_ADVICE, RESERVED_FILES_MAX, is_full, segment_name};
+use super::spares::{Creation, DISK_FULL_ADVICE, RESERVED_FILES_MAX, is_disk_full, segment_name};
 use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
 use crate::partition::log::What;
@@ -43,14 +43,14 @@ const SLACK_SEGMENTS: u64 = 2;
 /// Fraction of the live data, as a divisor, that may be wasted on a full disk in addition to one segment.
 ///
 /// The more data is deleted, the less has to be moved to free a segment.
-const WASTE_SHARE: u64 = 16;
+const WASTE_DIVISOR: u64 = 16;
 /// Maximum number of segments that are released at a time, because the next write batch waits for it.
 const RELEASES_PER_STEP: usize = 8;
 /// Fraction of the last segment on a full disk, as a divisor, that Raft entries leave for the next start and its deletions.
-const MARGIN_SHARE: u64 = 16;
+const MARGIN_DIVISOR: u64 = 16;
 
 /// The fraction that they leave while the node rations that margin.
-const RATIONED_MARGIN_SHARE: u64 = 1024;
+const RATIONED_MARGIN_DIVISOR: u64 = 1024;
 /// Room for a record without any changes, in bytes. It takes less.
 const CONFIRMATION_BYTES: u64 = 64;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
@@ -61,41 +61,45 @@ impl SegmentLog {
     ///
     /// If only batches of partitions keep the first segment, they may have to be moved. Returns whether more
     /// segments can be released.
-    pub(super) fn free_segments(&mut self) -> io::Result<bool> {
+    pub(super) fn release_segments(&mut self) -> io::Result<bool> {
         let Some(snapshot_index) = self.state.snapshot.as_ref().map(|metadata| metadata.at.index.value())
         else {
             return Ok(false);
         };
         self.replace_holes()?;
-        let mut released = 0;
-        while let Some(first) =
-            self.full.front().copied().filter(|first| first.highest_index <= snapshot_index)
+        let mut released_count = 0;
+        while let Some(oldest_segment) = self
+            .full_segments
+            .front()
+            .copied()
+            .filter(|oldest_segment| oldest_segment.highest_index <= snapshot_index)
         {
-            if self.index.is_in_use(first.number) {
+            if self.index.is_in_use(oldest_segment.number) {
                 if self.mover.is_idle() && self.usage(snapshot_index).is_wasteful(&self.index) {
-                    self.start_moving(first.number);
+                    self.start_moving(oldest_segment.number);
                 }
                 break;
             }
-            if released == RELEASES_PER_STEP {
+            if released_count == RELEASES_PER_STEP {
                 self.folder.sync()?;
                 return Ok(true);
             }
-            self.full.pop_front();
-            let is_damaged = self.mover.has_found_damage(first.number) || self.scrub.has_holes(first.number);
-            self.forget_segment(first.number);
-            if first.is_gap() {
-                self.folder.remove(&gap::name(first.number))?;
+            self.full_segments.pop_front();
+            let is_damaged = self.mover.has_found_damage(oldest_segment.number)
+                || self.scrub.has_holes(oldest_segment.number);
+            self.forget_segment(oldest_segment.number);
+            if oldest_segment.is_gap() {
+                self.folder.remove(&gap::name(oldest_segment.number))?;
             } else if is_damaged {
-                self.discard(first.number)?;
-            } else if first.length > self.segment_bytes {
-                self.folder.remove(&segment_name(first.number))?;
+                self.discard(oldest_segment.number)?;
+            } else if oldest_segment.length > self.segment_bytes {
+                self.folder.remove(&segment_name(oldest_segment.number))?;
             } else {
-                self.spares.recycle(&*self.folder, first.number, first.length)?;
+                self.spares.recycle(&*self.folder, oldest_segment.number, oldest_segment.length)?;
             }
-            released += 1;
+            released_count += 1;
         }
-        if released > 0 {
+        if released_count > 0 {
             self.folder.sync()?;
         }
         Ok(false)
@@ -105,38 +109,39 @@ impl SegmentLog {
     pub(super) fn forget_segment(&mut self, number: u64) {
         self.position_cache.remove(number);
         self.scrub.forget(number);
-        self.last_read.take_if(|open| open.number == number);
+        self.last_read_segment.take_if(|open_segment| open_segment.number == number);
     }
 
     /// Returns how the segments are used whose entries are all replaced by a snapshot at `snapshot_index`.
     fn usage(&self, snapshot_index: u64) -> Usage {
-        let mut last = 0;
+        let mut last_segment = 0;
         let mut written_bytes = 0;
-        for full in self.full.iter().take_while(|full| full.highest_index <= snapshot_index) {
-            last = full.number;
-            written_bytes += full.written_bytes;
+        for segment in self.full_segments.iter().take_while(|segment| segment.highest_index <= snapshot_index)
+        {
+            last_segment = segment.number;
+            written_bytes += segment.written_bytes;
         }
         let pressure = match self.spares.count() {
             0..RESERVED_FILES_MAX if self.is_out_of_space => Pressure::Severe,
             _ if self.is_out_of_space => Pressure::High,
             _ => Pressure::Low,
         };
-        Usage { last, written_bytes, segment_bytes: self.segment_bytes, pressure }
+        Usage { last_segment, written_bytes, segment_bytes: self.segment_bytes, pressure }
     }
 
     /// Makes sure that the records of a batch leave the reserve of files untouched.
     ///
     /// If another program has taken the space since the node measured it, they may use one file of a complete reserve.
     pub(super) fn ensure_space_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
-        let records = batch.logs.iter().map(|change| match &change.what {
+        let change_sizes = batch.logs.iter().map(|change| match &change.what {
             What::Append(batch) => batch.records.len() + ITEM_OVERHEAD_BYTES_MAX,
             What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Committed(_) | What::Remove => {
                 ITEM_OVERHEAD_BYTES_MAX
             }
         });
-        let entries = batch.entries.iter().map(|entry| entry.length() + ITEM_OVERHEAD_BYTES_MAX);
-        let needed = record_bytes(records.chain(entries).sum());
-        if self.current.end + needed <= self.current.length {
+        let entry_sizes = batch.entries.iter().map(|entry| entry.length() + ITEM_OVERHEAD_BYTES_MAX);
+        let needed_bytes = record_bytes(change_sizes.chain(entry_sizes).sum());
+        if self.current.end + needed_bytes <= self.current.length {
             return Ok(());
         }
         let has_next_file = self.reclaim()?;
@@ -162,14 +167,14 @@ impl SegmentLog {
 
     /// Returns the number of spare files in the reserve. It grows with the log, up to [`RESERVED_FILES_MAX`].
     pub(super) fn reserved_files(&self) -> usize {
-        self.full.len().min(RESERVED_FILES_MAX)
+        self.full_segments.len().min(RESERVED_FILES_MAX)
     }
 
     /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
-    pub(super) fn keep_margin(&mut self) -> io::Result<()> {
+    pub(super) fn check_margin(&mut self) -> io::Result<()> {
         let remaining_bytes = self.remaining_segment_bytes().checked_sub(to_u64(self.buffer.len()));
         if self.is_margin_rationed
-            || remaining_bytes.is_none_or(|remaining_bytes| remaining_bytes >= self.margin())
+            || remaining_bytes.is_none_or(|remaining_bytes| remaining_bytes >= self.margin_bytes())
         {
             return Ok(());
         }
@@ -191,13 +196,13 @@ impl SegmentLog {
             return true;
         }
         let remaining_bytes = self.remaining_segment_bytes();
-        let margin = self.margin().min(remaining_bytes / 2);
+        let margin = self.margin_bytes().min(remaining_bytes / 2);
         let fits_in_current = self.index.live_bytes_in(self.mover.segment) + margin <= remaining_bytes;
-        fits_in_current || self.folder.free_bytes().is_none_or(|free| free >= self.segment_bytes)
+        fits_in_current || self.folder.free_bytes().is_none_or(|free_bytes| free_bytes >= self.segment_bytes)
     }
 
-    pub(super) fn margin(&self) -> u64 {
-        self.segment_bytes / MARGIN_SHARE
+    pub(super) fn margin_bytes(&self) -> u64 {
+        self.segment_bytes / MARGIN_DIVISOR
     }
 
     pub(super) fn remaining_segment_bytes(&self) -> u64 {
@@ -206,24 +211,24 @@ impl SegmentLog {
 
     /// Returns whether batches of these lengths can be written without the reserve.
     pub(super) fn has_space_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
-        let needed = record_bytes(lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
-        Ok(self.current.end + needed <= self.current.length || self.ensure_spares(0)?)
+        let needed_bytes = record_bytes(lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
+        Ok(self.current.end + needed_bytes <= self.current.length || self.ensure_spares(0)?)
     }
 
-    /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
+    /// Creates spare files until there is one for the next segment, and `extra_files`, beyond the reserve.
     ///
     /// Returns whether the disk had space for the files.
-    pub(super) fn ensure_spares(&mut self, more: usize) -> io::Result<bool> {
-        let reserved = self.reserved_files() + more;
-        if self.spares.count() <= reserved {
+    pub(super) fn ensure_spares(&mut self, extra_files: usize) -> io::Result<bool> {
+        let reserved_files = self.reserved_files() + extra_files;
+        if self.spares.count() <= reserved_files {
             self.preallocator.wait();
         }
-        while self.spares.count() <= reserved {
+        while self.spares.count() <= reserved_files {
             let length = self.segment_bytes;
-            let segment = self.current.segment.number;
+            let segment = self.current.header.number;
             match self.spares.create(&*self.folder, Creation::Now, length, segment) {
                 Ok(()) => {}
-                Err(error) if is_full(&error) => {
+                Err(error) if is_disk_full(&error) => {
                     self.is_out_of_space = true;
                     return Ok(false);
                 }
@@ -236,10 +241,10 @@ impl SegmentLog {
 
     /// Has the file of the next segment created as soon as half of this one is used.
     pub(super) fn preallocate_if_due(&mut self) {
-        let segment = self.current.segment.number;
+        let segment = self.current.header.number;
         if self.preallocator.is_due(segment) && self.current.end > self.current.length / 2 {
-            let reserved = self.reserved_files();
-            self.preallocator.start(&self.spares, self.segment_bytes, segment, reserved);
+            let reserved_files = self.reserved_files();
+            self.preallocator.start(&self.spares, self.segment_bytes, segment, reserved_files);
         }
     }
 
@@ -247,8 +252,8 @@ impl SegmentLog {
     ///
     /// A log with only one segment has space until that is nearly full.
     pub(super) fn missing_space(&mut self) -> io::Result<Option<u64>> {
-        let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin();
-        if self.full.is_empty() && !is_near_margin {
+        let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin_bytes();
+        if self.full_segments.is_empty() && !is_near_margin {
             return Ok(None);
         }
         let has_space = match self.ensure_spares(0) {
@@ -263,29 +268,32 @@ impl SegmentLog {
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.has_reported_full = true;
         self.is_margin_rationed = is_near_margin;
-        let files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
+        let missing_files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
-        Ok(Some(usage.missing_bytes(&self.index) + files * self.segment_bytes))
+        Ok(Some(usage.missing_bytes(&self.index) + missing_files * self.segment_bytes))
     }
 
     /// Returns the bytes of deleted data that a full disk would reclaim without another snapshot.
     pub(super) fn reclaimable_bytes(&self) -> u64 {
         let usage = self.usage(self.state.snapshot_index());
-        let live = self.index.live_bytes(usage.last);
-        usage.written_bytes.saturating_sub(live.up_to_last + live.total / WASTE_SHARE + self.segment_bytes)
+        let live_bytes = self.index.live_bytes(usage.last_segment);
+        usage
+            .written_bytes
+            .saturating_sub(live_bytes.up_to_last + live_bytes.total / WASTE_DIVISOR + self.segment_bytes)
     }
 
     /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
     pub(super) fn space_for_entries(&self) -> Option<u64> {
-        let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
-        let free_bytes =
-            segments.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes());
-        let reserved = if segments == 0 && self.is_margin_rationed {
-            self.segment_bytes / RATIONED_MARGIN_SHARE
+        let free_segment_count = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
+        let free_bytes = free_segment_count
+            .saturating_mul(self.segment_bytes)
+            .saturating_add(self.remaining_segment_bytes());
+        let reserved_bytes = if free_segment_count == 0 && self.is_margin_rationed {
+            self.segment_bytes / RATIONED_MARGIN_DIVISOR
         } else {
-            self.margin()
+            self.margin_bytes()
         };
-        Some(free_bytes.saturating_sub(reserved))
+        Some(free_bytes.saturating_sub(reserved_bytes))
     }
 
     /// Checks whether a disk that was full has space for several segments now, or else for the last snapshot that failed.
@@ -293,15 +301,16 @@ impl SegmentLog {
     /// If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
     pub(super) fn recheck_space(&mut self) -> bool {
         let has_space = if self.has_reported_full {
-            let more_files = if self.full.is_empty() { 0 } else { RESERVED_FILES_MAX };
-            self.ensure_spares(more_files).unwrap_or(false)
+            let extra_files = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
+            self.ensure_spares(extra_files).unwrap_or(false)
         } else {
-            let reserve = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
-            let free = self.folder.free_bytes().and_then(|free| free.checked_sub(reserve));
+            let reserved_bytes = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
+            let free_bytes =
+                self.folder.free_bytes().and_then(|free_bytes| free_bytes.checked_sub(reserved_bytes));
             let mut snapshot_state = lock(&self.snapshot_state);
             let fits = snapshot_state
                 .failed_snapshot_bytes
-                .is_some_and(|bytes| free.is_some_and(|free| bytes <= free));
+                .is_some_and(|bytes| free_bytes.is_some_and(|free_bytes| bytes <= free_bytes));
             if fits {
                 snapshot_state.failed_snapshot_bytes = None;
             }
@@ -322,9 +331,9 @@ impl SegmentLog {
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
-        let has_more = self.free_segments()? || self.is_moving();
+        let has_more = self.release_segments()? || self.is_moving();
         if !has_more {
-            self.confirm_last()?;
+            self.confirm_last_batch()?;
         }
         Ok(has_more)
     }
@@ -333,13 +342,13 @@ impl SegmentLog {
     ///
     /// If the disk damages the last record, it looks like one whose write was not finished, and the next start would
     /// return to the batch before. With a valid record behind it, the damage is found.
-    pub(super) fn confirm_last(&mut self) -> io::Result<()> {
+    pub(super) fn confirm_last_batch(&mut self) -> io::Result<()> {
         let has_space = self.current.end + CONFIRMATION_BYTES <= self.current.length;
-        if self.is_confirmed || !has_space || self.is_moving() {
+        if self.is_last_batch_confirmed || !has_space || self.is_moving() {
             return Ok(());
         }
         self.append(&WriteBatch::default())?;
-        self.is_confirmed = true;
+        self.is_last_batch_confirmed = true;
         Ok(())
     }
 }
@@ -348,7 +357,7 @@ impl SegmentLog {
 #[derive(Clone, Copy, Debug)]
 struct Usage {
     /// Number of the last of these segments, and the bytes that were written to all of them.
-    last: u64,
+    last_segment: u64,
     written_bytes: u64,
     segment_bytes: u64,
     pressure: Pressure,
@@ -377,13 +386,13 @@ impl Usage {
 
     /// Returns how many more bytes have to be deleted until that is the case.
     fn missing_bytes(&self, index: &Index) -> u64 {
-        let live = index.live_bytes(self.last);
+        let live_bytes = index.live_bytes(self.last_segment);
         let allowed_waste = match self.pressure {
-            Pressure::Low => live.total + SLACK_SEGMENTS * self.segment_bytes,
-            Pressure::High => live.total / WASTE_SHARE + self.segment_bytes,
+            Pressure::Low => live_bytes.total + SLACK_SEGMENTS * self.segment_bytes,
+            Pressure::High => live_bytes.total / WASTE_DIVISOR + self.segment_bytes,
             Pressure::Severe => self.segment_bytes,
         };
-        let deleted = self.written_bytes.saturating_sub(live.up_to_last);
-        (allowed_waste + 1).saturating_sub(deleted)
+        let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.up_to_last);
+        (allowed_waste + 1).saturating_sub(deleted_bytes)
     }
 }

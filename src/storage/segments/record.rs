@@ -31,16 +31,16 @@ const SEGMENT_FIELDS_BYTES: usize = 40;
 /// Length of a record's header, in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 /// Place of the serial number and of the predecessor's checksum in a record's header.
-pub(super) const CHAIN_BYTES: core::ops::Range<usize> = 8..20;
+pub(super) const CHAIN_LINK_RANGE: core::ops::Range<usize> = 8..20;
 /// Alignment of records, in bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
 /// Identity of a segment, as stored in its header.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Segment {
+pub(super) struct SegmentHeader {
     pub(super) number: u64,
     pub(super) salt: u64,
-    pub(super) owner: u64,
+    pub(super) owner_hash: u64,
 }
 
 /// Reason why the header of a segment is invalid.
@@ -64,17 +64,17 @@ pub(super) struct RecordHeader {
 }
 
 /// Returns a hash of the owner.
-pub(super) fn owner_hash(owner: &Owner) -> u64 {
+pub(super) fn hash_owner(owner: &Owner) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&codec::encode(owner))
 }
 
-impl Segment {
+impl SegmentHeader {
     /// Encodes the header, without its padding.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         bytes.extend_from_slice(&[0; 4]);
-        for number in [self.number, self.salt, self.owner] {
+        for number in [self.number, self.salt, self.owner_hash] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend_from_slice(&crc32c(&bytes).to_le_bytes());
@@ -82,33 +82,41 @@ impl Segment {
     }
 
     /// Decodes the header of a segment.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Segment, HeaderError> {
-        let (body, rest) = bytes.split_at_checked(SEGMENT_FIELDS_BYTES).ok_or(HeaderError::Torn)?;
+    pub(super) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderError> {
+        let (fields, rest) = bytes.split_at_checked(SEGMENT_FIELDS_BYTES).ok_or(HeaderError::Torn)?;
         let checksum = rest.first_chunk::<4>().ok_or(HeaderError::Torn)?;
-        let is_ours = body.starts_with(&MAGIC) && u32::from_le_bytes(*checksum) == crc32c(body);
-        if !is_ours {
+        let is_intact = fields.starts_with(&MAGIC) && u32::from_le_bytes(*checksum) == crc32c(fields);
+        if !is_intact {
             return Err(HeaderError::Torn);
         }
-        let format = u32_at(body, 8);
+        let format = u32_at(fields, 8);
         if format != FORMAT {
             return Err(HeaderError::Format(format));
         }
-        Ok(Segment { number: u64_at(body, 16), salt: u64_at(body, 24), owner: u64_at(body, 32) })
+        Ok(SegmentHeader {
+            number: u64_at(fields, 16),
+            salt: u64_at(fields, 24),
+            owner_hash: u64_at(fields, 32),
+        })
     }
 
     /// Rebuilds the damaged header of a segment from its first record, if that is intact.
     ///
     /// If the salt is damaged, too, the record's header yields one with the same effect on all checksums. Its body confirms that.
-    pub(super) fn rebuild(bytes: &[u8], number: u64, owner: u64) -> Option<Segment> {
+    pub(super) fn rebuild(bytes: &[u8], number: u64, owner_hash: u64) -> Option<SegmentHeader> {
         let record = bytes.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
-        let header = RecordHeader::decode(record)?;
+        let first_record_header = RecordHeader::decode(record)?;
         let stored_salt = u64_at(bytes, 24);
-        let with_flipped_salt = |flipped: u64| Segment { number, salt: stored_salt ^ flipped, owner };
-        let checksum = |flipped| with_flipped_salt(flipped).header_checksum(SEGMENT_HEADER_BYTES, &header);
-        let flipped = CrcSolver::new(checksum).find(header.header_checksum ^ checksum(0));
-        let segment = with_flipped_salt(flipped);
-        let body = &record[RECORD_HEADER_BYTES..][..header.length];
-        segment.is_valid_body(SEGMENT_HEADER_BYTES, header, body).then_some(segment)
+        let header_with_mask =
+            |salt_mask: u64| SegmentHeader { number, salt: stored_salt ^ salt_mask, owner_hash };
+        let checksum_with_mask = |salt_mask| {
+            header_with_mask(salt_mask).header_checksum(SEGMENT_HEADER_BYTES, &first_record_header)
+        };
+        let salt_mask = CrcSolver::new(checksum_with_mask)
+            .find(first_record_header.header_checksum ^ checksum_with_mask(0));
+        let segment = header_with_mask(salt_mask);
+        let body = &record[RECORD_HEADER_BYTES..][..first_record_header.length];
+        segment.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body).then_some(segment)
     }
 
     /// Returns the checksum of a record at `offset`.
@@ -136,8 +144,14 @@ impl Segment {
     /// Completes a record whose body begins after [`RECORD_HEADER_BYTES`] in `record`.
     ///
     /// Fills in the header, adds the padding, and returns the checksum.
-    pub(super) fn seal(&self, offset: u64, serial: u64, previous_checksum: u32, record: &mut Vec<u8>) -> u32 {
-        let header = self.header_of(offset, serial, previous_checksum, &record[RECORD_HEADER_BYTES..]);
+    pub(super) fn finish_record(
+        &self,
+        offset: u64,
+        serial: u64,
+        previous_checksum: u32,
+        record: &mut Vec<u8>,
+    ) -> u32 {
+        let header = self.record_header(offset, serial, previous_checksum, &record[RECORD_HEADER_BYTES..]);
         record[..RECORD_HEADER_BYTES].copy_from_slice(&header.encode());
         let alignment = to_usize(ALIGNMENT);
         record.resize(record.len().next_multiple_of(alignment), 0);
@@ -145,7 +159,7 @@ impl Segment {
     }
 
     /// Returns the header of a record with this body at `offset`.
-    pub(super) fn header_of(
+    pub(super) fn record_header(
         &self,
         offset: u64,
         serial: u64,
@@ -161,13 +175,14 @@ impl Segment {
     /// Returns the number of the bit in `body` that makes its checksum match when it is flipped, if there is one.
     ///
     /// The difference that a bit makes to a CRC depends only on its distance from the end.
-    pub(super) fn flipped_bit(&self, offset: u64, header: RecordHeader, body: &[u8]) -> Option<usize> {
+    pub(super) fn find_flipped_bit(&self, offset: u64, header: RecordHeader, body: &[u8]) -> Option<usize> {
         const POLYNOMIAL: u32 = 0x82F6_3B78;
-        let wanted = header.checksum ^ self.checksum(offset, header.serial, header.previous_checksum, body);
+        let observed_difference =
+            header.checksum ^ self.checksum(offset, header.serial, header.previous_checksum, body);
         let mut difference = 1_u32;
         for bit in (0..body.len() * 8).rev() {
             difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
-            if difference == wanted {
+            if difference == observed_difference {
                 return Some(bit);
             }
         }
@@ -183,12 +198,12 @@ impl Segment {
 impl RecordHeader {
     /// Decodes a possible header of a record. Returns `None` if its length is impossible.
     pub(super) fn decode(bytes: &[u8]) -> Option<RecordHeader> {
-        RecordHeader::decode_any(bytes)
+        RecordHeader::decode_unchecked(bytes)
             .filter(|header| header.length > 0 && header.length <= bytes.len() - RECORD_HEADER_BYTES)
     }
 
     /// Decodes the fields of a header, which may be damaged.
-    pub(super) fn decode_any(bytes: &[u8]) -> Option<RecordHeader> {
+    pub(super) fn decode_unchecked(bytes: &[u8]) -> Option<RecordHeader> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return None;
         }
@@ -216,15 +231,15 @@ impl RecordHeader {
     }
 
     /// Returns whether one of the two checksums of a damaged header confirms this one.
-    pub(super) fn is_confirmed_by(&self, damaged: &RecordHeader) -> bool {
+    pub(super) fn is_confirmed_by(&self, damaged_header: &RecordHeader) -> bool {
         // With a body as long as the encoded length, the location cancels out of `own`. A stale record would match it.
-        self.checksum == damaged.checksum
-            || (self.header_checksum == damaged.header_checksum && self.length != size_of::<u64>())
+        self.checksum == damaged_header.checksum
+            || (self.header_checksum == damaged_header.header_checksum && self.length != size_of::<u64>())
     }
 
     /// Returns whether a damaged header differs from this one only in the checksum of the record.
-    pub(super) fn differs_only_in_checksum(&self, damaged: &RecordHeader) -> bool {
-        *self == RecordHeader { checksum: self.checksum, ..*damaged }
+    pub(super) fn differs_only_in_checksum(&self, damaged_header: &RecordHeader) -> bool {
+        *self == RecordHeader { checksum: self.checksum, ..*damaged_header }
     }
 }
 
@@ -255,13 +270,13 @@ impl CrcSolver {
 
     /// Cancels the highest bit of the checksum with a known difference for as long as there is one (Gaussian elimination).
     fn reduce(&self, mut difference: Difference) -> Difference {
-        while let Some(known) = self
+        while let Some(basis_vector) = self
             .basis
             .iter()
-            .find(|known| known.checksum.leading_zeros() == difference.checksum.leading_zeros())
+            .find(|basis_vector| basis_vector.checksum.leading_zeros() == difference.checksum.leading_zeros())
         {
-            difference.checksum ^= known.checksum;
-            difference.input ^= known.input;
+            difference.checksum ^= basis_vector.checksum;
+            difference.input ^= basis_vector.input;
         }
         difference
     }
@@ -274,15 +289,18 @@ impl CrcSolver {
 
 /// Finds the offset for which a record was written, wherever it lies now.
 pub(super) struct OffsetFinder<'a> {
-    segment: &'a Segment,
+    segment: &'a SegmentHeader,
     solver: CrcSolver,
 }
 
 impl OffsetFinder<'_> {
-    pub(super) fn new(segment: &Segment) -> OffsetFinder<'_> {
-        let any =
+    pub(super) fn new(segment: &SegmentHeader) -> OffsetFinder<'_> {
+        let zero_header =
             RecordHeader { length: 0, checksum: 0, serial: 0, previous_checksum: 0, header_checksum: 0 };
-        OffsetFinder { segment, solver: CrcSolver::new(|offset| segment.header_checksum(offset, &any)) }
+        OffsetFinder {
+            segment,
+            solver: CrcSolver::new(|offset| segment.header_checksum(offset, &zero_header)),
+        }
     }
 
     /// Returns the offset for which this header was written. For other bytes it is any number.
@@ -292,18 +310,18 @@ impl OffsetFinder<'_> {
 }
 
 /// Returns the size of a record with a body of this length, in bytes.
-pub(super) fn record_bytes(body: usize) -> u64 {
-    let bytes = to_u64(body + RECORD_HEADER_BYTES);
+pub(super) fn record_bytes(body_bytes: usize) -> u64 {
+    let bytes = to_u64(body_bytes + RECORD_HEADER_BYTES);
     bytes.next_multiple_of(ALIGNMENT)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let chunk = bytes[at..].first_chunk::<4>().expect("the caller has looked at the length");
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    let chunk = bytes[offset..].first_chunk::<4>().expect("the caller has looked at the length");
     u32::from_le_bytes(*chunk)
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let chunk = bytes[at..].first_chunk::<8>().expect("the caller has looked at the length");
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    let chunk = bytes[offset..].first_chunk::<8>().expect("the caller has looked at the length");
     u64::from_le_bytes(*chunk)
 }
 
@@ -311,16 +329,16 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const SEGMENT: Segment = Segment { number: 7, salt: 9, owner: 11 };
+    const SEGMENT: SegmentHeader = SegmentHeader { number: 7, salt: 9, owner_hash: 11 };
 
     fn record(offset: u64, serial: u64, previous_checksum: u32, body: &[u8]) -> Vec<u8> {
         let mut record = vec![0; RECORD_HEADER_BYTES];
         record.extend_from_slice(body);
-        SEGMENT.seal(offset, serial, previous_checksum, &mut record);
+        SEGMENT.finish_record(offset, serial, previous_checksum, &mut record);
         record
     }
 
-    fn holds(segment: Segment, offset: u64, record: &[u8]) -> bool {
+    fn holds(segment: SegmentHeader, offset: u64, record: &[u8]) -> bool {
         let Some(header) = RecordHeader::decode(record) else { return false };
         let body = &record[RECORD_HEADER_BYTES..][..header.length];
         segment.is_valid_header(offset, header) && segment.is_valid_body(offset, header, body)
@@ -331,8 +349,8 @@ mod tests {
         let record = record(4096, 3, 5, b"body");
         assert!(holds(SEGMENT, 4096, &record));
         assert!(!holds(SEGMENT, 4104, &record));
-        assert!(!holds(Segment { number: 8, ..SEGMENT }, 4096, &record));
-        assert!(!holds(Segment { salt: 8, ..SEGMENT }, 4096, &record), "the segment is used again");
+        assert!(!holds(SegmentHeader { number: 8, ..SEGMENT }, 4096, &record));
+        assert!(!holds(SegmentHeader { salt: 8, ..SEGMENT }, 4096, &record), "the segment is used again");
     }
 
     #[test]
@@ -357,12 +375,12 @@ mod tests {
     #[test]
     fn segment_header_round_trips_and_detects_corruption() {
         let bytes = SEGMENT.encode();
-        assert_eq!(Segment::decode(&bytes), Ok(SEGMENT));
+        assert_eq!(SegmentHeader::decode(&bytes), Ok(SEGMENT));
         for byte in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[byte] ^= 1;
-            assert!(Segment::decode(&damaged).is_err(), "byte {byte}");
+            assert!(SegmentHeader::decode(&damaged).is_err(), "byte {byte}");
         }
-        assert_eq!(Segment::decode(&bytes[..20]), Err(HeaderError::Torn));
+        assert_eq!(SegmentHeader::decode(&bytes[..20]), Err(HeaderError::Torn));
     }
 }

@@ -29,14 +29,14 @@ use core::ops::Range;
 use std::io;
 
 use super::content::{LoadedSegment, has_later_record};
-use super::current::{CurrentSegment, FullSegment};
+use super::current::{CurrentSegment, SegmentInfo};
 use super::folder::{AnyFolder, File};
 use super::format::Record;
 use super::gap::{self, Gap};
 use super::position_cache::scan_content;
 use super::positions::BatchPositions;
-use super::record::{SEGMENT_HEADER_BYTES, Segment, record_bytes};
-use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, change_entries};
+use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
+use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, apply_to_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
 use crate::base::id::{Offset, PartitionId};
@@ -74,32 +74,34 @@ pub(super) struct RecoveredLog {
     pub(super) damage: Option<StorageError>,
 }
 
-/// Recovers the log in `folder`, or creates one that begins with the segment `first`.
+/// Recovers the log in `folder`, or creates one that begins with the segment `first_header`.
 pub(super) fn recover(
     folder: &dyn AnyFolder,
-    first: Segment,
+    first_header: SegmentHeader,
     segment_bytes: u64,
     scope: &Scope<'_>,
 ) -> Result<RecoveredLog, StorageError> {
     let place = folder.place();
-    let failed = |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
-    let files = Files::list(folder).map_err(failed)?;
-    let spares = Spares::find(folder, &files.names).map_err(failed)?;
+    let io_failure =
+        |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
+    let files = DirectoryListing::list(folder).map_err(io_failure)?;
+    let spares = Spares::find(folder, &files.names).map_err(io_failure)?;
 
     // Step 1: replay the segments.
-    let mut log = replay_log(folder, first.owner, &files, scope, ReplayFrom::Checkpoint)?;
+    let mut replayed_log =
+        replay_log(folder, first_header.owner_hash, &files, scope, ReplayFrom::Checkpoint)?;
     let mut rejects_damage = matches!(scope, Scope::Everything);
     // Only the end of the log shows whether a request for a verification is still valid.
-    if !rejects_damage && files.contains(&verification::name(log.replay.state.boot)) {
-        log = replay_log(folder, first.owner, &files, scope, ReplayFrom::FirstSegment)?;
+    if !rejects_damage && files.contains(&verification::name(replayed_log.replay.state.boot)) {
+        replayed_log = replay_log(folder, first_header.owner_hash, &files, scope, ReplayFrom::FirstSegment)?;
         rejects_damage = true;
     }
-    let ReplayedLog { mut replay, last, corrected_bits } = log;
+    let ReplayedLog { mut replay, last_segment, corrected_bits } = replayed_log;
     mark_gaps(&mut replay, &files);
 
     // Step 2: check that nothing is missing. A damaged record is the more precise explanation.
-    let damage = payload_damage(&place, &replay);
-    if lacks_needed_segment(&replay, &files, first.number) {
+    let damage = payload_damage_error(&place, &replay);
+    if lacks_needed_segment(&replay, &files, first_header.number) {
         return Err(damage.unwrap_or_else(|| missing_segment_error(&place)));
     }
 
@@ -113,37 +115,39 @@ pub(super) fn recover(
     }
 
     // Step 4: prepare the directory for writes.
-    remove_leftovers(folder, &files, &replay).map_err(failed)?;
-    let current = match &last {
-        Some(last) => reopen_last_segment(folder, last, &replay).map_err(failed)?,
-        None => create_first_segment(folder, first, segment_bytes, &replay).map_err(failed)?,
+    remove_leftovers(folder, &files, &replay).map_err(io_failure)?;
+    let current = match &last_segment {
+        Some(last_segment) => reopen_last_segment(folder, last_segment, &replay).map_err(io_failure)?,
+        None => create_first_segment(folder, first_header, segment_bytes, &replay).map_err(io_failure)?,
     };
 
-    let positions = match last {
-        Some(last) if replay.index.is_in_use(last.full.number) => scan_content(last.content, last.full.end),
+    let positions = match last_segment {
+        Some(last_segment) if replay.index.is_in_use(last_segment.info.number) => {
+            scan_content(last_segment.content, last_segment.info.end)
+        }
         Some(_) | None => BatchPositions::default(),
     };
     Ok(RecoveredLog { spares, current, positions, replay, corrected_bits, damage })
 }
 
 /// The files that the directory had when the recovery began.
-struct Files {
+struct DirectoryListing {
     /// All names, in ascending order.
     names: Vec<String>,
     /// Numbers of the segments and gaps, in ascending order.
-    segments: Vec<u64>,
+    segment_numbers: Vec<u64>,
 }
 
-impl Files {
-    fn list(folder: &dyn AnyFolder) -> io::Result<Files> {
+impl DirectoryListing {
+    fn list(folder: &dyn AnyFolder) -> io::Result<DirectoryListing> {
         let mut names = folder.list()?;
         names.sort();
         let segments = segment_numbers(&names);
-        Ok(Files { names, segments })
+        Ok(DirectoryListing { names, segment_numbers: segments })
     }
 
     fn contains(&self, name: &str) -> bool {
-        self.names.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
+        self.names.binary_search_by(|listed_name| listed_name.as_str().cmp(name)).is_ok()
     }
 
     fn has_gap(&self, number: u64) -> bool {
@@ -168,14 +172,14 @@ enum ReplayFrom {
 struct ReplayedLog {
     replay: Replay,
     /// `None` if the log has no segment.
-    last: Option<LastSegment>,
+    last_segment: Option<LastSegment>,
     corrected_bits: usize,
 }
 
-/// The segment that was replayed last. It is not in [`Replay::full`] until another one follows.
+/// The segment that was replayed last. It is not in [`Replay::full_segments`] until another one follows.
 struct LastSegment {
     content: LoadedSegment,
-    full: FullSegment,
+    info: SegmentInfo,
     /// `None` if it has no record.
     last_record_offset: Option<u64>,
 }
@@ -183,27 +187,29 @@ struct LastSegment {
 /// Replays a log to its end.
 fn replay_log(
     folder: &dyn AnyFolder,
-    owner: u64,
-    files: &Files,
+    owner_hash: u64,
+    files: &DirectoryListing,
     scope: &Scope<'_>,
-    from: ReplayFrom,
+    replay_from: ReplayFrom,
 ) -> Result<ReplayedLog, StorageError> {
-    let mut reader = Reader { folder, owner, replay: Replay::default(), corrected_bits: 0 };
+    let mut reader = Reader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
     match scope {
         Scope::Everything => reader.replay.batch_list = Some(Logs::default()),
-        Scope::SinceCheckpoint(_) if from == ReplayFrom::Checkpoint => reader.resume(&files.segments)?,
+        Scope::SinceCheckpoint(_) if replay_from == ReplayFrom::Checkpoint => {
+            reader.resume_from_checkpoint(&files.segment_numbers)?
+        }
         Scope::SinceCheckpoint(_) => {}
     }
-    let covered_by_checkpoint = reader.replay.full.len();
-    let last = reader.replay_segments(&files.segments[covered_by_checkpoint..], scope)?;
-    reader.check_gaps(last.as_ref())?;
-    Ok(ReplayedLog { replay: reader.replay, last, corrected_bits: reader.corrected_bits })
+    let checkpointed_count = reader.replay.full_segments.len();
+    let last_segment = reader.replay_segments(&files.segment_numbers[checkpointed_count..], scope)?;
+    reader.check_gaps(last_segment.as_ref())?;
+    Ok(ReplayedLog { replay: reader.replay, last_segment, corrected_bits: reader.corrected_bits })
 }
 
 /// Reads segments into a replay.
 struct Reader<'a> {
     folder: &'a dyn AnyFolder,
-    owner: u64,
+    owner_hash: u64,
     replay: Replay,
     corrected_bits: usize,
 }
@@ -231,52 +237,60 @@ enum Continuation {
 
 impl Reader<'_> {
     /// Begins at the checkpoint, if there is one. That has no Raft entries, so they are read from the segments.
-    fn resume(&mut self, numbers: &[u64]) -> Result<(), StorageError> {
-        let Some(mut replay) = checkpoint::load(self.folder, self.owner, numbers) else { return Ok(()) };
+    fn resume_from_checkpoint(&mut self, segment_numbers: &[u64]) -> Result<(), StorageError> {
+        let Some(mut replay) = checkpoint::load(self.folder, self.owner_hash, segment_numbers) else {
+            return Ok(());
+        };
         let snapshot_index = replay.state.snapshot_index();
-        for full in replay.full.iter().filter(|full| full.highest_index > snapshot_index) {
-            let scan = self.read_entries(full, &mut replay.entries)?;
+        for segment in replay.full_segments.iter().filter(|segment| segment.highest_index > snapshot_index) {
+            let scan = self.read_entries(segment, &mut replay.entries)?;
             if let EntryScan::Incomplete { .. } | EntryScan::ReplacedByGap = scan {
                 // A snapshot after the checkpoint may have replaced these entries.
-                replay.snapshot_index_min = replay.snapshot_index_min.max(full.highest_index);
+                replay.required_snapshot_index = replay.required_snapshot_index.max(segment.highest_index);
             }
             if let EntryScan::CompleteWithDamage { offset } | EntryScan::Incomplete { offset } = scan {
-                replay.damaged.get_or_insert(RecordLocation { segment: full.number, offset });
+                replay
+                    .first_unconfirmed_record
+                    .get_or_insert(RecordLocation { segment: segment.number, offset });
             }
         }
         // A segment that was left out may have truncated the log.
-        replay.entries.retain(|entry| entry.at.index <= replay.state.last);
+        replay.entries.retain(|entry| entry.at.index <= replay.state.last_index);
         self.replay = replay;
         Ok(())
     }
 
     /// Applies the records of a full segment to the Raft entries.
-    fn read_entries(&self, full: &FullSegment, entries: &mut Vec<Entry>) -> Result<EntryScan, StorageError> {
-        if self.load_gap(full.number)?.is_some() {
+    fn read_entries(
+        &self,
+        segment: &SegmentInfo,
+        entries: &mut Vec<Entry>,
+    ) -> Result<EntryScan, StorageError> {
+        if self.load_gap(segment.number)?.is_some() {
             return Ok(EntryScan::ReplacedByGap);
         }
-        let mut content = match self.load_zeroing_lost(full.number) {
+        let mut content = match self.load_with_bad_blocks_zeroed(segment.number) {
             Ok(content) => content,
             Err(StorageError::Damaged { .. }) => return Ok(EntryScan::Incomplete { offset: 0 }),
             Err(error) => return Err(error),
         };
-        let mut first_unconfirmed = None;
+        let mut first_unconfirmed_offset = None;
         let mut offset = SEGMENT_HEADER_BYTES;
-        while offset < full.end {
+        while offset < segment.end {
             let Some(decoded) = content.decode_despite_damaged_payload(offset) else {
                 return Ok(EntryScan::Incomplete { offset });
             };
             match decoded.record {
-                Record::Batch(change) if decoded.is_confirmed => change_entries(entries, change),
+                Record::Batch(change) if decoded.is_confirmed => apply_to_entries(entries, change),
                 Record::Batch(change) if change.changes_entries() => {
                     return Ok(EntryScan::Incomplete { offset });
                 }
-                Record::Batch(_) => first_unconfirmed = first_unconfirmed.or(Some(offset)),
+                Record::Batch(_) => first_unconfirmed_offset = first_unconfirmed_offset.or(Some(offset)),
                 Record::State(_) => {}
             }
             offset += record_bytes(decoded.header.length);
         }
-        Ok(match first_unconfirmed {
+        Ok(match first_unconfirmed_offset {
             Some(offset) => EntryScan::CompleteWithDamage { offset },
             None => EntryScan::Complete,
         })
@@ -285,30 +299,30 @@ impl Reader<'_> {
     /// Replays these segments and gaps. Returns the last one, unless that is a gap.
     fn replay_segments(
         &mut self,
-        numbers: &[u64],
+        segment_numbers: &[u64],
         scope: &Scope<'_>,
     ) -> Result<Option<LastSegment>, StorageError> {
-        let mut last: Option<LastSegment> = None;
-        for (position, &number) in numbers.iter().enumerate() {
+        let mut last_segment: Option<LastSegment> = None;
+        for (position, &number) in segment_numbers.iter().enumerate() {
             if let Some(gap) = self.load_gap(number)? {
-                self.apply_gap(number, &gap, last.take())?;
+                self.apply_gap(number, &gap, last_segment.take())?;
                 continue;
             }
 
-            let is_last = position + 1 == numbers.len();
+            let is_last = position + 1 == segment_numbers.len();
             // In the last two segments, zeros in place of a lost sector could look like the end of the log.
-            let is_near_end = position + 2 >= numbers.len();
+            let is_near_end = position + 2 >= segment_numbers.len();
             let mut content = if is_near_end || matches!(scope, Scope::Everything) {
                 self.load(number)?
             } else {
-                self.load_zeroing_lost(number)?
+                self.load_with_bad_blocks_zeroed(number)?
             };
 
-            if let Some(previous) = last.take() {
-                self.replay.full.push_back(previous.full);
+            if let Some(previous) = last_segment.take() {
+                self.replay.full_segments.push_back(previous.info);
                 let continuation = self.check_continuation(&previous, &mut content, is_last)?;
                 // A checkpoint spares the next start the segments before the last one.
-                let is_checkpoint_due = is_last && position >= to_usize(checkpoint::INTERVAL_MIN);
+                let is_checkpoint_due = is_last && position >= to_usize(checkpoint::INTERVAL_SEGMENTS_MIN);
                 if continuation == Continuation::Continues
                     && is_checkpoint_due
                     && self.replay.is_worth_saving()
@@ -317,25 +331,25 @@ impl Reader<'_> {
                 }
             }
 
-            let ReplayedSegment { full, last_record_offset } = self.replay_segment(&mut content)?;
+            let ReplayedSegment { info, last_record_offset } = self.replay_segment(&mut content)?;
             // A torn write is the last one. So a later record shows that the disk has lost synced data.
-            if has_later_record(&content, full.end, self.replay.serial) {
-                return Err(self.damaged_at(number, full.end));
+            if has_later_record(&content, info.end, self.replay.serial) {
+                return Err(self.damage_error(number, info.end));
             }
             self.corrected_bits += content.corrections.len();
-            last = Some(LastSegment { content, full, last_record_offset });
+            last_segment = Some(LastSegment { content, info, last_record_offset });
 
-            if let Scope::SinceCheckpoint(report) = scope {
-                report(Progress { read: position + 1, segments: numbers.len() });
+            if let Scope::SinceCheckpoint(report_progress) = scope {
+                report_progress(Progress { read: position + 1, segments: segment_numbers.len() });
             }
         }
-        Ok(last)
+        Ok(last_segment)
     }
 
     fn replay_segment(&mut self, content: &mut LoadedSegment) -> Result<ReplayedSegment, StorageError> {
-        let number = content.segment.number;
-        let successor = || Successor::after(self.folder, number, self.owner);
-        let replayed = self.replay.replay_segment(content, successor);
+        let number = content.header.number;
+        let read_successor = || Successor::after(self.folder, number, self.owner_hash);
+        let replayed = self.replay.replay_segment(content, read_successor);
         replayed.map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
@@ -346,10 +360,10 @@ impl Reader<'_> {
         next: &mut LoadedSegment,
         is_last: bool,
     ) -> Result<Continuation, StorageError> {
-        let FullSegment { number, end, .. } = previous.full;
-        let first_record = next.record(SEGMENT_HEADER_BYTES);
-        if next.segment.number != number + 1 {
-            return Err(self.damaged_at(number, end));
+        let SegmentInfo { number, end, .. } = previous.info;
+        let first_record = next.valid_record(SEGMENT_HEADER_BYTES);
+        if next.header.number != number + 1 {
+            return Err(self.damage_error(number, end));
         }
         if first_record.is_some_and(|header| self.replay.continues_with(header)) {
             return Ok(Continuation::Continues);
@@ -358,7 +372,7 @@ impl Reader<'_> {
         let serial = self.replay.serial;
         let is_unused = is_last && !has_later_record(next, SEGMENT_HEADER_BYTES, serial);
         if !is_unused || has_later_record(&previous.content, end, serial) {
-            return Err(self.damaged_at(number, end));
+            return Err(self.damage_error(number, end));
         }
         Ok(Continuation::Unused)
     }
@@ -370,96 +384,105 @@ impl Reader<'_> {
         gap: &Gap,
         previous: Option<LastSegment>,
     ) -> Result<(), StorageError> {
-        if let Some(LastSegment { full, .. }) = previous {
-            if full.number + 1 != number || full.end != gap.previous_end {
-                return Err(self.damaged_at(full.number, full.end));
+        if let Some(LastSegment { info: segment, .. }) = previous {
+            if segment.number + 1 != number || segment.end != gap.previous_end {
+                return Err(self.damage_error(segment.number, segment.end));
             }
-            self.replay.full.push_back(full);
+            self.replay.full_segments.push_back(segment);
         }
         self.replay.apply_gap(number, gap);
         Ok(())
     }
 
     /// Checks that each gap has its successor, and that a state has followed the last one.
-    fn check_gaps(&self, last: Option<&LastSegment>) -> Result<(), StorageError> {
-        for (position, full) in self.replay.full.iter().enumerate() {
-            if !full.is_gap() {
+    fn check_gaps(&self, last_segment: Option<&LastSegment>) -> Result<(), StorageError> {
+        for (position, segment) in self.replay.full_segments.iter().enumerate() {
+            if !segment.is_gap() {
                 continue;
             }
-            let successor = match self.replay.full.get(position + 1) {
+            let successor = match self.replay.full_segments.get(position + 1) {
                 Some(next) => Some(next.number),
-                None if self.replay.has_last_record() => last.map(|last| last.full.number),
+                None if self.replay.knows_last_record() => {
+                    last_segment.map(|last_segment| last_segment.info.number)
+                }
                 None => None,
             };
-            if successor != Some(full.number + 1) {
-                return Err(self.damaged_at(full.number + 1, SEGMENT_HEADER_BYTES));
+            if successor != Some(segment.number + 1) {
+                return Err(self.damage_error(segment.number + 1, SEGMENT_HEADER_BYTES));
             }
         }
         Ok(())
     }
 
     fn load_gap(&self, number: u64) -> Result<Option<Gap>, StorageError> {
-        Gap::load(self.folder, "", number, self.owner)
+        Gap::load(self.folder, "", number, self.owner_hash)
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
     fn load(&self, number: u64) -> Result<LoadedSegment, StorageError> {
-        LoadedSegment::load(self.folder, number, self.owner)
+        LoadedSegment::load(self.folder, number, self.owner_hash)
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
-    fn load_zeroing_lost(&self, number: u64) -> Result<LoadedSegment, StorageError> {
-        LoadedSegment::load_zeroing_lost(self.folder, &segment_name(number), number, self.owner)
-            .map_err(|error| error.into_storage_error(&self.folder.place(), number))
+    fn load_with_bad_blocks_zeroed(&self, number: u64) -> Result<LoadedSegment, StorageError> {
+        LoadedSegment::load_with_bad_blocks_zeroed(
+            self.folder,
+            &segment_name(number),
+            number,
+            self.owner_hash,
+        )
+        .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
-    fn damaged_at(&self, segment: u64, offset: u64) -> StorageError {
+    fn damage_error(&self, segment: u64, offset: u64) -> StorageError {
         damaged_record_error(&self.folder.place(), RecordLocation { segment, offset })
     }
 }
 
 /// Marks the segments that gaps have replaced since the checkpoint.
-fn mark_gaps(replay: &mut Replay, files: &Files) {
-    for full in &mut replay.full {
-        if files.has_gap(full.number) {
-            *full = FullSegment::gap(full.number, full.highest_index);
+fn mark_gaps(replay: &mut Replay, files: &DirectoryListing) {
+    for segment in &mut replay.full_segments {
+        if files.has_gap(segment.number) {
+            *segment = SegmentInfo::gap(segment.number, segment.highest_index);
         }
     }
 }
 
 /// Describes the first damage in records of partitions that a replay has passed.
-fn payload_damage(place: &str, replay: &Replay) -> Option<StorageError> {
-    if let Some(location) = replay.damaged {
+fn payload_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
+    if let Some(location) = replay.first_unconfirmed_record {
         return Some(damaged_record_error(place, location));
     }
-    let lost = replay.lost().next()?;
-    Some(lost_records_error(place.to_owned(), lost.partition, lost.offsets))
+    let lost_records = replay.lost().next()?;
+    Some(lost_records_error(place.to_owned(), lost_records.partition, lost_records.offsets))
 }
 
 /// Returns whether the log refers to data that none of its segments has. A new log begins with `first_number`.
-fn lacks_needed_segment(replay: &Replay, files: &Files, first_number: u64) -> bool {
-    let oldest = files.segments.first().copied();
-    let lacks_all_records = match oldest {
+fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number: u64) -> bool {
+    let oldest_number = files.segment_numbers.first().copied();
+    let lacks_all_records = match oldest_number {
         // A segment is released only after a later one has a record.
-        Some(oldest) => oldest > first_number && !replay.has_last_record(),
+        Some(oldest_number) => oldest_number > first_number && !replay.knows_last_record(),
         None => files.has_traces_of_log(),
     };
-    let lacks_entries = replay.state.snapshot_index() < replay.snapshot_index_min;
-    let lacks_batches = !replay.index.is_complete_from(oldest.unwrap_or_default());
-    let expects_batches_in_gap =
-        replay.full.iter().any(|full| replay.index.is_in_use(full.number) && files.has_gap(full.number));
+    let lacks_entries = replay.state.snapshot_index() < replay.required_snapshot_index;
+    let lacks_batches = !replay.index.is_complete_from(oldest_number.unwrap_or_default());
+    let expects_batches_in_gap = replay
+        .full_segments
+        .iter()
+        .any(|segment| replay.index.is_in_use(segment.number) && files.has_gap(segment.number));
     lacks_all_records || lacks_entries || lacks_batches || expects_batches_in_gap
 }
 
 /// Removes requests for a verification, and quarantines the segments that a crash has left beside their gaps.
-fn remove_leftovers(folder: &dyn AnyFolder, files: &Files, replay: &Replay) -> io::Result<()> {
+fn remove_leftovers(folder: &dyn AnyFolder, files: &DirectoryListing, replay: &Replay) -> io::Result<()> {
     for request in files.names.iter().filter(|name| verification::is_request(name)) {
         // A request that stays is void after this boot.
         let _ = folder.remove(request);
     }
-    for full in &replay.full {
-        if full.is_gap() && files.contains(&segment_name(full.number)) {
-            match gap::quarantine(folder, full.number) {
+    for segment in &replay.full_segments {
+        if segment.is_gap() && files.contains(&segment_name(segment.number)) {
+            match gap::quarantine(folder, segment.number) {
                 Ok(()) => {}
                 Err(error) if is_read_only(&error) => break,
                 Err(error) => return Err(error),
@@ -472,12 +495,12 @@ fn remove_leftovers(folder: &dyn AnyFolder, files: &Files, replay: &Replay) -> i
 /// Opens the last segment for further records, and makes what it has durable.
 fn reopen_last_segment(
     folder: &dyn AnyFolder,
-    last: &LastSegment,
+    last_segment: &LastSegment,
     replay: &Replay,
 ) -> io::Result<CurrentSegment> {
-    let FullSegment { number, length, written_bytes, end, highest_index } = last.full;
+    let SegmentInfo { number, length, written_bytes, end, highest_index } = last_segment.info;
     let mut file = folder.open(&segment_name(number))?;
-    match rewrite_and_sync(folder, &mut file, last) {
+    match rewrite_and_sync(folder, &mut file, last_segment) {
         Ok(()) => {}
         // A reader on a read-only file system changes nothing and acknowledges nothing.
         Err(error) if is_read_only(&error) => {}
@@ -485,7 +508,7 @@ fn reopen_last_segment(
     }
     Ok(CurrentSegment {
         file,
-        segment: last.content.segment,
+        header: last_segment.content.header,
         length,
         records_start: end - written_bytes,
         end,
@@ -496,11 +519,11 @@ fn reopen_last_segment(
 }
 
 /// Repeats the last write to the segment, and syncs the file and all file names.
-fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last: &LastSegment) -> io::Result<()> {
+fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last_segment: &LastSegment) -> io::Result<()> {
     // In a segment without a record, the last write was the header.
-    let start = last.last_record_offset.unwrap_or(0);
-    let end = last.full.end.min(last.content.length());
-    file.write(start, &last.content.bytes[to_usize(start)..to_usize(end)])?;
+    let start = last_segment.last_record_offset.unwrap_or(0);
+    let end = last_segment.info.end.min(last_segment.content.length());
+    file.write(start, &last_segment.content.bytes[to_usize(start)..to_usize(end)])?;
     file.sync()?;
     folder.sync()?;
     folder.sync_name()
@@ -509,11 +532,12 @@ fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last: &LastSegment)
 /// Creates the first segment of a new log, and makes the name of the directory durable.
 fn create_first_segment(
     folder: &dyn AnyFolder,
-    first: Segment,
+    first_header: SegmentHeader,
     segment_bytes: u64,
     replay: &Replay,
 ) -> io::Result<CurrentSegment> {
-    let current = CurrentSegment::start(folder, first, segment_bytes, None, replay.serial, replay.checksum)?;
+    let current =
+        CurrentSegment::start(folder, first_header, segment_bytes, None, replay.serial, replay.checksum)?;
     folder.sync_name()?;
     Ok(current)
 }

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::content::{DecodedRecord, LoadedSegment, SegmentError, first_record};
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::format::{Change, Record, State};
 use super::gap::Gap;
@@ -33,14 +33,14 @@ pub(super) struct Replay {
     pub(super) state: State,
     pub(super) index: Index,
     pub(super) summaries: Summaries,
-    pub(super) full: VecDeque<FullSegment>,
+    pub(super) full_segments: VecDeque<SegmentInfo>,
     /// Serial number and checksum of the last record. The number is 0 at the beginning, and after a gap.
     pub(super) serial: u64,
     pub(super) checksum: u32,
     /// Bytes of partition records that were written after the last snapshot.
-    pub(super) awaiting_snapshot: u64,
+    pub(super) payload_bytes_since_snapshot: u64,
     /// Index that the snapshot must cover, because entries up to it were in released segments or in damaged records.
-    pub(super) snapshot_index_min: u64,
+    pub(super) required_snapshot_index: u64,
     /// Entries after the snapshot.
     #[serde(skip)]
     pub(super) entries: Vec<Entry>,
@@ -52,7 +52,7 @@ pub(super) struct Replay {
     lost: Ranges,
     /// The first damaged record without a seal that was passed.
     #[serde(skip)]
-    pub(super) damaged: Option<RecordLocation>,
+    pub(super) first_unconfirmed_record: Option<RecordLocation>,
 }
 
 /// The place of a record in the log.
@@ -87,24 +87,26 @@ pub(super) enum Successor {
 
 impl Successor {
     /// Reads what follows the segment `number`, if that is valid.
-    pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<Successor> {
-        match Gap::load(folder, "", number + 1, owner).ok()? {
+    pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<Successor> {
+        match Gap::load(folder, "", number + 1, owner_hash).ok()? {
             Some(gap) => Some(Successor::Gap(gap)),
-            None => first_record(folder, number + 1, owner).map(|first| Successor::Record(Box::new(first))),
+            None => {
+                first_record(folder, number + 1, owner_hash).map(|first| Successor::Record(Box::new(first)))
+            }
         }
     }
 }
 
 /// A segment that was replayed.
 pub(super) struct ReplayedSegment {
-    pub(super) full: FullSegment,
+    pub(super) info: SegmentInfo,
     /// `None` if it has no record.
     pub(super) last_record_offset: Option<u64>,
 }
 
 impl Replay {
     /// Returns whether the last record is known. It is not at the beginning, and after a gap.
-    pub(super) fn has_last_record(&self) -> bool {
+    pub(super) fn knows_last_record(&self) -> bool {
         self.serial > 0
     }
 
@@ -113,11 +115,11 @@ impl Replay {
         (header.serial, header.previous_checksum) == (self.serial + 1, self.checksum)
     }
 
-    /// Replays a segment up to the first offset without a record that continues it. `successor` reads what follows it.
+    /// Replays a segment up to the first offset without a record that continues it. `read_successor` reads what follows it.
     pub(super) fn replay_segment(
         &mut self,
         content: &mut LoadedSegment,
-        successor: impl Fn() -> Option<Successor>,
+        read_successor: impl Fn() -> Option<Successor>,
     ) -> Result<ReplayedSegment, SegmentError> {
         let mut records_start = SEGMENT_HEADER_BYTES;
         let mut end = SEGMENT_HEADER_BYTES;
@@ -126,11 +128,12 @@ impl Replay {
         let mut skipped = SkippedRaftState::default();
         loop {
             // Nothing is known of the record before the first segment that still exists.
-            let valid_header =
-                content.record(end).filter(|header| !self.has_last_record() || self.continues_with(*header));
+            let valid_header = content
+                .valid_record(end)
+                .filter(|header| !self.knows_last_record() || self.continues_with(*header));
             let decoded = match valid_header {
                 Some(header) => Some(content.decode(end, header)?),
-                None => self.damaged_record(content, end, &successor),
+                None => self.durable_damaged_record(content, end, &read_successor),
             };
             let Some(decoded) = decoded else { break };
             let header = decoded.header;
@@ -138,13 +141,14 @@ impl Replay {
             last_record_offset = Some(offset);
             end += record_bytes(header.length);
             if !decoded.is_confirmed {
-                self.damaged.get_or_insert(RecordLocation { segment: content.segment.number, offset });
+                self.first_unconfirmed_record
+                    .get_or_insert(RecordLocation { segment: content.header.number, offset });
                 self.apply_damaged(&decoded, &mut skipped)?;
                 continue;
             }
             match &decoded.record {
                 Record::State(_) => records_start = end,
-                Record::Batch(_) if !self.has_last_record() && header.serial > 1 => {
+                Record::Batch(_) if !self.knows_last_record() && header.serial > 1 => {
                     return Err(SegmentError::Body(
                         "the records before its first record are missing".to_owned(),
                     ));
@@ -158,12 +162,12 @@ impl Replay {
             self.apply(decoded);
         }
         if skipped != SkippedRaftState::default() {
-            self.supersede(skipped, successor())?;
+            self.check_superseded(skipped, read_successor())?;
         }
-        let number = content.segment.number;
+        let number = content.header.number;
         let length = content.length();
         Ok(ReplayedSegment {
-            full: FullSegment { number, length, written_bytes: end - records_start, end, highest_index },
+            info: SegmentInfo { number, length, written_bytes: end - records_start, end, highest_index },
             last_record_offset,
         })
     }
@@ -174,28 +178,30 @@ impl Replay {
             self.change_log(&LocatedChange::Changed(partition, &gap.change(partition)));
         }
         self.serial = 0;
-        self.full.push_back(FullSegment::gap(number, gap.highest_index));
+        self.full_segments.push_back(SegmentInfo::gap(number, gap.highest_index));
     }
 
     /// Returns the record at `offset` if it continues the log and has a damaged payload.
     ///
     /// A torn write looks the same. Only a successor proves that the record was durable.
-    fn damaged_record(
+    fn durable_damaged_record(
         &self,
         content: &LoadedSegment,
         offset: u64,
-        successor: impl Fn() -> Option<Successor>,
+        read_successor: impl Fn() -> Option<Successor>,
     ) -> Option<DecodedRecord> {
-        let decoded =
-            content.with_damaged_payload(offset).filter(|found| self.continues_with(found.header))?;
+        let decoded = content
+            .decode_with_damaged_payload(offset)
+            .filter(|decoded| self.continues_with(decoded.header))?;
         let RecordHeader { length, serial, checksum, .. } = decoded.header;
-        let follows = |later: RecordHeader| (later.serial, later.previous_checksum) == (serial + 1, checksum);
-        let proves = |successor: Successor| match successor {
-            Successor::Record(first) => follows(first.header),
+        let is_next_record =
+            |header: RecordHeader| (header.serial, header.previous_checksum) == (serial + 1, checksum);
+        let proves_durability = |read_successor: Successor| match read_successor {
+            Successor::Record(first_record) => is_next_record(first_record.header),
             Successor::Gap(gap) => offset < gap.previous_end,
         };
-        let was_durable = content.header(offset + record_bytes(length)).is_some_and(follows)
-            || successor().is_some_and(proves);
+        let was_durable = content.record_header(offset + record_bytes(length)).is_some_and(is_next_record)
+            || read_successor().is_some_and(proves_durability);
         was_durable.then_some(decoded)
     }
 
@@ -225,21 +231,23 @@ impl Replay {
             skipped.entries |= change.changes_entries();
             skipped.other |= change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
         }
-        self.awaiting_snapshot += decoded.payload_bytes;
+        self.payload_bytes_since_snapshot += decoded.payload_bytes;
         self.serial = decoded.header.serial;
         self.checksum = decoded.header.checksum;
         Ok(())
     }
 
     /// Checks that the first record of the next segment replaces the state of Raft that was skipped.
-    fn supersede(
+    fn check_superseded(
         &mut self,
         skipped: SkippedRaftState,
         successor: Option<Successor>,
     ) -> Result<(), SegmentError> {
         let record = match successor {
             Some(Successor::Gap(_)) => return Ok(()),
-            Some(Successor::Record(first)) if self.continues_with(first.header) => Some(first.record),
+            Some(Successor::Record(first_record)) if self.continues_with(first_record.header) => {
+                Some(first_record.record)
+            }
             Some(Successor::Record(_)) | None => None,
         };
         let Some(Record::State(state)) = record else {
@@ -248,7 +256,7 @@ impl Replay {
             ));
         };
         if skipped.entries {
-            self.snapshot_index_min = self.snapshot_index_min.max(state.last.value());
+            self.required_snapshot_index = self.required_snapshot_index.max(state.last_index.value());
         }
         Ok(())
     }
@@ -257,32 +265,33 @@ impl Replay {
         for change in decoded.changes() {
             self.change_log(&change);
             match change.batch() {
-                Some((id, entry)) if decoded.has_lost(entry) => {
-                    self.lost.insert(id, entry.first..entry.end())
+                Some((partition, entry)) if decoded.lacks_payload_of(entry) => {
+                    self.lost.insert(partition, entry.first..entry.end())
                 }
-                Some((id, entry)) => self.lost.remove(id, entry.first..entry.end()),
+                Some((partition, entry)) => self.lost.remove(partition, entry.first..entry.end()),
                 None => {}
             }
         }
-        self.awaiting_snapshot += decoded.payload_bytes;
+        self.payload_bytes_since_snapshot += decoded.payload_bytes;
         match decoded.record {
             Record::State(state) => {
-                if !self.has_last_record() {
-                    self.snapshot_index_min = state.last.value();
+                if !self.knows_last_record() {
+                    self.required_snapshot_index = state.last_index.value();
                     for log in &state.logs {
                         self.extend_log(*log);
                     }
                 }
                 // A damaged record may have truncated the log.
-                self.entries.truncate(self.entries.partition_point(|entry| entry.at.index <= state.last));
+                self.entries
+                    .truncate(self.entries.partition_point(|entry| entry.at.index <= state.last_index));
                 self.state = State { logs: Vec::new(), ..state.into_owned() };
             }
             Record::Batch(change) => {
                 self.state.apply(&change);
                 if change.snapshot.is_some() || change.compact.is_some() {
-                    self.awaiting_snapshot = 0;
+                    self.payload_bytes_since_snapshot = 0;
                 }
-                change_entries(&mut self.entries, change);
+                apply_to_entries(&mut self.entries, change);
             }
         }
         self.drop_compacted_entries();
@@ -327,9 +336,9 @@ impl Replay {
     }
 
     fn drop_compacted_entries(&mut self) {
-        let compacted =
+        let compacted_count =
             self.entries.partition_point(|entry| entry.at.index.value() <= self.state.snapshot_index());
-        self.entries.drain(..compacted);
+        self.entries.drain(..compacted_count);
     }
 
     /// Returns whether this has summaries of partition logs. Without any, a checkpoint saves no time.
@@ -351,7 +360,9 @@ impl Replay {
 
     /// Returns the segments in which damage was found.
     pub(super) fn damaged_segments(&self) -> impl Iterator<Item = u64> {
-        self.lost().map(|lost| lost.segment).chain(self.damaged.map(|location| location.segment))
+        self.lost()
+            .map(|lost| lost.segment)
+            .chain(self.first_unconfirmed_record.map(|location| location.segment))
     }
 
     /// Takes the logs, with all their batches or with summaries.
@@ -359,22 +370,22 @@ impl Replay {
         self.batch_list.take().unwrap_or_else(|| {
             let logs = logs::from_states(&self.index.states());
             let summaries = core::mem::take(&mut self.summaries);
-            let mut stored: Vec<Stored> = logs.stored();
-            for log in stored.iter_mut() {
+            let mut stored_logs: Vec<Stored> = logs.stored();
+            for log in stored_logs.iter_mut() {
                 summaries.fill(log);
             }
-            logs.with_summaries(stored)
+            logs.with_summaries(stored_logs)
         })
     }
 }
 
 /// Applies the changes of a write batch to the entries of Raft.
-pub(super) fn change_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
+pub(super) fn apply_to_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
     if change.snapshot.is_some() {
         entries.clear();
     }
-    if let Some(first) = change.entries.first() {
-        entries.truncate(entries.partition_point(|entry| entry.at.index < first.at.index));
+    if let Some(first_entry) = change.entries.first() {
+        entries.truncate(entries.partition_point(|entry| entry.at.index < first_entry.at.index));
         entries.extend(change.entries.into_owned());
     }
 }

@@ -1,11 +1,11 @@
 //! Salvage: reads the intact parts of a damaged log, without changing it.
 
-use super::content::{DecodedRecord, LoadedSegment, SegmentError, read_zeroing_lost};
+use super::content::{DecodedRecord, LoadedSegment, SegmentError, read_with_bad_blocks_zeroed};
 use super::format::{Record, State};
 use super::gap::Gap;
 use super::logs::{LocatedChange, PayloadLocation};
-use super::record::owner_hash;
-use super::replay::change_entries;
+use super::record::hash_owner;
+use super::replay::apply_to_entries;
 use super::snapshots::{SharedSnapshots, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
 use crate::base::id::{Offset, PartitionId};
@@ -65,12 +65,17 @@ impl<F: Folder> Salvage<F> {
         };
         let mut has_records = false;
         for number in segment_numbers(&names) {
-            if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, owner_hash(owner)) {
+            if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, hash_owner(owner)) {
                 salvage.apply_gap(&gap);
                 continue;
             }
             let name = salvage.file_name(number);
-            match LoadedSegment::load_zeroing_lost(&salvage.folder, &name, number, owner_hash(owner)) {
+            match LoadedSegment::load_with_bad_blocks_zeroed(
+                &salvage.folder,
+                &name,
+                number,
+                hash_owner(owner),
+            ) {
                 Ok(mut content) => {
                     content.scan(content.length(), |decoded, _| salvage.apply(decoded));
                     has_records |= salvage.serial.is_some();
@@ -81,11 +86,11 @@ impl<F: Folder> Salvage<F> {
                 Err(SegmentError::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
                     tracing::warn!("{name} is missing, and the file that replaces it is damaged")
                 }
-                Err(fault @ (SegmentError::System(_) | SegmentError::Owner)) => {
-                    return Err(fault.into_storage_error(&place, number));
+                Err(error @ (SegmentError::System(_) | SegmentError::Owner)) => {
+                    return Err(error.into_storage_error(&place, number));
                 }
-                Err(fault @ (SegmentError::Header(_) | SegmentError::Body(_))) => {
-                    tracing::warn!("{}", fault.into_storage_error(&place, number))
+                Err(error @ (SegmentError::Header(_) | SegmentError::Body(_))) => {
+                    tracing::warn!("{}", error.into_storage_error(&place, number))
                 }
             }
         }
@@ -119,15 +124,15 @@ impl<F: Folder> Salvage<F> {
 
     fn apply(&mut self, decoded: DecodedRecord) {
         let serial = decoded.header.serial;
-        if let Some(previous) = self.serial {
-            self.lost_writes += serial.saturating_sub(previous + 1);
+        if let Some(previous_serial) = self.serial {
+            self.lost_writes += serial.saturating_sub(previous_serial + 1);
         }
         self.serial = Some(serial);
-        if !decoded.damaged.is_empty() {
+        if !decoded.damaged_payloads.is_empty() {
             self.lost_writes += 1;
         }
         for change in decoded.changes() {
-            let is_lost = change.batch().is_some_and(|(_, entry)| decoded.has_lost(entry));
+            let is_lost = change.batch().is_some_and(|(_, entry)| decoded.lacks_payload_of(entry));
             self.change_log(change, is_lost);
         }
         match decoded.record {
@@ -140,12 +145,12 @@ impl<F: Folder> Salvage<F> {
             }
             Record::Batch(change) => {
                 self.state.apply(&change);
-                change_entries(&mut self.entries, change);
+                apply_to_entries(&mut self.entries, change);
             }
         }
-        let compacted =
+        let compacted_count =
             self.entries.partition_point(|entry| entry.at.index.value() <= self.state.snapshot_index());
-        self.entries.drain(..compacted);
+        self.entries.drain(..compacted_count);
     }
 
     fn change_log(&mut self, change: LocatedChange<'_>, is_lost: bool) {
@@ -175,9 +180,11 @@ impl<F: Folder> Salvage<F> {
     /// Returns the logs up to their first gaps.
     fn logs_without_gaps(&self) -> Logs<()> {
         let mut logs = self.logs();
-        let follow = |at: Offset, next: &log::Entry<_>| if next.first <= at { next.end() } else { at };
+        let extend_coverage = |covered_end: Offset, next: &log::Entry<_>| {
+            if next.first <= covered_end { next.end() } else { covered_end }
+        };
         for (partition, log) in self.logs.iter() {
-            logs.change(partition, &What::Truncate(log.batches().fold(log.start(), follow)));
+            logs.change(partition, &What::Truncate(log.batches().fold(log.start(), extend_coverage)));
         }
         logs
     }
@@ -190,12 +197,12 @@ impl<F: Folder> Salvage<F> {
         let PayloadLocation { segment, at, length, .. } = entry.records;
         let mut bytes = vec![0; entry.records.range().len()];
         let file = self.folder.open(&self.file_name(segment));
-        file.and_then(|file| read_zeroing_lost(&file, at, &mut bytes))
+        file.and_then(|file| read_with_bad_blocks_zeroed(&file, at, &mut bytes))
             .map_err(|error| failed(&self.folder, &error))?;
-        for ((_, offset), corrected) in
+        for ((_, offset), correct_byte) in
             self.corrections.range((segment, at)..(segment, at + u64::from(length)))
         {
-            bytes[to_usize(offset - at)] = *corrected;
+            bytes[to_usize(offset - at)] = *correct_byte;
         }
         if !records::is_sound(&bytes) {
             return Err(super::recovery::lost_records_error(
@@ -218,20 +225,21 @@ impl<F: Folder> Salvage<F> {
 
 impl<F: Folder> Storage for Salvage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        let files =
+        let snapshot_files =
             SnapshotFiles::new(Box::new(self.folder.share()), SharedSnapshots::default(), Spares::default());
         let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
         let snapshot = match snapshot {
-            Some(metadata) => Some(files.load(&self.prefix, metadata.at, &metadata.membership)?),
+            Some(metadata) => Some(snapshot_files.load(&self.prefix, metadata.at, &metadata.membership)?),
             None => None,
         };
-        let numbered = self.entries.iter().zip(self.state.snapshot_index() + 1..);
-        let consecutive = numbered.take_while(|(entry, index)| entry.at.index.value() == *index);
-        let entries: Vec<Entry> = consecutive.map(|(entry, _)| entry.clone()).collect();
-        if let Some(first) = snapshot.as_ref().map(|snapshot| snapshot.at) {
-            let last = entries.last().map_or(first, |entry| entry.at);
-            hard_state.commit = hard_state.commit.clamp(first.index, last.index);
-            hard_state.term = hard_state.term.max(last.term);
+        let indexed_entries = self.entries.iter().zip(self.state.snapshot_index() + 1..);
+        let consecutive_entries =
+            indexed_entries.take_while(|(entry, index)| entry.at.index.value() == *index);
+        let entries: Vec<Entry> = consecutive_entries.map(|(entry, _)| entry.clone()).collect();
+        if let Some(snapshot_position) = snapshot.as_ref().map(|snapshot| snapshot.at) {
+            let last_position = entries.last().map_or(snapshot_position, |entry| entry.at);
+            hard_state.commit = hard_state.commit.clamp(snapshot_position.index, last_position.index);
+            hard_state.term = hard_state.term.max(last_position.term);
         }
         Ok(Durable { boot, standing, snapshot, entries, hard_state, logs: self.logs_without_gaps() })
     }

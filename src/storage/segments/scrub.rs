@@ -14,7 +14,7 @@
 use core::ops::Range;
 use std::io;
 
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::logs::LogWrites;
 use super::position_cache::scan;
 use super::positions::BatchPositions;
@@ -28,89 +28,92 @@ use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Scrubbed, UpkeepResult};
 
 /// Maximum number of damaged ranges in the result of a step. The next pass finds the others.
-const DAMAGED_MAX: usize = 4096;
+const DAMAGED_RANGES_MAX: usize = 4096;
 
 impl SegmentLog {
     /// Verifies the next segment. The error is that of a write.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
-        let mut result = Scrubbed::default();
+        let mut report = Scrubbed::default();
         let number = match self.scrub.suspect_queue.pop_first() {
             Some(suspect) => Some(suspect),
-            None => self.advance_pass(&mut result),
+            None => self.advance_pass(&mut report),
         };
-        let segment = number.and_then(|number| self.segment(number));
+        let next_segment = number.and_then(|number| self.segment(number));
         // A read may have found damage since the job has passed it.
         let is_intact = number.is_some_and(|number| {
-            self.scrub_ahead.finds_intact(number) && !self.scrub.suspected.contains(&number)
+            self.scrub_ahead.finds_intact(number) && !self.scrub.suspects_of_pass.contains(&number)
         });
-        if let Some(gap) = segment.filter(FullSegment::is_gap) {
+        if let Some(gap) = next_segment.filter(SegmentInfo::is_gap) {
             self.verify_gap(gap.number)?;
-        } else if is_intact && let Some(full) = segment {
-            result.bytes += full.length;
-        } else if let Some(full) = segment {
-            result.bytes += full.length;
-            match scan(&*self.folder, self.owner, &full) {
-                Ok(positions) => result.damaged = self.handle_scan(&full, &positions)?,
-                Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(full.number)),
+        } else if is_intact && let Some(segment) = next_segment {
+            report.bytes += segment.length;
+        } else if let Some(segment) = next_segment {
+            report.bytes += segment.length;
+            match scan(&*self.folder, self.owner_hash, &segment) {
+                Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
+                Err(error) => {
+                    tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number))
+                }
             }
         }
-        if self.scrub.has_holes(self.current.segment.number) {
+        if self.scrub.has_holes(self.current.header.number) {
             // Any write begins a new segment now.
             if self.ensure_spares(0)? {
                 self.append(&WriteBatch::default())?;
             }
         }
         self.replace_holes()?;
-        let remaining = self.scrub.pass.iter().filter_map(|number| self.segment(*number));
-        result.remaining_bytes += remaining.map(|full| full.length).sum::<u64>();
-        result.has_suspects = !self.scrub.suspect_queue.is_empty();
-        result.wants_snapshot =
-            self.scrub.holes.keys().next_back().is_some_and(|last| self.needs_snapshot(*last));
+        let remaining_segments =
+            self.scrub.pending_segments.iter().filter_map(|number| self.segment(*number));
+        report.remaining_bytes += remaining_segments.map(|segment| segment.length).sum::<u64>();
+        report.has_suspects = !self.scrub.suspect_queue.is_empty();
+        report.wants_snapshot =
+            self.scrub.holes.keys().next_back().is_some_and(|last_number| self.needs_snapshot(*last_number));
         self.verify_ahead();
-        Ok(result)
+        Ok(report)
     }
 
     /// Starts to verify the segment of the next step, unless it can still change.
     fn verify_ahead(&mut self) {
-        if let Some(&number) = self.scrub.pass.front()
-            && number < self.current.segment.number
-            && let Some(full) = self.segment(number)
-            && !full.is_gap()
+        if let Some(&number) = self.scrub.pending_segments.front()
+            && number < self.current.header.number
+            && let Some(segment) = self.segment(number)
+            && !segment.is_gap()
         {
-            self.scrub_ahead.start(self.owner, full);
+            self.scrub_ahead.start(self.owner_hash, segment);
         }
     }
 
     /// Verifies the next chunk of the snapshot, and returns the next segment of the pass, if one is left.
-    fn advance_pass(&mut self, result: &mut Scrubbed) -> Option<u64> {
-        let next = self.next_in_pass();
-        if let Some(check) = self.scrub.snapshot.take() {
-            self.scrub.snapshot = self.snapshots.continue_check(check, result);
+    fn advance_pass(&mut self, report: &mut Scrubbed) -> Option<u64> {
+        let next_number = self.next_in_pass();
+        if let Some(check) = self.scrub.snapshot_check.take() {
+            self.scrub.snapshot_check = self.snapshots.continue_check(check, report);
         }
-        result.ends_pass = self.scrub.pass.is_empty() && self.scrub.snapshot.is_none();
-        next
+        report.ends_pass = self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none();
+        next_number
     }
 
     fn next_in_pass(&mut self) -> Option<u64> {
-        if self.scrub.pass.is_empty() && self.scrub.snapshot.is_none() {
-            let last = self.current.segment.number;
+        if self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none() {
+            let last_number = self.current.header.number;
             let scrub = &mut self.scrub;
-            let first = self.full.front().map_or(last, |full| full.number);
-            scrub.pass = (first..=last).collect();
-            scrub.pass.rotate_left(to_usize(self.salt % (last - first + 1)));
-            scrub.suspected.clear();
-            scrub.snapshot = self.snapshots.begin_check();
+            let first_number = self.full_segments.front().map_or(last_number, |segment| segment.number);
+            scrub.pending_segments = (first_number..=last_number).collect();
+            scrub.pending_segments.rotate_left(to_usize(self.salt % (last_number - first_number + 1)));
+            scrub.suspects_of_pass.clear();
+            scrub.snapshot_check = self.snapshots.begin_check();
         }
-        self.scrub.pass.pop_front()
+        self.scrub.pending_segments.pop_front()
     }
 
     /// Acts on what a scan has found. Returns the live records that are lost.
     fn handle_scan(
         &mut self,
-        full: &FullSegment,
+        segment: &SegmentInfo,
         positions: &BatchPositions,
     ) -> io::Result<Vec<(PartitionId, Range<Offset>)>> {
-        let name = segment_name(full.number);
+        let name = segment_name(segment.number);
         if !positions.corrections.is_empty() && !positions.has_holes {
             let mut file = self.folder.open(&name)?;
             for correction in &positions.corrections {
@@ -121,54 +124,55 @@ impl SegmentLog {
         if !positions.has_damage && !positions.has_placeholders {
             return Ok(Vec::new());
         }
-        let extents = self.index.all_extents().filter(|(_, extent)| extent.segment == full.number);
-        let lost = extents.flat_map(|(partition, extent)| {
+        let extents = self.index.all_extents().filter(|(_, extent)| extent.segment == segment.number);
+        let lost_ranges = extents.flat_map(|(partition, extent)| {
             positions.lost(partition, extent).into_iter().map(move |offsets| (partition, offsets))
         });
-        let lost: Vec<_> = lost.take(DAMAGED_MAX).collect();
-        if positions.has_holes && !self.scrub.has_holes(full.number) {
+        let lost_ranges: Vec<_> = lost_ranges.take(DAMAGED_RANGES_MAX).collect();
+        if positions.has_holes && !self.scrub.has_holes(segment.number) {
             tracing::error!(
                 "{name} in {} is damaged, and will be replaced; check the disk",
                 self.folder.place()
             );
         }
-        if positions.has_holes || !lost.is_empty() {
+        if positions.has_holes || !lost_ranges.is_empty() {
             metrics::counter!("rivven_damage_found_total").increment(1);
             // Reads and repairs must not rely on positions from before the damage.
-            self.position_cache.remove(full.number);
+            self.position_cache.remove(segment.number);
         }
         if positions.has_holes {
-            self.scrub.record_holes(full.number, !lost.is_empty());
+            self.scrub.record_holes(segment.number, !lost_ranges.is_empty());
         }
-        Ok(lost)
+        Ok(lost_ranges)
     }
 
     /// Appends those of these batches that cannot be read. The error is that of the write.
     pub(super) fn repair(&mut self, partition: PartitionId, batches: &[Batch]) -> io::Result<UpkeepResult> {
         let mut log_writes = LogWrites::default();
-        let mut repaired = 0;
+        let mut repaired_count = 0;
         for batch in batches {
             let extent = self.index.extents(partition, batch.first).next();
             let Some(extent) = extent.filter(|extent| extent.first < batch.end()) else { continue };
             let from = batch.first.max(extent.first);
-            let read = self.read_intact(&Read { partition, from, until: from, bytes: 0 });
+            let read_result = self.read_intact(&Read { partition, from, until: from, bytes: 0 });
             if extent.epoch != batch.epoch {
                 return Ok(UpkeepResult::Declined);
             }
-            if read.is_ok_and(|found| !found.is_empty()) {
+            if read_result.is_ok_and(|intact_batches| !intact_batches.is_empty()) {
                 continue;
             }
             // This log may have been truncated within the batch.
-            let remaining = saturating_u32(extent.end.value() - batch.first.value());
-            log_writes.push_moved(partition, Batch { count: batch.count.min(remaining), ..batch.clone() });
-            repaired += 1;
+            let remaining_records = saturating_u32(extent.end.value() - batch.first.value());
+            log_writes
+                .push_moved(partition, Batch { count: batch.count.min(remaining_records), ..batch.clone() });
+            repaired_count += 1;
         }
-        if repaired > 0 {
+        if repaired_count > 0 {
             if !self.has_space_for(batches.iter().map(|batch| batch.records.len()))? {
                 return Ok(UpkeepResult::Declined);
             }
             self.append_with(&WriteBatch::default(), log_writes)?;
         }
-        Ok(UpkeepResult::Repaired(repaired))
+        Ok(UpkeepResult::Repaired(repaired_count))
     }
 }

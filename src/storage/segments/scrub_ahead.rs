@@ -5,7 +5,7 @@
 
 use std::sync::mpsc;
 
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::position_cache::scan;
 use super::positions::BatchPositions;
@@ -28,16 +28,16 @@ impl ScrubAhead {
     }
 
     /// Starts to read a segment, unless that was begun already.
-    pub(super) fn start(&mut self, owner: u64, full: FullSegment) {
-        if self.is_reading(full.number) {
+    pub(super) fn start(&mut self, owner_hash: u64, segment: SegmentInfo) {
+        if self.is_reading(segment.number) {
             return;
         }
         self.finish();
         let (sender, receiver) = mpsc::channel();
         let folder = self.folder.share();
-        self.job = Some(Job { segment: full.number, is_intact: receiver });
+        self.job = Some(Job { segment: segment.number, is_intact: receiver });
         self.folder.run(Box::new(move || {
-            let positions = scan(&*folder, owner, &full);
+            let positions = scan(&*folder, owner_hash, &segment);
             drop(folder);
             let _ = sender.send(positions.is_ok_and(|positions| is_intact(&positions)));
         }));

@@ -7,23 +7,23 @@ use crate::base::sorted_map::SortedMap;
 
 /// Progress of the scrub, and the segments that it has found to be damaged.
 #[derive(Debug, Default)]
-pub(super) struct Scrub {
+pub(super) struct ScrubState {
     /// Segments that are left of this pass.
-    pub(super) pass: VecDeque<u64>,
+    pub(super) pending_segments: VecDeque<u64>,
     /// The snapshot, if a part of it is left of this pass.
-    pub(super) snapshot: Option<SnapshotCheck>,
+    pub(super) snapshot_check: Option<SnapshotCheck>,
     /// Segments that are read before the rest of the pass.
     pub(super) suspect_queue: BTreeSet<u64>,
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
-    pub(super) suspected: BTreeSet<u64>,
+    pub(super) suspects_of_pass: BTreeSet<u64>,
     /// Segments with holes, and whether the repair of their batches has had its time.
     pub(super) holes: SortedMap<u64, bool>,
 }
 
-impl Scrub {
+impl ScrubState {
     /// Makes the next steps read a segment first, unless it was a suspect in this pass already.
     pub(super) fn mark_suspect(&mut self, segment: u64) {
-        if self.suspected.insert(segment) {
+        if self.suspects_of_pass.insert(segment) {
             self.suspect_queue.insert(segment);
         }
     }

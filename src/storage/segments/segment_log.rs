@@ -5,15 +5,15 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use super::checkpoint::Checkpoints;
-use super::current::{CurrentSegment, FullSegment, Mover};
+use super::current::{CurrentSegment, Mover, SegmentInfo};
 use super::folder::{AnyFolder, File};
 use super::format::State;
 use super::index::Index;
 use super::position_cache::PositionCache;
-use super::record::{self, Segment};
+use super::record::{self, SegmentHeader};
 use super::recovery::{self, Scope};
 use super::scrub_ahead::ScrubAhead;
-use super::scrub_state::Scrub;
+use super::scrub_state::ScrubState;
 use super::snapshots::{SharedSnapshots, SnapshotFiles, SnapshotState};
 use super::spares::{Preallocator, Spares};
 use crate::base::knobs::Knob;
@@ -22,16 +22,16 @@ use crate::partition::log::Room;
 use crate::storage::{Owner, StorageError};
 
 /// Default memory for the positions of batches in their segments, in bytes.
-const INDEX_BYTES: usize = 64 * 1024 * 1024;
+const POSITION_CACHE_BYTES: usize = 64 * 1024 * 1024;
 
 /// A [`SegmentStorage`](super::SegmentStorage) without the type of its directory, so that it is compiled only once.
 pub(super) struct SegmentLog {
     pub(super) folder: Box<dyn AnyFolder>,
-    pub(super) owner: u64,
+    pub(super) owner_hash: u64,
     pub(super) salt: u64,
     pub(super) segment_bytes: u64,
     /// Segments before the current one, oldest first.
-    pub(super) full: VecDeque<FullSegment>,
+    pub(super) full_segments: VecDeque<SegmentInfo>,
     pub(super) spares: Spares,
     pub(super) preallocator: Preallocator,
     pub(super) checkpoints: Checkpoints,
@@ -55,16 +55,16 @@ pub(super) struct SegmentLog {
     pub(super) index: Index,
     pub(super) position_cache: PositionCache,
     pub(super) mover: Mover,
-    pub(super) scrub: Scrub,
+    pub(super) scrub: ScrubState,
     pub(super) scrub_ahead: ScrubAhead,
     /// The full segment that was read last.
-    pub(super) last_read: Option<OpenSegment>,
+    pub(super) last_read_segment: Option<OpenSegment>,
     /// Buffer for the next record, kept to reuse its memory.
     pub(super) buffer: Vec<u8>,
     /// Whether an empty record follows the last batch.
-    pub(super) is_confirmed: bool,
+    pub(super) is_last_batch_confirmed: bool,
     /// Number of reads that have met damage in a segment whose positions were cached.
-    pub(super) failed_reads: u64,
+    pub(super) failed_read_count: u64,
     pub(super) corrected_bits: usize,
 }
 
@@ -82,17 +82,22 @@ impl SegmentLog {
         segment_bytes: u64,
         scope: &Scope<'_>,
     ) -> Result<SegmentLog, StorageError> {
-        let owner = record::owner_hash(owner);
-        let recovered =
-            recovery::recover(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let owner = record::hash_owner(owner);
+        let recovered = recovery::recover(
+            &*folder,
+            SegmentHeader { number: 1, salt, owner_hash: owner },
+            segment_bytes,
+            scope,
+        )?;
         let mut replay = recovered.replay;
         let logs = replay.take_logs();
-        let mut scrub = Scrub::default();
+        let mut scrub = ScrubState::default();
         for segment in replay.damaged_segments() {
             scrub.mark_suspect(segment);
         }
-        let current = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
-        let snapshot_state = Arc::new(Mutex::new(SnapshotState { current, ..SnapshotState::default() }));
+        let snapshot_position = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
+        let snapshot_state =
+            Arc::new(Mutex::new(SnapshotState { current: snapshot_position, ..SnapshotState::default() }));
         let snapshots =
             SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_state), recovered.spares.clone());
         let snapshot = match &replay.state.snapshot {
@@ -101,17 +106,17 @@ impl SegmentLog {
         };
         let State { boot, standing, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
-        let mut storage = SegmentLog {
+        let mut log = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.share()),
             preallocator: Preallocator::new(folder.share()),
-            checkpoints: Checkpoints::new(folder.share(), recovered.current.segment.number),
+            checkpoints: Checkpoints::new(folder.share(), recovered.current.header.number),
             folder,
-            owner,
+            owner_hash: owner,
             salt,
             segment_bytes,
-            full: replay.full,
+            full_segments: replay.full_segments,
             spares: recovered.spares,
-            last_compaction_segment: recovered.current.segment.number,
+            last_compaction_segment: recovered.current.header.number,
             is_out_of_space: false,
             has_reported_full: false,
             is_measured: false,
@@ -122,35 +127,36 @@ impl SegmentLog {
             snapshots,
             snapshot_state,
             index: replay.index,
-            position_cache: PositionCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
+            position_cache: PositionCache::new(Knob::IndexBytes.or(POSITION_CACHE_BYTES)),
             mover: Mover::default(),
             scrub,
-            last_read: None,
+            last_read_segment: None,
             buffer: Vec::new(),
-            is_confirmed: false,
-            failed_reads: 0,
+            is_last_batch_confirmed: false,
+            failed_read_count: 0,
             corrected_bits: recovered.corrected_bits,
         };
-        storage.position_cache.add_current(storage.current.segment.number, recovered.positions);
-        let room = storage
-            .check_space_at_start(replay.awaiting_snapshot)
-            .map_err(|error| storage.storage_error(&error))?;
-        let is_disk_full = room.missing.is_some() || room.lacks_snapshot;
-        let mut logs = logs.with_room(room).with_damage(recovered.damage.map(|error| error.to_string()));
+        log.position_cache.add_current(log.current.header.number, recovered.positions);
+        let disk_space = log
+            .check_space_at_start(replay.payload_bytes_since_snapshot)
+            .map_err(|error| log.storage_error(&error))?;
+        let is_disk_full = disk_space.missing.is_some() || disk_space.lacks_snapshot;
+        let mut logs =
+            logs.with_room(disk_space).with_damage(recovered.damage.map(|error| error.to_string()));
         if is_disk_full {
-            logs.space_for_entries = storage.space_for_entries();
+            logs.space_for_entries = log.space_for_entries();
         }
-        storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
-        Ok(storage)
+        log.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
+        Ok(log)
     }
 
     /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
     fn check_space_at_start(&mut self, awaiting_snapshot: u64) -> io::Result<Room> {
-        let missing = self.missing_space()?;
-        if missing.is_some() {
+        let missing_bytes = self.missing_space()?;
+        if missing_bytes.is_some() {
             self.snapshots.remove_obsolete()?;
         }
         let lacks_snapshot = self.snapshots.has_disk_full_marker()?;
-        Ok(Room { awaiting_snapshot, missing, lacks_snapshot })
+        Ok(Room { awaiting_snapshot, missing: missing_bytes, lacks_snapshot })
     }
 }

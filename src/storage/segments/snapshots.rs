@@ -15,11 +15,11 @@ use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::folder::AnyFolder;
-use super::spares::{CHUNK_BYTES, DISK_FULL_ADVICE, Spares, is_full};
+use super::spares::{CHUNK_BYTES, DISK_FULL_ADVICE, Spares, is_disk_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::partition::upkeep::Scrubbed;
 use crate::raft::{Membership, Position, Snapshot};
-use crate::storage::folder::is_lost;
+use crate::storage::folder::is_bad_block;
 use crate::storage::{SnapshotSaver, StorageError};
 
 /// Length of the header before the state, in bytes.
@@ -48,15 +48,15 @@ impl SnapshotFiles {
         SnapshotFiles { folder, snapshot_state, spares }
     }
 
-    /// Reads the snapshot at `at`, from the file whose name has this prefix.
+    /// Reads the snapshot at `position`, from the file whose name has this prefix.
     pub(super) fn load(
         &self,
         prefix: &str,
-        at: Position,
+        position: Position,
         membership: &Membership,
     ) -> Result<Snapshot, StorageError> {
-        let name = format!("{prefix}{}", name(at));
-        let damaged = |reason: &str| StorageError::Damaged {
+        let name = format!("{prefix}{}", name(position));
+        let damaged_error = |reason: &str| StorageError::Damaged {
             place: self.folder.place(),
             record: name.clone(),
             reason: reason.to_owned(),
@@ -69,33 +69,39 @@ impl SnapshotFiles {
             Ok((bytes == header(&state)[..]).then_some(state))
         };
         match read() {
-            Ok(Some(state)) => Ok(Snapshot { at, membership: membership.clone(), state }),
-            Ok(None) => Err(damaged("its checksum or its length does not match")),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged("it is missing")),
-            Err(error) if is_lost(&error) => Err(damaged(&format!("the disk cannot read it: {error}"))),
+            Ok(Some(state)) => Ok(Snapshot { at: position, membership: membership.clone(), state }),
+            Ok(None) => Err(damaged_error("its checksum or its length does not match")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged_error("it is missing")),
+            Err(error) if is_bad_block(&error) => {
+                Err(damaged_error(&format!("the disk cannot read it: {error}")))
+            }
             Err(error) => Err(self.storage_error(&error)),
         }
     }
 
     /// Begins to verify the current snapshot, if there is one.
     pub(super) fn begin_check(&self) -> Option<SnapshotCheck> {
-        lock(&self.snapshot_state).current.map(|at| SnapshotCheck { at, read: 0, hasher: Box::default() })
+        lock(&self.snapshot_state).current.map(|position| SnapshotCheck {
+            at: position,
+            hashed_bytes: 0,
+            hasher: Box::default(),
+        })
     }
 
     /// Verifies the next chunk. Returns the rest of the work, unless the snapshot has been replaced since.
     pub(super) fn continue_check(
         &self,
         mut check: SnapshotCheck,
-        result: &mut Scrubbed,
+        report: &mut Scrubbed,
     ) -> Option<SnapshotCheck> {
         if lock(&self.snapshot_state).current != Some(check.at) {
             return None;
         }
         let name = name(check.at);
-        match self.check_next_chunk(&name, &mut check, result) {
+        match self.check_next_chunk(&name, &mut check, report) {
             Ok(CheckOutcome::Unfinished) => return Some(check),
             Ok(CheckOutcome::Intact) => {}
-            Err(error) if error.kind() != io::ErrorKind::NotFound && !is_lost(&error) => {
+            Err(error) if error.kind() != io::ErrorKind::NotFound && !is_bad_block(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {name}");
             }
             Ok(CheckOutcome::Damaged) | Err(_) => {
@@ -104,7 +110,7 @@ impl SnapshotFiles {
                     self.folder.place()
                 );
                 metrics::counter!("rivven_damage_found_total").increment(1);
-                result.is_snapshot_damaged = true;
+                report.is_snapshot_damaged = true;
             }
         }
         None
@@ -114,23 +120,23 @@ impl SnapshotFiles {
         &self,
         name: &str,
         check: &mut SnapshotCheck,
-        result: &mut Scrubbed,
+        report: &mut Scrubbed,
     ) -> io::Result<CheckOutcome> {
         let file = self.folder.open(name)?;
         let Some(length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
             return Ok(CheckOutcome::Damaged);
         };
-        let end = length.min(check.read + SCRUB_STEP_BYTES);
+        let end = length.min(check.hashed_bytes + SCRUB_STEP_BYTES);
         let mut buffer = Vec::new();
-        while check.read < end {
-            buffer.resize(to_usize(end - check.read).min(CHUNK_BYTES), 0);
-            file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.read, &mut buffer)?;
+        while check.hashed_bytes < end {
+            buffer.resize(to_usize(end - check.hashed_bytes).min(CHUNK_BYTES), 0);
+            file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.hashed_bytes, &mut buffer)?;
             check.hasher.update(&buffer);
-            check.read += to_u64(buffer.len());
-            result.bytes += to_u64(buffer.len());
+            check.hashed_bytes += to_u64(buffer.len());
+            report.bytes += to_u64(buffer.len());
         }
-        if check.read < length {
-            result.remaining_bytes += length - check.read;
+        if check.hashed_bytes < length {
+            report.remaining_bytes += length - check.hashed_bytes;
             return Ok(CheckOutcome::Unfinished);
         }
         let mut stored_header = [0; SNAPSHOT_HEADER_BYTES];
@@ -156,11 +162,11 @@ impl SnapshotFiles {
     ///
     /// No saved snapshot may be waiting for the batch that makes it the current one.
     pub(super) fn remove_obsolete(&self) -> io::Result<()> {
-        self.remove_others("snapshot-")
+        self.remove_all_but_current("snapshot-")
     }
 
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let result = self.write_freeing_spares(snapshot);
+        let result = self.write_or_free_spares(snapshot);
         if result.is_err() {
             // Whatever the cause, a node that has been full waits for a report of space before it tries again.
             lock(&self.snapshot_state).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
@@ -168,18 +174,18 @@ impl SnapshotFiles {
         result
     }
 
-    fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn write_or_free_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
             let full_error = match self.write(snapshot) {
                 Ok(()) => return Ok(()),
-                Err(error) if is_full(&error) => error,
+                Err(error) if is_disk_full(&error) => error,
                 Err(error) => return Err(self.storage_error(&error)),
             };
             // Only a snapshot allows deleted data to be released, so it is more important than the next
             // segments.
             if !self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))? {
                 // The space of the unfinished file is free again, so there is space for an empty one.
-                self.remove_others("snapshot").map_err(|error| self.storage_error(&error))?;
+                self.remove_all_but_current("snapshot").map_err(|error| self.storage_error(&error))?;
                 self.folder.create(DISK_FULL_MARKER).map_err(|error| self.storage_error(&error))?;
                 return Err(StorageError::Failed {
                     place: self.folder.place(),
@@ -190,7 +196,7 @@ impl SnapshotFiles {
     }
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.remove_others("snapshot")?;
+        self.remove_all_but_current("snapshot")?;
         let mut file = self.folder.create(TEMPORARY_NAME)?;
         file.write(0, &header(&snapshot.state))?;
         let mut offset = to_u64(SNAPSHOT_HEADER_BYTES);
@@ -211,11 +217,11 @@ impl SnapshotFiles {
     }
 
     /// Removes all files with this prefix, except the current snapshot.
-    fn remove_others(&self, prefix: &str) -> io::Result<()> {
-        let kept = lock(&self.snapshot_state).current.map(name);
-        for other in self.folder.list()? {
-            if other.starts_with(prefix) && Some(&other) != kept.as_ref() {
-                self.folder.remove(&other)?;
+    fn remove_all_but_current(&self, prefix: &str) -> io::Result<()> {
+        let current_name = lock(&self.snapshot_state).current.map(name);
+        for file_name in self.folder.list()? {
+            if file_name.starts_with(prefix) && Some(&file_name) != current_name.as_ref() {
+                self.folder.remove(&file_name)?;
             }
         }
         Ok(())
@@ -232,8 +238,8 @@ impl SnapshotSaver for SnapshotFiles {
     }
 }
 
-fn name(at: Position) -> String {
-    format!("snapshot-{:016x}-{:016x}", at.index.value(), at.term.value())
+fn name(position: Position) -> String {
+    format!("snapshot-{:016x}-{:016x}", position.index.value(), position.term.value())
 }
 
 fn header(state: &[u8]) -> [u8; SNAPSHOT_HEADER_BYTES] {
@@ -258,7 +264,7 @@ enum CheckOutcome {
 pub(super) struct SnapshotCheck {
     at: Position,
     /// Bytes of the state that the hasher has seen.
-    read: u64,
+    hashed_bytes: u64,
     hasher: Box<Xxh3>,
 }
 
@@ -266,7 +272,7 @@ impl fmt::Debug for SnapshotCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SnapshotCheck")
             .field("at", &self.at)
-            .field("read", &self.read)
+            .field("read", &self.hashed_bytes)
             .finish_non_exhaustive()
     }
 }

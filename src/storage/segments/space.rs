@@ -12,49 +12,51 @@ use crate::partition::upkeep::{Capacity, Shortage, Space};
 const MEASUREMENTS_PER_SEGMENT: u64 = 4;
 
 impl SegmentLog {
-    /// Measures the space for records, and the sizes of these `logs`. The error is that of a write.
-    pub(super) fn measure(&mut self, logs: &[PartitionId]) -> io::Result<Space> {
+    /// Measures the space for records, and the sizes of these `partitions`. The error is that of a write.
+    pub(super) fn measure(&mut self, partitions: &[PartitionId]) -> io::Result<Space> {
         self.is_measured = true;
         // The file of the next segment is created when half of this one is used.
-        let lacks_next = self.available_files() <= to_u64(self.reserved_files())
+        let lacks_next_file = self.available_files() <= to_u64(self.reserved_files())
             && self.current.end > self.current.length / 2;
-        let mut missing = None;
-        if self.is_out_of_space || lacks_next {
+        let mut missing_space = None;
+        if self.is_out_of_space || lacks_next_file {
             let has_next_file = self.reclaim()?;
             if !has_next_file {
-                missing = self.missing_space()?;
+                missing_space = self.missing_space()?;
             }
         }
-        let shortage = missing
+        let shortage = missing_space
             .map(|missing_bytes| Shortage { missing_bytes, space_for_entries: self.space_for_entries() });
         // The rest of the next segment is for the records that the node has accepted when it learns of a full disk.
-        let writable_bytes = match self.bytes_beyond(self.reserved_files()) {
+        let writable_bytes = match self.bytes_beyond_reserve(self.reserved_files()) {
             Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),
-            None => self.remaining_segment_bytes().saturating_sub(2 * self.margin()).max(1),
+            None => self.remaining_segment_bytes().saturating_sub(2 * self.margin_bytes()).max(1),
         };
         // All of them may come in one write, and one that exceeds a segment cannot use the spare files.
-        let largest_file = self.folder.free_bytes().unwrap_or(0).saturating_sub(self.segment_bytes);
+        let largest_file_bytes = self.folder.free_bytes().unwrap_or(0).saturating_sub(self.segment_bytes);
         Ok(Space {
-            writable_bytes: writable_bytes.min(largest_file.max(self.segment_bytes / 2)),
+            writable_bytes: writable_bytes.min(largest_file_bytes.max(self.segment_bytes / 2)),
             step_bytes: self.segment_bytes / MEASUREMENTS_PER_SEGMENT,
             capacity: self.capacity(),
             shortage,
-            sizes: logs.iter().map(|log| (*log, self.index.bytes_of(*log))).collect(),
+            sizes: partitions.iter().map(|partition| (*partition, self.index.bytes_of(*partition))).collect(),
         })
     }
 
     fn capacity(&self) -> Option<Capacity> {
         // The capacity is unknown unless the file system reports its free space.
         self.folder.free_bytes()?;
-        let free_bytes =
-            self.bytes_beyond(RESERVED_FILES_MAX).unwrap_or(0).saturating_add(self.reclaimable_bytes());
+        let free_bytes = self
+            .bytes_beyond_reserve(RESERVED_FILES_MAX)
+            .unwrap_or(0)
+            .saturating_add(self.reclaimable_bytes());
         Some(Capacity { free_bytes, used_bytes: self.index.total_live_bytes() })
     }
 
-    /// Returns the bytes that can be written while `reserve` files and one for the next segment are left, if there are that many.
-    fn bytes_beyond(&self, reserve: usize) -> Option<u64> {
-        let files = self.available_files().checked_sub(to_u64(reserve) + 1)?;
-        Some(files.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes()))
+    /// Returns the bytes that can be written while `reserved_files` files and one for the next segment are left, if there are that many.
+    fn bytes_beyond_reserve(&self, reserved_files: usize) -> Option<u64> {
+        let file_count = self.available_files().checked_sub(to_u64(reserved_files) + 1)?;
+        Some(file_count.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes()))
     }
 
     /// Returns the number of spare files, and of those for which the disk is known to have space.

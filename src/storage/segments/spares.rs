@@ -13,7 +13,7 @@ use crate::base::primitives::{lock, to_u64, to_usize};
 /// Number of spare files that are reserved for data other than records of partitions.
 pub(super) const RESERVED_FILES_MAX: usize = 2;
 /// Lowest maximum number of spare files. Files of released segments beyond the maximum are removed.
-const SPARES_MAX: usize = 6;
+const POOL_CAPACITY_MIN: usize = 6;
 /// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
 /// bytes at most.
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
@@ -66,7 +66,7 @@ struct Pool {
     segments_per_snapshot: usize,
     /// Name of the file that was taken last. The file has this name until it is that of a segment, so no other file may
     /// be given the name.
-    taken: String,
+    last_taken_name: String,
 }
 
 impl Pool {
@@ -74,15 +74,16 @@ impl Pool {
     ///
     /// Besides the reserve, that is one for the next segment, and one since the number of segments varies.
     fn is_full(&self) -> bool {
-        self.files.len() >= SPARES_MAX.max(self.segments_per_snapshot + RESERVED_FILES_MAX + 2)
+        self.files.len() >= POOL_CAPACITY_MIN.max(self.segments_per_snapshot + RESERVED_FILES_MAX + 2)
     }
 }
 
 impl Spares {
     /// Finds the spare files among `names`.
     pub(super) fn find(folder: &dyn AnyFolder, names: &[String]) -> io::Result<Spares> {
-        let spare = |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
-        let spares = names.iter().filter(|name| name.starts_with("spare-")).map(spare);
+        let open_spare =
+            |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
+        let spares = names.iter().filter(|name| name.starts_with("spare-")).map(open_spare);
         let pool = Pool { files: spares.collect::<io::Result<_>>()?, ..Pool::default() };
         Ok(Spares(Arc::new(Mutex::new(pool))))
     }
@@ -105,7 +106,7 @@ impl Spares {
         let mut pool = self.lock();
         let position = pool.files.iter().rposition(|spare| spare.length >= length)?;
         let spare = pool.files.remove(position);
-        pool.taken.clone_from(&spare.name);
+        pool.last_taken_name.clone_from(&spare.name);
         Some(spare)
     }
 
@@ -118,17 +119,18 @@ impl Spares {
         length: u64,
         current_segment: u64,
     ) -> io::Result<()> {
-        let (_, unfinished) = create_zeroed(folder, creation, length)?;
+        let (_, temporary_name) = create_zeroed(folder, creation, length)?;
         let mut pool = self.lock();
         if pool.is_full() {
-            return folder.remove(unfinished);
+            return folder.remove(temporary_name);
         }
         let mut names = (0..pool.files.len() + 2)
             .map(|position| format!("spare-after-{current_segment:016x}-{position}"));
-        let is_free =
-            |name: &String| *name != pool.taken && pool.files.iter().all(|spare| spare.name != *name);
+        let is_free = |name: &String| {
+            *name != pool.last_taken_name && pool.files.iter().all(|spare| spare.name != *name)
+        };
         let name = names.find(is_free).expect("there is a name more than files");
-        folder.rename(unfinished, &name)?;
+        folder.rename(temporary_name, &name)?;
         pool.files.push(Spare { name, length });
         Ok(())
     }
@@ -140,9 +142,9 @@ impl Spares {
         if pool.is_full() {
             return folder.remove(&name);
         }
-        let spare = format!("spare-{segment:016x}");
-        folder.rename(&name, &spare)?;
-        pool.files.push(Spare { name: spare, length });
+        let spare_name = format!("spare-{segment:016x}");
+        folder.rename(&name, &spare_name)?;
+        pool.files.push(Spare { name: spare_name, length });
         Ok(())
     }
 
@@ -179,19 +181,19 @@ impl Preallocator {
         self.segment < segment
     }
 
-    /// Starts to create files of `length` bytes until there are more than `reserved`.
-    pub(super) fn start(&mut self, spares: &Spares, length: u64, segment: u64, reserved: usize) {
+    /// Starts to create files of `length` bytes until there are more than `reserved_files`.
+    pub(super) fn start(&mut self, spares: &Spares, length: u64, segment: u64, reserved_files: usize) {
         self.wait();
         self.segment = segment;
-        if spares.count() > reserved {
+        if spares.count() > reserved_files {
             return;
         }
-        let (running, ended) = mpsc::channel::<()>();
+        let (done_sender, done_receiver) = mpsc::channel::<()>();
         let folder = self.folder.share();
         let spares = spares.clone();
-        self.job = Some(ended);
+        self.job = Some(done_receiver);
         self.folder.run(Box::new(move || {
-            while spares.count() <= reserved {
+            while spares.count() <= reserved_files {
                 if let Err(error) = spares.create(&*folder, Creation::InAdvance, length, segment) {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");
@@ -199,7 +201,7 @@ impl Preallocator {
                 }
             }
             drop(folder);
-            drop(running);
+            drop(done_sender);
         }));
     }
 
@@ -227,41 +229,41 @@ pub(super) fn create_zeroed(
     creation: Creation,
     length: u64,
 ) -> io::Result<(File, &'static str)> {
-    let result = fill(folder, creation, length);
-    if result.as_ref().is_err_and(is_full) {
+    let result = write_zeros(folder, creation, length);
+    if result.as_ref().is_err_and(is_disk_full) {
         // A file can be removed from a disk that is only full. If this fails, there is another problem.
         match folder.remove(creation.name()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(&error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(removal_error(&error)),
             Ok(()) | Err(_) => {}
         }
     }
     Ok((result?, creation.name()))
 }
 
-fn fill(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<File> {
+fn write_zeros(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<File> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut file = folder.create(creation.name())?;
-    let mut written = 0;
-    let mut unsynced = 0;
-    while written < length {
-        let bytes = to_usize(length - written).min(ZEROS.len());
-        file.write(written, &ZEROS[..bytes])?;
-        written += to_u64(bytes);
-        unsynced += bytes;
-        if written == length || unsynced >= creation.sync_interval_bytes() {
+    let mut written_bytes = 0;
+    let mut unsynced_bytes = 0;
+    while written_bytes < length {
+        let chunk_bytes = to_usize(length - written_bytes).min(ZEROS.len());
+        file.write(written_bytes, &ZEROS[..chunk_bytes])?;
+        written_bytes += to_u64(chunk_bytes);
+        unsynced_bytes += chunk_bytes;
+        if written_bytes == length || unsynced_bytes >= creation.sync_interval_bytes() {
             file.sync()?;
-            unsynced = 0;
+            unsynced_bytes = 0;
         }
     }
     Ok(file)
 }
 
-fn unusable(error: &io::Error) -> io::Error {
+fn removal_error(error: &io::Error) -> io::Error {
     io::Error::other(format!("the disk is full, and a file cannot be removed: {error}"))
 }
 
 /// Returns whether the disk or the quota of the user is full.
-pub(super) fn is_full(error: &io::Error) -> bool {
+pub(super) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -274,9 +276,9 @@ pub(super) const GAP_SUFFIX: &str = ".gap";
 
 /// Returns the numbers of the segments and [gaps](super::gap) among these files, in ascending order.
 pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
-    let number =
+    let parse_number =
         |name: &String| u64::from_str_radix(name.strip_prefix("log-")?.trim_end_matches(GAP_SUFFIX), 16).ok();
-    let mut numbers: Vec<u64> = names.iter().filter_map(number).collect();
+    let mut numbers: Vec<u64> = names.iter().filter_map(parse_number).collect();
     numbers.sort_unstable();
     numbers.dedup();
     numbers

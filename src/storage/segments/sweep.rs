@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::content::{LoadedSegment, SegmentError};
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::index::LogExtent;
 use super::logs::placeholder;
 use super::positions::BatchPositions;
@@ -49,60 +49,71 @@ type Visit<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
 impl SegmentLog {
     pub(super) fn survey(&self) -> Result<Survey, StorageError> {
         let mut survey = Survey::default();
-        let mut waiting = SortedMap::<u64, Vec<_>>::new();
+        let mut extents_by_segment = SortedMap::<u64, Vec<_>>::new();
         for partition in self.index.partitions() {
             for extent in self.index.extents(partition, Offset::default()) {
-                waiting.entry(extent.segment).or_default().push((partition, extent));
+                extents_by_segment.entry(extent.segment).or_default().push((partition, extent));
             }
         }
-        for full in self.full.iter().copied().filter(|full| !full.is_gap()).chain([self.current.as_full()]) {
-            let loaded = self.load(&full)?;
-            let mut lost = None;
-            for (partition, extent) in waiting.remove(&full.number).unwrap_or_default() {
-                loaded.read(partition, &extent, &mut |partition, batch| {
+        for segment in self
+            .full_segments
+            .iter()
+            .copied()
+            .filter(|segment| !segment.is_gap())
+            .chain([self.current.info()])
+        {
+            let scanned_segment = self.load(&segment)?;
+            let mut first_lost = None;
+            for (partition, extent) in extents_by_segment.remove(&segment.number).unwrap_or_default() {
+                scanned_segment.read(partition, &extent, &mut |partition, batch| {
                     if batch.records.is_empty() {
-                        lost.get_or_insert((partition, batch.first..batch.end()));
+                        first_lost.get_or_insert((partition, batch.first..batch.end()));
                     }
-                    let (batches, bytes) = survey.sizes.entry(partition).or_default();
-                    *batches += 1;
+                    let (batch_count, bytes) = survey.sizes.entry(partition).or_default();
+                    *batch_count += 1;
                     *bytes += to_u64(batch.records.len());
                     true
                 });
             }
-            if let Some(damage) = loaded.damage {
+            if let Some(damage) = scanned_segment.damage {
                 return Err(damage);
             }
-            if let Some((partition, offsets)) = lost {
+            if let Some((partition, offsets)) = first_lost {
                 return Err(lost_records_error(self.folder.place(), partition, offsets));
             }
-            survey.corrected_bits += loaded.positions.corrections.len();
-            survey.has_dead_damage |= loaded.positions.has_damage;
+            survey.corrected_bits += scanned_segment.positions.corrections.len();
+            survey.has_dead_damage |= scanned_segment.positions.has_damage;
         }
         Ok(survey)
     }
 
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
-        let next = |partition, from| self.index.extents(partition, from).next();
-        let mut waiting = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
+        let next_extent = |partition, from| self.index.extents(partition, from).next();
+        let mut extents_by_segment = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
         for partition in self.index.partitions() {
-            if let Some(first) = next(partition, Offset::default()) {
-                waiting.entry(first.segment).or_default().push((partition, first));
+            if let Some(first_extent) = next_extent(partition, Offset::default()) {
+                extents_by_segment.entry(first_extent.segment).or_default().push((partition, first_extent));
             }
         }
-        let mut segment = 0;
-        while let Some((number, _)) = waiting.range(segment..).next().or_else(|| waiting.first_key_value()) {
-            segment = *number;
-            let position = self.full.partition_point(|full| full.number < segment);
-            let loaded =
-                self.load(&self.full.get(position).copied().unwrap_or_else(|| self.current.as_full()))?;
-            while let Some(extents) = waiting.remove(&segment) {
+        let mut segment_number = 0;
+        while let Some((number, _)) =
+            extents_by_segment.range(segment_number..).next().or_else(|| extents_by_segment.first_key_value())
+        {
+            segment_number = *number;
+            let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
+            let scanned_segment =
+                self.load(&self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info()))?;
+            while let Some(extents) = extents_by_segment.remove(&segment_number) {
                 for (partition, extent) in extents {
-                    if !loaded.read(partition, &extent, visit) {
+                    if !scanned_segment.read(partition, &extent, visit) {
                         return Ok(());
                     }
-                    if let Some(later) = next(partition, extent.end) {
-                        waiting.entry(later.segment).or_default().push((partition, later));
+                    if let Some(later_extent) = next_extent(partition, extent.end) {
+                        extents_by_segment
+                            .entry(later_extent.segment)
+                            .or_default()
+                            .push((partition, later_extent));
                     }
                 }
             }
@@ -110,23 +121,27 @@ impl SegmentLog {
         Ok(())
     }
 
-    fn load(&self, full: &FullSegment) -> Result<ScannedSegment, StorageError> {
-        let name = segment_name(full.number);
+    fn load(&self, segment: &SegmentInfo) -> Result<ScannedSegment, StorageError> {
+        let name = segment_name(segment.number);
         let place = self.folder.place();
-        let mut content =
-            match LoadedSegment::load_zeroing_lost(&*self.folder, &name, full.number, self.owner) {
-                Ok(content) => content,
-                Err(SegmentError::System(error)) => return Err(self.storage_error(&error)),
-                Err(fault @ (SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_))) => {
-                    return Ok(ScannedSegment {
-                        damage: Some(fault.into_storage_error(&place, full.number)),
-                        ..ScannedSegment::default()
-                    });
-                }
-            };
+        let mut content = match LoadedSegment::load_with_bad_blocks_zeroed(
+            &*self.folder,
+            &name,
+            segment.number,
+            self.owner_hash,
+        ) {
+            Ok(content) => content,
+            Err(SegmentError::System(error)) => return Err(self.storage_error(&error)),
+            Err(error @ (SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_))) => {
+                return Ok(ScannedSegment {
+                    damage: Some(error.into_storage_error(&place, segment.number)),
+                    ..ScannedSegment::default()
+                });
+            }
+        };
         let mut positions = BatchPositions::default();
-        let first_hole = content.scan(full.end, |decoded, bytes| {
-            positions.has_damage |= !decoded.damaged.is_empty();
+        let first_hole = content.scan(segment.end, |decoded, bytes| {
+            positions.has_damage |= !decoded.damaged_payloads.is_empty();
             for change in decoded.changes() {
                 if let Some((partition, entry)) = change.batch() {
                     positions.add_batch(
@@ -154,8 +169,8 @@ impl ScannedSegment {
         while from < extent.end {
             let entries = self.positions.find(partition, extent, from);
             if entries.is_empty() {
-                let lost = from..self.positions.end_of_gap(partition, extent, from);
-                let batch = placeholder(lost, extent.epoch);
+                let lost_offsets = from..self.positions.end_of_missing_records(partition, extent, from);
+                let batch = placeholder(lost_offsets, extent.epoch);
                 from = batch.end();
                 if !visit(partition, batch) {
                     return false;

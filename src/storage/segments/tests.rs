@@ -7,8 +7,8 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::checkpoint::Checkpoints;
-use super::content::{LoadedSegment, has_later_record, read_zeroing_lost};
-use super::current::FullSegment;
+use super::content::{LoadedSegment, has_later_record, read_with_bad_blocks_zeroed};
+use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::gap::Gap;
 use super::recovery::Scope;
@@ -95,7 +95,7 @@ fn rotate(store: &mut SegmentLog) {
 
 /// Creates the next segment without its first record, as a crash during a rotation leaves it.
 fn begin_rotation(store: &SegmentLog) {
-    let segment = Segment { number: store.current.segment.number + 1, ..store.current.segment };
+    let segment = SegmentHeader { number: store.current.header.number + 1, ..store.current.header };
     CurrentSegment::start(&*store.folder, segment, LENGTH, None, 0, 0).unwrap();
 }
 
@@ -113,12 +113,12 @@ fn put_damaged(store: &mut SegmentLog, change: Change<'_>, batch: Batch, mask: u
 /// Writes a gap for the first segment, and leaves the file of that segment.
 fn save_gap(store: &SegmentLog) {
     Gap { previous_end: 0, highest_index: 0, live_ends: [].into() }
-        .save(&*store.folder, 1, store.owner)
+        .save(&*store.folder, 1, store.owner_hash)
         .unwrap();
 }
 
 fn content(store: &SegmentLog) -> LoadedSegment {
-    LoadedSegment::load(&*store.folder, 1, store.owner).ok().unwrap()
+    LoadedSegment::load(&*store.folder, 1, store.owner_hash).ok().unwrap()
 }
 
 #[track_caller]
@@ -147,7 +147,7 @@ fn log_must_begin_with_its_first_batch_or_a_state() {
 #[test]
 fn segment_numbers_must_be_consecutive() {
     let (directory, mut store) = booted();
-    store.current.segment.number += 1;
+    store.current.header.number += 1;
     rotate(&mut store);
     assert_damaged(&directory, "later records exist");
 }
@@ -207,7 +207,7 @@ fn misdirected_record_counts_only_if_it_was_written_for_an_aligned_offset() {
     let end = store.current.end;
     for (written_for, counts) in [(end + 8, true), (end + 9, false)] {
         store.encode(&Record::Batch(no_change()));
-        store.current.segment.seal(written_for, 2, 0, &mut store.buffer);
+        store.current.header.finish_record(written_for, 2, 0, &mut store.buffer);
         store.current.file.write(end, &store.buffer).unwrap();
         assert_eq!(has_later_record(&content(&store), end, 1), counts);
     }
@@ -243,13 +243,14 @@ fn checkpoint_job_stops_at_its_limit_but_not_after_a_gap() {
     for _ in 0..35 {
         rotate(&mut store);
     }
-    let gap = Gap { previous_end: store.full[30].end, highest_index: 0, live_ends: [].into() };
-    gap.save(&*store.folder, 32, store.owner).unwrap();
-    store.full[31] = FullSegment::gap(32, 0);
+    let gap = Gap { previous_end: store.full_segments[30].end, highest_index: 0, live_ends: [].into() };
+    gap.save(&*store.folder, 32, store.owner_hash).unwrap();
+    store.full_segments[31] = SegmentInfo::gap(32, 0);
     // The job has a limit of 32 segments. The drop waits for it.
-    Checkpoints::new(store.folder.share(), 1).start_if_due(store.owner, store.full.make_contiguous());
-    let replay = checkpoint::load(&*store.folder, store.owner, &Vec::from_iter(1..=36)).unwrap();
-    assert_eq!(replay.full.len(), 33);
+    Checkpoints::new(store.folder.share(), 1)
+        .start_if_due(store.owner_hash, store.full_segments.make_contiguous());
+    let replay = checkpoint::load(&*store.folder, store.owner_hash, &Vec::from_iter(1..=36)).unwrap();
+    assert_eq!(replay.full_segments.len(), 33);
 }
 
 #[test]
@@ -321,7 +322,7 @@ impl FileBytes for FailingFile {
 #[test]
 fn transient_error_after_a_lost_block_is_not_read_as_zeros() {
     assert_eq!(
-        read_zeroing_lost(&FailingFile, 0, &mut [0; 8192]).unwrap_err().kind(),
+        read_with_bad_blocks_zeroed(&FailingFile, 0, &mut [0; 8192]).unwrap_err().kind(),
         io::ErrorKind::TimedOut
     );
 }
@@ -345,7 +346,7 @@ fn maintenance_after_an_interrupted_rotation_keeps_the_only_copy_of_the_state() 
     let mut store = open(&directory).unwrap();
     assert_eq!(store.recover().unwrap().boot, BootId::new(2));
     while store.tidy().unwrap() {}
-    assert!(store.full.is_empty());
+    assert!(store.full_segments.is_empty());
     assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(2));
 }
 

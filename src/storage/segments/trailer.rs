@@ -16,7 +16,7 @@ use core::cmp::Ordering;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::current::FullSegment;
+use super::current::SegmentInfo;
 use super::folder::AnyFile;
 use super::positions::BatchPositions;
 use crate::base::codec;
@@ -24,30 +24,34 @@ use crate::base::id::{PartitionId, TopicId};
 use crate::base::primitives::{saturating_u32, to_u64, to_usize};
 
 const CHECKSUM_BYTES: usize = 8;
-const ENTRY_BYTES: usize = 24;
-const COUNT_BYTES: usize = 4;
+const DIRECTORY_ENTRY_BYTES: usize = 24;
+const SECTION_COUNT_BYTES: usize = 4;
 
 /// An entry of the directory.
 struct Section {
     partition: PartitionId,
-    at: u64,
+    offset: u64,
     length: u32,
 }
 
 /// Returns the trailer of a segment and its offset, or `None` if it does not fit behind the records.
-pub(super) fn encode(positions: &BatchPositions, owner: u64, full: &FullSegment) -> Option<(u64, Vec<u8>)> {
+pub(super) fn encode(
+    positions: &BatchPositions,
+    owner_hash: u64,
+    segment: &SegmentInfo,
+) -> Option<(u64, Vec<u8>)> {
     let mut bytes = Vec::new();
     let mut sections = Vec::new();
     for (partition, blocks) in positions.encode() {
         let length = saturating_u32(CHECKSUM_BYTES + blocks.len());
-        sections.push(Section { partition, at: to_u64(bytes.len()), length });
-        bytes.extend_from_slice(&checksum(&blocks, owner, full, partition));
+        sections.push(Section { partition, offset: to_u64(bytes.len()), length });
+        bytes.extend_from_slice(&checksum(&blocks, owner_hash, segment, partition));
         bytes.extend_from_slice(&blocks);
     }
-    let length = bytes.len() + sections.len() * ENTRY_BYTES + COUNT_BYTES;
-    let start = full.length.checked_sub(to_u64(length)).filter(|start| *start >= full.end)?;
+    let length = bytes.len() + sections.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES;
+    let start = segment.length.checked_sub(to_u64(length)).filter(|start| *start >= segment.end)?;
     for section in &sections {
-        Section { at: start + section.at, ..*section }.encode_into(&mut bytes);
+        Section { offset: start + section.offset, ..*section }.encode_into(&mut bytes);
     }
     bytes.extend_from_slice(&saturating_u32(sections.len()).to_le_bytes());
     Some((start, bytes))
@@ -56,31 +60,32 @@ pub(super) fn encode(positions: &BatchPositions, owner: u64, full: &FullSegment)
 /// Reads the positions of one partition's batches. Returns `None` if the trailer has no intact section for it.
 pub(super) fn read(
     file: &dyn AnyFile,
-    owner: u64,
-    full: &FullSegment,
+    owner_hash: u64,
+    segment: &SegmentInfo,
     partition: PartitionId,
 ) -> Option<BatchPositions> {
-    let Section { at, length, .. } = find(file, full, partition)?;
-    if at.checked_add(length.into())? > full.length {
+    let Section { offset, length, .. } = find(file, segment, partition)?;
+    if offset.checked_add(length.into())? > segment.length {
         return None;
     }
     let mut bytes = vec![0; to_usize(length)];
-    file.read(at, &mut bytes).ok()?;
-    let (stored, blocks) = bytes.split_first_chunk()?;
-    if *stored != checksum(blocks, owner, full, partition) {
+    file.read(offset, &mut bytes).ok()?;
+    let (stored_checksum, blocks) = bytes.split_first_chunk()?;
+    if *stored_checksum != checksum(blocks, owner_hash, segment, partition) {
         return None;
     }
     BatchPositions::decode(partition, blocks)
 }
 
-fn find(file: &dyn AnyFile, full: &FullSegment, partition: PartitionId) -> Option<Section> {
-    let directory_end = full.length.checked_sub(to_u64(COUNT_BYTES))?;
-    let count = u64::from(u32::from_le_bytes(read_array(file, directory_end)?));
-    let directory = directory_end.checked_sub(count * to_u64(ENTRY_BYTES))?;
-    let mut candidates = 0..count;
+fn find(file: &dyn AnyFile, segment: &SegmentInfo, partition: PartitionId) -> Option<Section> {
+    let directory_end = segment.length.checked_sub(to_u64(SECTION_COUNT_BYTES))?;
+    let section_count = u64::from(u32::from_le_bytes(read_array(file, directory_end)?));
+    let directory_start = directory_end.checked_sub(section_count * to_u64(DIRECTORY_ENTRY_BYTES))?;
+    let mut candidates = 0..section_count;
     while !candidates.is_empty() {
         let middle = candidates.start.midpoint(candidates.end - 1);
-        let section = Section::decode(&read_array(file, directory + middle * to_u64(ENTRY_BYTES))?)?;
+        let section =
+            Section::decode(&read_array(file, directory_start + middle * to_u64(DIRECTORY_ENTRY_BYTES))?)?;
         match section.partition.cmp(&partition) {
             Ordering::Less => candidates.start = middle + 1,
             Ordering::Equal => return Some(section),
@@ -90,14 +95,19 @@ fn find(file: &dyn AnyFile, full: &FullSegment, partition: PartitionId) -> Optio
     None
 }
 
-fn read_array<const LENGTH: usize>(file: &dyn AnyFile, at: u64) -> Option<[u8; LENGTH]> {
+fn read_array<const LENGTH: usize>(file: &dyn AnyFile, offset: u64) -> Option<[u8; LENGTH]> {
     let mut bytes = [0; LENGTH];
-    file.read(at, &mut bytes).ok()?;
+    file.read(offset, &mut bytes).ok()?;
     Some(bytes)
 }
 
-fn checksum(blocks: &[u8], owner: u64, full: &FullSegment, partition: PartitionId) -> [u8; CHECKSUM_BYTES] {
-    let seed = xxh3_64(&codec::encode(&(owner, full.number, full.end, partition)));
+fn checksum(
+    blocks: &[u8],
+    owner_hash: u64,
+    segment: &SegmentInfo,
+    partition: PartitionId,
+) -> [u8; CHECKSUM_BYTES] {
+    let seed = xxh3_64(&codec::encode(&(owner_hash, segment.number, segment.end, partition)));
     xxh3_64_with_seed(blocks, seed).to_le_bytes()
 }
 
@@ -105,18 +115,18 @@ impl Section {
     fn encode_into(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.partition.topic.value().to_le_bytes());
         bytes.extend_from_slice(&self.partition.number.to_le_bytes());
-        bytes.extend_from_slice(&self.at.to_le_bytes());
+        bytes.extend_from_slice(&self.offset.to_le_bytes());
         bytes.extend_from_slice(&self.length.to_le_bytes());
     }
 
-    fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Section> {
+    fn decode(bytes: &[u8; DIRECTORY_ENTRY_BYTES]) -> Option<Section> {
         let (topic, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
-        let (at, rest) = rest.split_first_chunk()?;
+        let (offset, rest) = rest.split_first_chunk()?;
         let topic = TopicId::new(u64::from_le_bytes(*topic));
         Some(Section {
             partition: PartitionId { topic, number: u32::from_le_bytes(*number) },
-            at: u64::from_le_bytes(*at),
+            offset: u64::from_le_bytes(*offset),
             length: u32::from_le_bytes(*rest.first_chunk()?),
         })
     }

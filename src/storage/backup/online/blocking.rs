@@ -46,16 +46,16 @@ pub fn back_up_cluster(
     mut out: impl Write + Send,
     mut send: impl FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send,
 ) -> Result<Report, OnlineBackupError> {
-    let origin = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     run(
-        &Blocking { cluster, nodes: Mutex::new(nodes), origin, send: Mutex::new(&mut send) },
+        &BlockingClient { cluster, nodes: Mutex::new(nodes), started_at, send: Mutex::new(&mut send) },
         &mut out,
         on_gap,
     )
 }
 
 fn run(
-    client: &Blocking<'_>,
+    client: &BlockingClient<'_>,
     mut out: &mut (dyn Write + Send),
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
@@ -67,14 +67,14 @@ fn run(
 
 type SendRequest<'a> = &'a mut (dyn FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send);
 
-struct Blocking<'a> {
+struct BlockingClient<'a> {
     cluster: ClusterName,
     nodes: Mutex<Nodes>,
-    origin: std::time::Instant,
+    started_at: std::time::Instant,
     send: Mutex<SendRequest<'a>>,
 }
 
-impl Blocking<'_> {
+impl BlockingClient<'_> {
     fn read_metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         let mut call = Call::new(&Request::Metadata, self.now() + REQUEST_TIMEOUT);
         let mut backoff_rng = Seed::new(self.random_key()).stream("client backoff", 0);
@@ -94,13 +94,13 @@ impl Blocking<'_> {
     }
 }
 
-impl Cluster for Blocking<'_> {
+impl Cluster for BlockingClient<'_> {
     fn name(&self) -> ClusterName {
         self.cluster.clone()
     }
 
     fn now(&self) -> Instant {
-        Instant::ORIGIN + self.origin.elapsed()
+        Instant::ORIGIN + self.started_at.elapsed()
     }
 
     fn request_timeout(&self) -> Duration {
@@ -115,8 +115,8 @@ impl Cluster for Blocking<'_> {
         RandomState::new().hash_one(())
     }
 
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
-        std::thread::sleep(time);
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        std::thread::sleep(duration);
         Box::pin(ready(()))
     }
 
@@ -142,7 +142,7 @@ impl Cluster for Blocking<'_> {
     }
 }
 
-impl Copier for Blocking<'_> {
+impl Copier for BlockingClient<'_> {
     fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
         Box::pin(async move { Ok(copy.into_step(self, replicas).await) })
     }

@@ -21,7 +21,7 @@ pub(crate) trait Cluster: Sync {
     fn nodes(&self) -> MutexGuard<'_, Nodes>;
     /// Draws the key of an export.
     fn random_key(&self) -> u64;
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()>;
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
     fn attempt<'a>(
         &'a self,
         address: &'a PeerName,

@@ -34,7 +34,7 @@ const REPAIR_WAIT: Duration = Duration::from_secs(3);
 /// The leader epoch of a new partition.
 const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
 /// An offset that no log reaches, and so the upper bound of a log whose end is unknown.
-const UNBOUNDED: Offset = Offset::new(u64::MAX);
+const UNKNOWN_END: Offset = Offset::new(u64::MAX);
 
 /// The replicas of a partition in one leader epoch.
 pub(crate) struct Replicas {
@@ -43,7 +43,7 @@ pub(crate) struct Replicas {
     pub(super) leader: PeerName,
     pub(super) followers: Vec<PeerName>,
     /// Size of a read in bytes.
-    pub(super) bytes: u32,
+    pub(super) read_bytes: u32,
 }
 
 /// Those replicas, with the client that reaches them.
@@ -80,10 +80,10 @@ pub(crate) struct LogCopy {
     /// Leader epoch of the last batch.
     last_epoch: Option<LeaderEpoch>,
     /// Time of the last batch.
-    pub(super) time: WallSeconds,
-    pub(super) steps: u64,
+    pub(super) last_batch_time: WallSeconds,
+    pub(super) step_count: u64,
     /// Offsets of damaged records. Batches without records stand for them.
-    pub(super) lost: Vec<Range<Offset>>,
+    pub(super) damaged_ranges: Vec<Range<Offset>>,
     pub(super) failing_since: Option<Instant>,
 }
 
@@ -94,15 +94,15 @@ impl LogCopy {
             remaining: None,
             verified_epoch: None,
             last_epoch: None,
-            time: WallSeconds::default(),
-            steps: 0,
-            lost: Vec::new(),
+            last_batch_time: WallSeconds::default(),
+            step_count: 0,
+            damaged_ranges: Vec::new(),
             failing_since: None,
         }
     }
 
     /// Returns the first offset that is not copied, unless the copy has not begun.
-    pub(super) fn next(&self) -> Option<Offset> {
+    pub(super) fn next_offset(&self) -> Option<Offset> {
         self.remaining.as_ref().map(|remaining| remaining.start)
     }
 
@@ -117,15 +117,15 @@ impl LogCopy {
     }
 
     async fn step(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
-        self.steps += 1;
+        self.step_count += 1;
         let remaining = match &self.remaining {
             Some(remaining) if self.verified_epoch == Some(client.replicas.epoch) => remaining.clone(),
-            _ => return self.align(client).await,
+            _ => return self.align_with_leader(client).await,
         };
-        if remaining.end == UNBOUNDED && client.offsets().await?.is_some() {
-            return self.align(client).await;
+        if remaining.end == UNKNOWN_END && client.offsets().await?.is_some() {
+            return self.align_with_leader(client).await;
         }
-        let mut batches = match client.read(remaining.start, client.replicas.bytes).await? {
+        let mut batches = match client.read(remaining.start, client.replicas.read_bytes).await? {
             ReadOutcome::Batches(batches) => batches,
             ReadOutcome::Damaged => vec![self.skip_damage(client, remaining.clone()).await?],
             ReadOutcome::OutOfRange => {
@@ -134,22 +134,22 @@ impl LogCopy {
             }
         };
         batches.retain(|batch| batch.first < remaining.end);
-        let first = batches.first().ok_or(CopyError::OtherRecords)?.first;
-        let last = batches.last().ok_or(CopyError::OtherRecords)?;
-        if first < remaining.start && self.last_epoch.is_some() {
+        let first_offset = batches.first().ok_or(CopyError::OtherRecords)?.first;
+        let last_batch = batches.last().ok_or(CopyError::OtherRecords)?;
+        if first_offset < remaining.start && self.last_epoch.is_some() {
             self.last_epoch = None;
             self.verified_epoch = None;
             return Err(CopyError::Repaired);
         }
-        let end = last.end();
+        let end = last_batch.end();
         self.remaining = Some(end..remaining.end);
-        self.last_epoch = Some(last.epoch);
-        self.time = self.time.max(last.time);
+        self.last_epoch = Some(last_batch.epoch);
+        self.last_batch_time = self.last_batch_time.max(last_batch.time);
         // The first batch of a log may be partly trimmed.
-        let is_trimmed = first < remaining.start;
+        let is_trimmed = first_offset < remaining.start;
         let mut changes = Vec::with_capacity(batches.len() + 3);
         if is_trimmed {
-            changes.push(What::Restart(first));
+            changes.push(What::Restart(first_offset));
         }
         changes.extend(batches.into_iter().map(What::Append));
         if is_trimmed {
@@ -160,39 +160,44 @@ impl LogCopy {
     }
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
-    async fn align(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
-        let log = match client.offsets().await? {
-            Some(log) => log,
-            None => client.start().await?..UNBOUNDED,
+    async fn align_with_leader(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
+        let leader_offsets = match client.offsets().await? {
+            Some(leader_offsets) => leader_offsets,
+            None => client.start().await?..UNKNOWN_END,
         };
-        let until = self.remaining.as_ref().map_or(log.end, |remaining| remaining.end.min(log.end));
-        let resume_at = self.resume_offset(client, &log).await?;
-        self.remaining = Some(resume_at.unwrap_or(log.start)..until);
+        let copy_end = self
+            .remaining
+            .as_ref()
+            .map_or(leader_offsets.end, |remaining| remaining.end.min(leader_offsets.end));
+        let resume_offset = self.resume_offset(client, &leader_offsets).await?;
+        self.remaining = Some(resume_offset.unwrap_or(leader_offsets.start)..copy_end);
         self.verified_epoch = Some(client.replicas.epoch);
-        if resume_at.is_some() {
+        if resume_offset.is_some() {
             return Ok(Vec::new());
         }
         self.last_epoch = None;
-        self.lost = Vec::new();
-        Ok(vec![What::Restart(log.start)])
+        self.damaged_ranges = Vec::new();
+        Ok(vec![What::Restart(leader_offsets.start)])
     }
 
-    /// Returns the offset after the last copied batch, if the leader's `log` still has that batch.
+    /// Returns the offset after the last copied batch, if the leader's `leader_offsets` still has that batch.
     async fn resume_offset(
         &self,
         client: &ReplicaClient<'_>,
-        log: &Range<Offset>,
+        leader_offsets: &Range<Offset>,
     ) -> Result<Option<Offset>, CopyError> {
-        let Some(next) = self.next() else { return Ok(None) };
+        let Some(next_offset) = self.next_offset() else { return Ok(None) };
         let Some(last_epoch) = self.last_epoch else { return Ok(None) };
-        if next <= log.start || log.end < next {
+        if next_offset <= leader_offsets.start || leader_offsets.end < next_offset {
             return Ok(None);
         }
-        let ReadOutcome::Batches(batches) = client.read(Offset::new(next.value() - 1), 1).await? else {
+        let ReadOutcome::Batches(batches) = client.read(Offset::new(next_offset.value() - 1), 1).await?
+        else {
             return Ok(None);
         };
-        let is_same = batches.first().is_some_and(|batch| batch.end() == next && batch.epoch == last_epoch);
-        Ok(is_same.then_some(next))
+        let has_last_batch =
+            batches.first().is_some_and(|batch| batch.end() == next_offset && batch.epoch == last_epoch);
+        Ok(has_last_batch.then_some(next_offset))
     }
 
     /// Searches for the end of the damaged records at the start of `remaining`. Returns the batch that stands for them.
@@ -201,28 +206,32 @@ impl LogCopy {
         client: &ReplicaClient<'_>,
         remaining: Range<Offset>,
     ) -> Result<Batch, CopyError> {
-        let waited =
+        let failing_for =
             self.failing_since.map(|since| client.cluster.now().saturating_since(since)).unwrap_or_default();
-        if self.lost.is_empty() && waited < REPAIR_WAIT.min(client.cluster.request_timeout() / 2) {
+        if self.damaged_ranges.is_empty()
+            && failing_for < REPAIR_WAIT.min(client.cluster.request_timeout() / 2)
+        {
             return Err(CopyError::Damaged);
         }
         let mut end = remaining.start.next();
-        let limit = remaining.end.min(remaining.start.plus(PROBES_MAX));
+        let probe_limit = remaining.end.min(remaining.start.plus(PROBES_MAX));
         // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
-        let mut epoch = if limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
-        while end < limit {
+        let mut epoch = if probe_limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
+        while end < probe_limit {
             match client.read(end, 1).await? {
                 ReadOutcome::Damaged => end = end.next(),
                 ReadOutcome::Batches(batches) => {
-                    let intact = batches.first().filter(|batch| batch.first == end);
-                    epoch = intact.ok_or(CopyError::NoLongerDamaged)?.epoch;
+                    let intact_batch = batches.first().filter(|batch| batch.first == end);
+                    epoch = intact_batch.ok_or(CopyError::DamageRepairedDuringProbe)?.epoch;
                     break;
                 }
                 ReadOutcome::OutOfRange => return Err(CopyError::Missing),
             }
         }
-        let earlier = self.lost.pop_if(|earlier| earlier.end == remaining.start);
-        self.lost.push(earlier.map_or(remaining.start, |earlier| earlier.start)..end);
+        let adjacent_range =
+            self.damaged_ranges.pop_if(|adjacent_range| adjacent_range.end == remaining.start);
+        self.damaged_ranges
+            .push(adjacent_range.map_or(remaining.start, |adjacent_range| adjacent_range.start)..end);
         let count = saturating_u32(end.value() - remaining.start.value());
         let epoch = self.last_epoch.unwrap_or(epoch);
         let time = WallSeconds::UNKNOWN;
@@ -253,13 +262,13 @@ impl ReplicaClient<'_> {
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
     async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
-        let outcome = self.read_at(&self.replicas.leader, from, bytes).await?;
+        let outcome = self.read_from_replica(&self.replicas.leader, from, bytes).await?;
         if !matches!(outcome, ReadOutcome::Damaged) {
             return Ok(outcome);
         }
         let mut failure = None;
         for follower in &self.replicas.followers {
-            match self.read_at(follower, from, bytes).await {
+            match self.read_from_replica(follower, from, bytes).await {
                 Ok(intact @ ReadOutcome::Batches(_)) => return Ok(intact),
                 Ok(ReadOutcome::Damaged | ReadOutcome::OutOfRange) => {}
                 Err(error) => failure = Some(error),
@@ -271,14 +280,20 @@ impl ReplicaClient<'_> {
         }
     }
 
-    async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
+    async fn read_from_replica(
+        &self,
+        address: &PeerName,
+        from: Offset,
+        bytes: u32,
+    ) -> Result<ReadOutcome, CopyError> {
         let consume =
             Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.replicas.leader };
         match self.request(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
-                let intact = batches.iter().take_while(|batch| records::is_sound(&batch.records)).count();
-                batches.truncate(intact);
+                let intact_count =
+                    batches.iter().take_while(|batch| records::is_sound(&batch.records)).count();
+                batches.truncate(intact_count);
                 Ok(if batches.is_empty() { ReadOutcome::Damaged } else { ReadOutcome::Batches(batches) })
             }
             Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected()),
@@ -292,10 +307,13 @@ impl ReplicaClient<'_> {
     async fn request(
         &self,
         address: &PeerName,
-        ask: PartitionRequest,
+        partition_request: PartitionRequest,
     ) -> Result<Result<Answer, PartitionRequestError>, CopyError> {
-        let request =
-            Request::Ask { partition: self.replicas.partition, epoch: Some(self.replicas.epoch), ask };
+        let request = Request::Ask {
+            partition: self.replicas.partition,
+            epoch: Some(self.replicas.epoch),
+            ask: partition_request,
+        };
         match self.cluster.request(address, request).await? {
             Reply::Told(answer) => Ok(answer),
             Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
@@ -320,7 +338,7 @@ pub(crate) enum CopyError {
     #[error("they are damaged")]
     Damaged,
     #[error("they were repaired just now")]
-    NoLongerDamaged,
+    DamageRepairedDuringProbe,
     #[error("the partition has no leader")]
     NoLeader,
     #[error("they are not committed, because too few replicas are in sync")]
@@ -354,7 +372,7 @@ mod tests {
         tokio::time::advance(REPAIR_WAIT).await;
         let epoch = LeaderEpoch::new(epoch);
         let leader = address(id(1));
-        let replicas = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 };
+        let replicas = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), read_bytes: 1 };
         copy.step(&ReplicaClient { cluster: &client, replicas }).await
     }
 
@@ -401,7 +419,7 @@ mod tests {
         step(&mut copy, 3, &[consumed(&[batch(2, 1)])]).await.unwrap();
         step(&mut copy, 3, &[damaged()]).await.unwrap();
         assert!(copy.is_complete());
-        assert_eq!(copy.lost, [at(0)..at(2), at(3)..at(4)]);
+        assert_eq!(copy.damaged_ranges, [at(0)..at(2), at(3)..at(4)]);
     }
 
     #[tokio::test(start_paused = true)]

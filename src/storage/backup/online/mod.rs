@@ -47,19 +47,24 @@ pub(crate) async fn copy(
     let (index_min, initial_metadata) = client.metadata().await?;
     let export = state::Export::begin(client, index_min).await?;
     let owner = Owner { cluster: client.name(), node: export.source.node };
-    let last = export.source.last;
+    let last_index = export.source.last;
     let format = Format { has_database: export.source.has_database, is_interleaved: true };
     let mut output = Output { writer: Writer::begin(Vec::new(), format)?, sink };
-    let copied = export.copy(&owner, &mut output).await;
+    let copy_result = export.copy(&owner, &mut output).await;
     export.end().await;
-    copied?;
-    let records::Copied { topics, partitions, gaps } =
-        records::copy(client, last, on_gap, &mut output).await?;
+    copy_result?;
+    let records::CopiedRecords { topics, partition_count, gaps } =
+        records::copy(client, last_index, on_gap, &mut output).await?;
     let deleted = initial_metadata.topics().filter(|(id, _)| !topics.contains(id));
     let deleted_topics = deleted.map(|(_, topic)| topic.spec.name.clone()).collect();
-    output.writer.put(&BackupFrame::Copied(topics, gaps.clone()))?;
+    output.writer.write_frame(&BackupFrame::Copied(topics, gaps.clone()))?;
     output.writer.end()?;
     output.flush().await?;
-    let contents = Contents { owner, last, partitions, record_bytes: output.writer.record_bytes };
+    let contents = Contents {
+        owner,
+        last: last_index,
+        partitions: partition_count,
+        record_bytes: output.writer.record_bytes,
+    };
     Ok(Report { contents, gaps, deleted_topics, partitions_elsewhere: Vec::new() })
 }

@@ -32,10 +32,10 @@ const READ_BYTES_MAX: u32 = 1024 * 1024;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a backup has of the partitions.
-pub(super) struct Copied {
+pub(super) struct CopiedRecords {
     /// Topics that were not deleted before their records were copied.
     pub(super) topics: BTreeSet<TopicId>,
-    pub(super) partitions: usize,
+    pub(super) partition_count: usize,
     pub(super) gaps: Vec<Gap>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Copied {
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Priority {
     last_batch_time: WallSeconds,
-    steps: u64,
+    step_count: u64,
     partition: PartitionId,
 }
 
@@ -53,82 +53,85 @@ struct RecordCopier<'a> {
     metadata: Metadata,
     read_bytes: u32,
     /// Copies that can continue.
-    ready: SortedMap<Priority, LogCopy>,
-    running: Vec<BoxFuture<'a, io::Result<StepResult>>>,
+    ready_copies: SortedMap<Priority, LogCopy>,
+    running_steps: Vec<BoxFuture<'a, io::Result<StepResult>>>,
     /// Copies that wait for newer metadata.
-    stalled: Vec<LogCopy>,
-    deleted: BTreeSet<TopicId>,
+    stalled_copies: Vec<LogCopy>,
+    deleted_topics: BTreeSet<TopicId>,
     gaps: Vec<Gap>,
 }
 
 /// Copies the topics that a log with this last index can have created.
 pub(super) async fn copy(
     client: &dyn Copier,
-    last: LogIndex,
+    last_index: LogIndex,
     on_gap: OnGap,
     output: &mut Output<'_>,
-) -> Result<Copied, OnlineBackupError> {
+) -> Result<CopiedRecords, OnlineBackupError> {
     let (_, metadata) = client.metadata().await?;
-    let is_in_state = |topic: &TopicId| topic.value() <= last.value();
+    let is_in_state = |topic: &TopicId| topic.value() <= last_index.value();
     let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_state).collect();
-    let all: Vec<PartitionId> =
+    let partitions: Vec<PartitionId> =
         metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_state(&id.topic)).collect();
-    let read_bytes = (ROUND_BYTES / saturating_u32(all.len().max(1))).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+    let read_bytes =
+        (ROUND_BYTES / saturating_u32(partitions.len().max(1))).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let mut copier = RecordCopier {
         client,
         on_gap,
         metadata,
         read_bytes,
-        ready: SortedMap::new(),
-        running: Vec::new(),
-        stalled: Vec::new(),
-        deleted: BTreeSet::new(),
+        ready_copies: SortedMap::new(),
+        running_steps: Vec::new(),
+        stalled_copies: Vec::new(),
+        deleted_topics: BTreeSet::new(),
         gaps: Vec::new(),
     };
-    for partition in all.iter() {
-        copier.queue(LogCopy::new(*partition));
+    for partition in partitions.iter() {
+        copier.enqueue(LogCopy::new(*partition));
     }
     copier.run(output).await?;
-    let RecordCopier { deleted, mut gaps, .. } = copier;
-    topics.retain(|topic| !deleted.contains(topic));
+    let RecordCopier { deleted_topics, mut gaps, .. } = copier;
+    topics.retain(|topic| !deleted_topics.contains(topic));
     gaps.retain(|gap| topics.contains(&gap.partition.topic));
-    let (kept, removed): (Vec<PartitionId>, Vec<PartitionId>) =
-        all.into_iter().partition(|id| topics.contains(&id.topic));
-    for partition in removed {
-        output.writer.change(Change { partition, what: What::Remove })?;
+    let (kept_partitions, deleted_partitions): (Vec<PartitionId>, Vec<PartitionId>) =
+        partitions.into_iter().partition(|id| topics.contains(&id.topic));
+    for partition in deleted_partitions {
+        output.writer.write_change(Change { partition, what: What::Remove })?;
     }
-    let partitions = kept.len() - gaps.iter().filter(|gap| gap.first.is_none()).count();
-    Ok(Copied { topics, partitions, gaps })
+    let partition_count = kept_partitions.len() - gaps.iter().filter(|gap| gap.first.is_none()).count();
+    Ok(CopiedRecords { topics, partition_count, gaps })
 }
 
 impl RecordCopier<'_> {
     async fn run(&mut self, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
         let mut next_refresh_at = self.client.now();
         loop {
-            while self.running.len() < READS_MAX
-                && let Some((_, copy)) = self.ready.pop_first()
+            while self.running_steps.len() < READS_MAX
+                && let Some((_, copy)) = self.ready_copies.pop_first()
             {
                 self.begin_step(copy)?;
             }
-            if !self.stalled.is_empty() && (self.running.is_empty() || next_refresh_at <= self.client.now()) {
+            if !self.stalled_copies.is_empty()
+                && (self.running_steps.is_empty() || next_refresh_at <= self.client.now())
+            {
                 self.client.sleep(next_refresh_at.saturating_since(self.client.now())).await;
                 let (_, metadata) = self.client.metadata().await?;
                 self.metadata = metadata;
                 next_refresh_at = self.client.now() + REFRESH_INTERVAL;
-                for copy in core::mem::take(&mut self.stalled) {
-                    self.queue(copy);
+                for copy in core::mem::take(&mut self.stalled_copies) {
+                    self.enqueue(copy);
                 }
                 continue;
             }
-            if self.running.is_empty() {
+            if self.running_steps.is_empty() {
                 return Ok(());
             }
-            match first_of(&mut self.running).await? {
+            match first_of(&mut self.running_steps).await? {
                 (copy, Ok(changes)) => {
                     let partition = copy.partition;
                     self.on_progress(copy)?;
                     for what in changes {
-                        output.writer.change(Change { partition, what })?;
+                        output.writer.write_change(Change { partition, what })?;
                     }
                     output.flush().await?;
                 }
@@ -137,39 +140,43 @@ impl RecordCopier<'_> {
         }
     }
 
-    fn queue(&mut self, copy: LogCopy) {
-        let priority = Priority { last_batch_time: copy.time, steps: copy.steps, partition: copy.partition };
-        self.ready.insert(priority, copy);
+    fn enqueue(&mut self, copy: LogCopy) {
+        let priority = Priority {
+            last_batch_time: copy.last_batch_time,
+            step_count: copy.step_count,
+            partition: copy.partition,
+        };
+        self.ready_copies.insert(priority, copy);
     }
 
     fn begin_step(&mut self, copy: LogCopy) -> Result<(), BackupError> {
         let Some(partition) = self.metadata.partition(copy.partition) else {
-            self.deleted.insert(copy.partition.topic);
+            self.deleted_topics.insert(copy.partition.topic);
             return Ok(());
         };
-        let address = |node: &_| Some(self.metadata.node(*node)?.address.clone());
-        let Some(leader) = partition.leader.as_ref().and_then(address) else {
+        let address_of = |node: &_| Some(self.metadata.node(*node)?.address.clone());
+        let Some(leader) = partition.leader.as_ref().and_then(address_of) else {
             return self.stall(copy, &CopyError::NoLeader);
         };
         let followers = partition
             .in_sync
             .iter()
             .filter(|node| Some(**node) != partition.leader)
-            .filter_map(address)
+            .filter_map(address_of)
             .collect();
         let epoch = partition.leader_epoch;
-        let bytes = self.read_bytes;
-        let replicas = Replicas { partition: copy.partition, epoch, leader, followers, bytes };
-        self.running.push(self.client.step(copy, replicas));
+        let read_bytes = self.read_bytes;
+        let replicas = Replicas { partition: copy.partition, epoch, leader, followers, read_bytes };
+        self.running_steps.push(self.client.step(copy, replicas));
         Ok(())
     }
 
     fn on_progress(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
         copy.failing_since = None;
-        if copy.is_complete() || (self.on_gap == OnGap::Fail && !copy.lost.is_empty()) {
+        if copy.is_complete() || (self.on_gap == OnGap::Fail && !copy.damaged_ranges.is_empty()) {
             return self.record_damage(copy);
         }
-        self.queue(copy);
+        self.enqueue(copy);
         Ok(())
     }
 
@@ -178,16 +185,16 @@ impl RecordCopier<'_> {
         let now = self.client.now();
         let failing_since = *copy.failing_since.get_or_insert(now);
         if now.saturating_since(failing_since) < self.client.request_timeout() {
-            self.stalled.push(copy);
+            self.stalled_copies.push(copy);
             return Ok(());
         }
-        let gap = Gap::to_end(&self.metadata, copy.partition, copy.next(), error.to_string());
+        let gap = Gap::to_end(&self.metadata, copy.partition, copy.next_offset(), error.to_string());
         self.record_damage(copy)?;
         self.on_gap.record(&mut self.gaps, gap)
     }
 
     fn record_damage(&mut self, copy: LogCopy) -> Result<(), BackupError> {
-        for offsets in copy.lost {
+        for offsets in copy.damaged_ranges {
             self.on_gap.record(&mut self.gaps, Gap::damaged(&self.metadata, copy.partition, offsets))?;
         }
         Ok(())

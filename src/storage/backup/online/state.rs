@@ -40,17 +40,17 @@ impl Export<'_> {
         let key = client.random_key();
         let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes: index_min }));
         let mut call = Call::new(&request, client.now() + client.request_timeout());
-        let mut outdated = None;
+        let mut outdated_address = None;
         let error = loop {
-            let begun = call.begin(client.now(), &mut client.nodes());
-            let address = match begun {
+            let next_address = call.begin(client.now(), &mut client.nodes());
+            let address = match next_address {
                 Ok(address) => address,
                 Err(error) => break error,
             };
             let outcome = match request_if_supported(client, &address, request.clone()).await {
                 Some(outcome) => outcome,
                 None => {
-                    outdated = Some(address.clone());
+                    outdated_address = Some(address.clone());
                     Err(Failure::Refused("it does not support backups".to_owned()))
                 }
             };
@@ -61,7 +61,7 @@ impl Export<'_> {
                         Some((ExportResult::Opened, data)) => {
                             codec::decode(&data).map_err(|error| error.to_string())
                         }
-                        other => Err(reason_of(other)),
+                        other => Err(interruption_reason(other)),
                     };
                     return match source {
                         Ok(source) => Ok(Export { client, address, key, source }),
@@ -75,7 +75,7 @@ impl Export<'_> {
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
         let may_be_due_to_version =
             matches!(error, ClientError::Unavailable(_)) || error.denial() == Some(DenialKind::Untrusted);
-        if may_be_due_to_version && let Some(address) = outdated {
+        if may_be_due_to_version && let Some(address) = outdated_address {
             return Err(ClientError::NotUpgraded(format!("{address} {advice}")).into());
         }
         Err(error.into())
@@ -83,30 +83,32 @@ impl Export<'_> {
 
     /// Copies the snapshot, the entries and the database.
     pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
-        let Source { standing, snapshot: at, membership, term, last, .. } = self.source.clone();
-        let snapshot = Snapshot { at, membership, state: Bytes::new() };
-        let hard_state = HardState { term, vote: None, commit: last };
+        let Source { standing, snapshot: position, membership, term, last: last_index, .. } =
+            self.source.clone();
+        let snapshot = Snapshot { at: position, membership, state: Bytes::new() };
+        let hard_state = HardState { term, vote: None, commit: last_index };
         let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
         let mut head = Some(BackupFrame::Head(Box::new(head)));
-        let mut number = 0;
-        output.writer.put(&BackupFrame::OfCluster)?;
-        let interrupted = |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
-        while let Some(part) = self.read_part(&mut number).await.map_err(interrupted)? {
+        let mut fragment_number = 0;
+        output.writer.write_frame(&BackupFrame::OfCluster)?;
+        let interrupted_error =
+            |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
+        while let Some(part) = self.read_part(&mut fragment_number).await.map_err(interrupted_error)? {
             let frame = match part {
                 StatePart::Snapshot(bytes) => BackupFrame::Snapshot(bytes),
                 StatePart::Entries(entries) => BackupFrame::Entries(entries),
                 StatePart::Database(bytes) => {
                     if let Some(head) = head.take() {
-                        output.writer.put(&head)?;
+                        output.writer.write_frame(&head)?;
                     }
                     BackupFrame::Database(bytes)
                 }
             };
-            output.writer.put(&frame)?;
+            output.writer.write_frame(&frame)?;
             output.flush().await?;
         }
         if let Some(head) = head {
-            output.writer.put(&head)?;
+            output.writer.write_frame(&head)?;
         }
         Ok(())
     }
@@ -121,11 +123,11 @@ impl Export<'_> {
     }
 
     /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
-    async fn read_part(&self, number: &mut u64) -> Result<Option<StatePart>, String> {
+    async fn read_part(&self, fragment_number: &mut u64) -> Result<Option<StatePart>, String> {
         let mut part = Vec::new();
         loop {
-            let reply = self.read_fragment(*number).await?;
-            *number += 1;
+            let reply = self.read_fragment(*fragment_number).await?;
+            *fragment_number += 1;
             match reply.exported() {
                 Some((ExportResult::Fragment { ends_part }, data)) => {
                     part.extend_from_slice(&data);
@@ -134,15 +136,15 @@ impl Export<'_> {
                     }
                 }
                 Some((ExportResult::Complete, _)) => return Ok(None),
-                other => return Err(reason_of(other)),
+                other => return Err(interruption_reason(other)),
             }
         }
     }
 
-    async fn read_fragment(&self, number: u64) -> Result<Reply, String> {
+    async fn read_fragment(&self, fragment_number: u64) -> Result<Reply, String> {
         let mut deadline = None;
         loop {
-            let request = NodeRequest::Export(self.key, ExportRequest::Read(number)).into();
+            let request = NodeRequest::Export(self.key, ExportRequest::Read(fragment_number)).into();
             let (reason, timeout) = match self.client.request(&self.address, request).await {
                 // The node may still be reading for an earlier attempt.
                 Ok(Reply::Rejected(Rejection::Busy)) => {
@@ -173,7 +175,7 @@ async fn request_if_supported(
     match client.attempt(address, NodeRequest::Health.into(), timeout).await {
         Ok(reply @ Reply::Answer { .. }) if Health::of_reply(&reply).is_none() => return None,
         Ok(Reply::Answer { .. }) => {}
-        failed => return Some(failed),
+        failure => return Some(failure),
     }
     match client.attempt(address, request, timeout).await {
         Ok(reply @ Reply::Answer { .. }) if reply.exported().is_none() => None,
@@ -182,7 +184,7 @@ async fn request_if_supported(
 }
 
 /// Describes an answer with which an export cannot continue.
-fn reason_of(answer: Option<(ExportResult, Bytes)>) -> String {
+fn interruption_reason(answer: Option<(ExportResult, Bytes)>) -> String {
     match answer {
         Some((ExportResult::Failed, reason)) => {
             format!("its database could not be read: {}", String::from_utf8_lossy(&reason))
