@@ -28,7 +28,13 @@ pub enum PlacementVersion {
 }
 
 /// Maximum number of bytes that are hashed in addition to the name.
-const OVERHEAD_BYTES: usize = 2 + 4 + 4;
+const OVERHEAD_BYTES: usize = NAME_START + size_of::<u32>();
+
+/// Length of the tag with which the input of a hash begins.
+const TAG_BYTES: usize = 2;
+
+/// Position of the name in the input of a hash, after the tag and the name's length.
+const NAME_START: usize = TAG_BYTES + size_of::<u32>();
 /// Maximum length in bytes of a name that is hashed without a heap allocation. The input then fits into one cache line.
 const SHORT_NAME_BYTES: usize = 64 - OVERHEAD_BYTES;
 /// 2^64 divided by the golden ratio: multiples of it are far apart.
@@ -81,17 +87,18 @@ fn fmix64(mut bits: u64) -> u64 {
     bits ^ (bits >> 33)
 }
 
-fn hash_tagged<const N: usize>(tag: [u8; 2], name: &[u8], rest: [u8; N]) -> u64 {
+/// Hashes `tag ‖ u32le(length of name) ‖ name ‖ rest`.
+fn hash_tagged<const N: usize>(tag: [u8; TAG_BYTES], name: &[u8], rest: [u8; N]) -> u64 {
     // Names never reach 4 GiB. If they did, all of them would be hashed with this length.
     let length = saturating_u32(name.len()).to_le_bytes();
     if name.len() > SHORT_NAME_BYTES {
         return xxh3_64(&[&tag[..], &length, name, &rest].concat());
     }
     let mut bytes = [0; SHORT_NAME_BYTES + OVERHEAD_BYTES];
-    bytes[..2].copy_from_slice(&tag);
-    bytes[2..6].copy_from_slice(&length);
-    let end = 6 + name.len();
-    bytes[6..end].copy_from_slice(name);
+    bytes[..TAG_BYTES].copy_from_slice(&tag);
+    bytes[TAG_BYTES..NAME_START].copy_from_slice(&length);
+    let end = NAME_START + name.len();
+    bytes[NAME_START..end].copy_from_slice(name);
     bytes[end..end + N].copy_from_slice(&rest);
     xxh3_64(&bytes[..end + N])
 }

@@ -20,6 +20,7 @@ static TABLE: [u64; STEPS + 1] = table();
 const fn table() -> [u64; STEPS + 1] {
     let mut table = [0; STEPS + 1];
     let mut step = 0;
+    // `1 + step / 256`, with 32 fractional bits.
     let mut argument: u64 = 1 << 32;
     while step < STEPS {
         table[step] = log2_of_mantissa(argument);
@@ -41,7 +42,8 @@ const fn log2_of_mantissa(argument: u64) -> u64 {
     while bit < FRACTION_BITS {
         mantissa = (mantissa * mantissa) >> 62;
         result <<= 1;
-        if mantissa >> 63 != 0 {
+        let is_at_least_two = mantissa >> 63 != 0;
+        if is_at_least_two {
             mantissa >>= 1;
             result |= 1;
         }
@@ -61,6 +63,7 @@ const fn widen(value: u64) -> u128 {
 pub(super) fn negative_log2(hash: u64) -> u64 {
     let zeros = hash.leading_zeros();
     if zeros == u64::BITS {
+        // Zero has no logarithm. It gets one more than a hash of 1, whose result is 64.
         return 65 << FRACTION_BITS;
     }
     // The shift removes the leading one. The rest is the fraction of a number from 1 to below 2.

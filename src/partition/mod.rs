@@ -66,6 +66,7 @@ pub use self::ring::{HashRing, Moved, RackPolicy, RingError, RingNode};
 
 use crate::base::id::NodeId;
 
+/// Describes the leader of a partition in an error message.
 fn current_leader(leader: &Option<NodeId>) -> String {
     match leader {
         Some(leader) => format!("node {leader} leads"),

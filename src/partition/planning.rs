@@ -124,9 +124,11 @@ pub fn assign(
     }
     let mut led = SortedMap::new();
     for (_, partition) in metadata.all_partitions() {
-        *led.entry(partition.target()[0]).or_default() += 1;
+        let preferred_leader = partition.target()[0];
+        *led.entry(preferred_leader).or_default() += 1;
     }
     let placement = |number| Placement {
+        // A new topic has no ID yet. Any ID will do, because only this topic is planned.
         partition: PartitionId { topic: TopicId::new(0), number },
         key: hash::key(topic, number),
         factor: replicas,
@@ -138,7 +140,8 @@ pub fn assign(
 
 /// Returns the nodes that get the replicas of new partitions.
 fn recipient_nodes(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, AssignError> {
-    let mut recipients = nodes(metadata, |_| false);
+    let is_given_up = |_| false;
+    let mut recipients = nodes(metadata, is_given_up);
     recipients.retain(|node| node.standing != PlanNodeState::Leaves);
     let mut inactive: Vec<PlanNode> =
         recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
@@ -146,6 +149,7 @@ fn recipient_nodes(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, 
     if missing > inactive.len().min(metadata.inactive_max(replicas)) {
         return Err(AssignError::TooFewNodes { replicas, nodes: recipients.len() });
     }
+    // The nodes whose records changed last were active most recently, and are the most likely to return.
     inactive.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));
     let restarting = inactive.into_iter().take(missing);
     recipients.extend(restarting.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));

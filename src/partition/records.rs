@@ -86,7 +86,10 @@ const LENGTH_BYTES: usize = 4;
 /// First bytes of an opaque batch after the checksum.
 const OPAQUE_MARK: [u8; 4] = [u8::MAX; 4];
 /// Length of everything before the bytes of an opaque batch.
-const OPAQUE_HEADER_BYTES: usize = 17;
+const OPAQUE_HEADER_BYTES: usize = CHECKSUM_BYTES + OPAQUE_MARK.len() + size_of::<u8>() + size_of::<u32>();
+
+/// Stands in for the checksum until [`seal`] computes it.
+const CHECKSUM_PLACEHOLDER: u64 = 0;
 
 impl OpaqueBatch {
     /// Creates a batch of `count` records.
@@ -99,7 +102,7 @@ impl OpaqueBatch {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(OPAQUE_HEADER_BYTES + self.bytes.len());
-        bytes.put_u64_le(0);
+        bytes.put_u64_le(CHECKSUM_PLACEHOLDER);
         bytes.put_slice(&OPAQUE_MARK);
         bytes.put_u8(self.format);
         bytes.put_u32_le(self.count);
@@ -124,8 +127,10 @@ impl OpaqueBatch {
 
 /// Returns the format and the count of an opaque batch.
 pub(crate) fn opaque_header(bytes: &[u8]) -> Option<(u8, u32)> {
-    let (format, rest) = bytes.get(CHECKSUM_BYTES..)?.strip_prefix(&OPAQUE_MARK)?.split_first()?;
-    Some((*format, u32::from_le_bytes(*rest.first_chunk()?)))
+    let after_mark = bytes.get(CHECKSUM_BYTES..)?.strip_prefix(&OPAQUE_MARK)?;
+    let (format, after_format) = after_mark.split_first()?;
+    let count = u32::from_le_bytes(*after_format.first_chunk()?);
+    Some((*format, count))
 }
 
 /// Error for bytes that are not valid records.
@@ -159,7 +164,7 @@ pub fn length(record: &Record) -> usize {
 #[must_use]
 pub fn encode(records: &[Record]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + records.iter().map(length).sum::<usize>());
-    bytes.put_u64_le(0);
+    bytes.put_u64_le(CHECKSUM_PLACEHOLDER);
     let size = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
     for record in records {
         bytes.put_u32_le(record.key.as_ref().map_or(0, |key| size(key) + 1));
@@ -208,6 +213,7 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
 fn take_part<'a>(rest: &mut &'a [u8], is_key: bool) -> Option<&'a [u8]> {
     let (length, after_length) = rest.split_first_chunk()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+    // The length of a key is stored plus one, because 0 means that there is no key.
     let length = if is_key { length.saturating_sub(1) } else { length };
     let (part, after_part) = after_length.split_at_checked(length)?;
     *rest = after_part;
@@ -224,11 +230,11 @@ fn take_part<'a>(rest: &mut &'a [u8], is_key: bool) -> Option<&'a [u8]> {
 #[must_use]
 pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
     let mut rewritten = BytesMut::from(bytes);
-    let mut at =
-        if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES - LENGTH_BYTES } else { CHECKSUM_BYTES };
-    for old in parts(bytes)? {
-        rewritten[at + LENGTH_BYTES..][..old.len()].copy_from_slice(&part(old));
-        at += LENGTH_BYTES + old.len();
+    let mut part_start =
+        if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES } else { CHECKSUM_BYTES + LENGTH_BYTES };
+    for old_part in parts(bytes)? {
+        rewritten[part_start..][..old_part.len()].copy_from_slice(&part(old_part));
+        part_start += old_part.len() + LENGTH_BYTES;
     }
     Some(seal(rewritten))
 }
@@ -277,8 +283,9 @@ pub(super) fn check_count(bytes: &Bytes, count: u32) -> Result<(), RecordsError>
     }
     let mut rest = &bytes[CHECKSUM_BYTES..];
     for _ in 0..count {
-        let _key = take_part(&mut rest, true).ok_or(RecordsError::Count)?;
-        let _value = take_part(&mut rest, false).ok_or(RecordsError::Count)?;
+        for is_key in [true, false] {
+            take_part(&mut rest, is_key).ok_or(RecordsError::Count)?;
+        }
     }
     if rest.is_empty() { Ok(()) } else { Err(RecordsError::Count) }
 }

@@ -37,6 +37,7 @@ struct HashedNode {
 struct Candidate<'a> {
     node: &'a RingNode,
     score: u64,
+    /// `-log2` of the score. The node with the lowest cost per weight wins.
     cost: u64,
 }
 
@@ -90,7 +91,10 @@ impl Rendezvous {
     ///
     /// Returns [`RingError::Unknown`] if the node is not in the set.
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
-        self.nodes.remove(id).map(drop).ok_or_else(|| RingError::Unknown(id.to_owned()))
+        match self.nodes.remove(id) {
+            Some(_) => Ok(()),
+            None => Err(RingError::Unknown(id.to_owned())),
+        }
     }
 
     /// Returns the owner of a partition.

@@ -44,9 +44,13 @@ use crate::base::time::{Instant, WallSeconds};
 const CHUNK_DIVISOR: u32 = 512;
 /// Divisor for chunks of up to [`SMALL_BYTES`] and [`CLOCK_SKEW_MAX`] seconds, so that a short log has no chunk for each small batch.
 const SMALL_DIVISOR: u32 = 16;
+/// Size up to which a chunk counts as small.
 const SMALL_BYTES: u64 = 16 * 1024;
 /// Number of seconds by which two clocks may differ although both are right.
 pub(super) const CLOCK_SKEW_MAX: u32 = 60;
+
+/// Value of `Chunk::contradicted_by` if no earlier timestamp contradicts the chunk's own.
+const NO_CONTRADICTION: WallSeconds = WallSeconds(0);
 
 /// The retention policy of a topic, which applies to each of its partitions separately.
 ///
@@ -82,7 +86,9 @@ impl fmt::Display for Retention {
 /// A coarse index of a log's size and age by offset, for applying retention.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Chunks {
+    /// The chunks, in the order of the log.
     all: VecDeque<Chunk>,
+    /// Total size of the chunks.
     bytes: u64,
     /// Latest timestamp of any batch.
     newest: WallSeconds,
@@ -94,17 +100,18 @@ pub struct Chunks {
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Chunk {
+    /// Offset of its first record.
     first: Offset,
     /// Offset after its last record.
     end: Offset,
     bytes: u64,
-    /// Timestamp of its first batch. If the next timestamp is lower, it is that of its last batch.
+    /// Timestamp of its first batch, or of its last batch if the timestamps fall after this chunk.
     began: WallSeconds,
     /// Time at which its last record was written, if known.
     latest: WallSeconds,
-    /// Lowest of the earlier timestamps that are far above its own, or zero if there is none.
+    /// Lowest of the earlier timestamps that are far above its own, or [`NO_CONTRADICTION`] if there is none.
     contradicted_by: WallSeconds,
-    /// Time since which this process has all of it.
+    /// Time at which this process received its last batch, or `None` until [`Chunks::mark_received`] is called.
     received_at: Option<Instant>,
 }
 
@@ -119,48 +126,54 @@ impl Chunks {
         self.add(first, end, length, time, WallSeconds::UNKNOWN);
     }
 
+    /// Appends a batch whose header has the timestamp `time`. Its age counts from `written`, which may be unknown.
     fn add(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds, written: WallSeconds) {
         let contradicted_by = self.contradiction(time);
         let bytes = u64::from(length);
-        let began = time;
-        let latest = written;
-        let new = Chunk { first, end, bytes, began, latest, contradicted_by, received_at: None };
+        let new =
+            Chunk { first, end, bytes, began: time, latest: written, contradicted_by, received_at: None };
         let falls = time < self.last;
         self.record_times(&new);
         self.bytes += bytes;
         let bytes_max = chunk_limit(self.bytes, SMALL_BYTES);
         let log_seconds = self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0);
         let span = chunk_limit(log_seconds.into(), CLOCK_SKEW_MAX.into());
-        let can_merge = |last: &&mut Chunk| {
+        let can_merge = |last: &Chunk| {
             let is_near = u64::from(time.0.abs_diff(last.began.0)) <= span;
             let has_same_clock = !falls && last.contradicted_by == contradicted_by;
             last.bytes + bytes <= bytes_max && is_near && has_same_clock
         };
-        match self.all.back_mut().filter(can_merge) {
-            Some(last) => {
+        match self.all.back_mut() {
+            Some(last) if can_merge(last) => {
                 last.end = end;
                 last.bytes += bytes;
                 last.received_at = None;
                 last.latest = last.latest.max(written);
             }
-            None => self.all.push_back(new),
+            Some(_) | None => self.all.push_back(new),
         }
     }
 
-    /// Returns the lowest timestamp in the log that is far above `time`, or zero. If that one lies in the future, all do.
+    /// Returns the lowest timestamp in the log that is far above `time`, or [`NO_CONTRADICTION`].
+    ///
+    /// The lowest is enough: if it lies in the future, so do all others that contradict `time`.
     fn contradiction(&self, time: WallSeconds) -> WallSeconds {
         let is_far_above = |other: &WallSeconds| time.0.saturating_add(CLOCK_SKEW_MAX) < other.0;
         if !is_far_above(&self.newest) {
-            return WallSeconds::default();
+            return NO_CONTRADICTION;
         }
-        let known = self.all.back().filter(|last| last.began <= time).map(|last| last.contradicted_by);
-        known.filter(is_far_above).unwrap_or_else(|| {
-            let earlier = self.all.iter().map(|chunk| chunk.began).chain(self.oldest);
-            earlier.filter(is_far_above).fold(self.newest, WallSeconds::min)
-        })
+        // The last chunk has usually found the answer already.
+        if let Some(last_chunk) = self.all.back()
+            && last_chunk.began <= time
+            && is_far_above(&last_chunk.contradicted_by)
+        {
+            return last_chunk.contradicted_by;
+        }
+        let earlier_timestamps = self.all.iter().map(|chunk| chunk.began).chain(self.oldest);
+        earlier_timestamps.filter(is_far_above).fold(self.newest, WallSeconds::min)
     }
 
-    /// Takes the times of a chunk that follows all others.
+    /// Updates the timestamps of the index for the chunk `next`, which is about to be appended.
     fn record_times(&mut self, next: &Chunk) {
         if next.began < self.last
             && let Some(peak) = self.all.iter_mut().rfind(|chunk| chunk.began != WallSeconds::UNKNOWN)
@@ -188,14 +201,15 @@ impl Chunks {
         for mut chunk in later.all.iter().copied() {
             if chunk.latest.0.saturating_add(CLOCK_SKEW_MAX) < newest.0 {
                 let earlier = self.contradiction(chunk.latest);
-                let has_own = chunk.contradicted_by != WallSeconds::default();
+                let has_own = chunk.contradicted_by != NO_CONTRADICTION;
                 chunk.contradicted_by = if has_own { earlier.min(chunk.contradicted_by) } else { earlier };
             }
             self.record_times(&chunk);
             self.all.push_back(chunk);
         }
         self.bytes += later.bytes;
-        if later.newest != WallSeconds::default() {
+        let has_timestamps = later.newest != WallSeconds::default();
+        if has_timestamps {
             self.newest = self.newest.max(later.newest);
             self.last = later.last;
         }
@@ -223,7 +237,8 @@ impl Chunks {
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
     pub(crate) fn stamp(&self, wall: Option<WallSeconds>) -> WallSeconds {
         let Some(wall) = wall else { return WallSeconds::UNKNOWN };
-        if self.last.0 <= wall.0.saturating_add(CLOCK_SKEW_MAX) { wall.max(self.last) } else { wall }
+        let is_within_skew = self.last.0 <= wall.0.saturating_add(CLOCK_SKEW_MAX);
+        if is_within_skew { wall.max(self.last) } else { wall }
     }
 
     /// Returns the timestamp of the last batch that has one.
@@ -274,7 +289,9 @@ impl Chunks {
         while let Some(last) = self.all.pop_back_if(|chunk| chunk.first >= end) {
             self.bytes -= last.bytes;
         }
-        if let Some(last) = self.all.back_mut().filter(|last| last.end > end) {
+        if let Some(last) = self.all.back_mut()
+            && last.end > end
+        {
             // The size of the rest is unknown. Counting it as zero keeps the log longer, not shorter.
             self.bytes -= core::mem::take(&mut last.bytes);
             last.end = end;
@@ -308,6 +325,7 @@ impl Chunks {
         let mut credible = self.all.iter().filter(|chunk| keep.is_credible(chunk)).peekable();
         for chunk in self.all.iter().take_while(|chunk| keep.may_drop(chunk)) {
             remaining -= chunk.bytes;
+            // A chunk was written no later than the first credible chunk at or after it.
             credible.next_if(|credible| credible.end < chunk.end);
             let written = credible.peek().map_or(WallSeconds::UNKNOWN, |credible| credible.latest);
             if !keep.exceeds_size(remaining) && !keep.is_too_old(chunk, written) {
@@ -320,8 +338,12 @@ impl Chunks {
 }
 
 /// Returns how much of a log of this size, in bytes or seconds, one chunk may have.
-fn chunk_limit(whole: u64, small: u64) -> u64 {
-    (whole / u64::from(CHUNK_DIVISOR)).max((whole / u64::from(SMALL_DIVISOR)).min(small))
+///
+/// A chunk of up to `small_chunk_max` may be a larger part of the log.
+fn chunk_limit(log_size: u64, small_chunk_max: u64) -> u64 {
+    let regular_limit = log_size / u64::from(CHUNK_DIVISOR);
+    let small_limit = (log_size / u64::from(SMALL_DIVISOR)).min(small_chunk_max);
+    regular_limit.max(small_limit)
 }
 
 /// The inputs that determine which records retention may delete.
@@ -357,7 +379,7 @@ impl Keep {
             return true;
         }
         let is_future = |time: WallSeconds| wall.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
-        let was_behind = chunk.contradicted_by != WallSeconds::default() && !is_future(chunk.contradicted_by);
+        let was_behind = chunk.contradicted_by != NO_CONTRADICTION && !is_future(chunk.contradicted_by);
         !is_future(chunk.latest) && !was_behind
     }
 

@@ -6,6 +6,9 @@ use super::metadata::{Metadata, NodeRecord, NodeState};
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
+/// How many more replicas a rack must have than another one, for a move between them to improve the spread.
+const DIFFERENCE_MIN: usize = 2;
+
 /// The racks of the nodes that can take a replica: those that are active and not draining.
 pub(crate) struct Racks<'a> {
     metadata: &'a Metadata,
@@ -43,7 +46,10 @@ impl<'a> Racks<'a> {
         let racks = records().filter_map(|record| record.rack.as_deref());
         let counted = racks.map(|rack| Crowding { rack, replicas: inside(Some(rack)).count() });
         let fullest = counted.max_by_key(|crowding| crowding.replicas)?;
-        let replicas_max = fullest.replicas.checked_sub(2)?;
+        if fullest.replicas < DIFFERENCE_MIN {
+            return None;
+        }
+        let replicas_max = fullest.replicas - DIFFERENCE_MIN;
         let is_better = |(rack, available): (&Option<&'a str>, &usize)| {
             let has_free_node = inside(*rack).filter(|record| is_available(record)).count() < *available;
             has_free_node && (rack.is_none() || inside(*rack).count() <= replicas_max)

@@ -105,7 +105,7 @@ pub struct Scrubbed {
     pub is_snapshot_damaged: bool,
 }
 
-/// Disjoint ranges of offsets in the logs of partitions.
+/// Disjoint ranges of offsets in the logs of partitions. The map holds the end of each range, by partition and start.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Ranges(SortedMap<(PartitionId, Offset), Offset>);
 
@@ -122,7 +122,8 @@ impl Ranges {
     pub(crate) fn remove(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         let Range { start, end } = offsets;
         while start < end
-            && let Some(found) = self.last_before(partition, end).filter(|found| start < found.end)
+            && let Some(found) = self.last_before(partition, end)
+            && start < found.end
         {
             self.0.remove(&(partition, found.start));
             let parts = [found.start..start, end..found.end].into_iter().filter(|part| !part.is_empty());
@@ -130,6 +131,7 @@ impl Ranges {
         }
     }
 
+    /// Returns the last range that starts before `end`.
     fn last_before(&self, partition: PartitionId, end: Offset) -> Option<Range<Offset>> {
         let ((_, start), end) = self.0.range((partition, Offset::default())..(partition, end)).next_back()?;
         Some(*start..*end)

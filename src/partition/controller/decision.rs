@@ -28,15 +28,7 @@ impl Controller {
     ) -> Verdict {
         let unwatched = Watch::default();
         let watch = self.watches.get(&node).unwrap_or(&unwatched);
-        let is_fresh =
-            |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
-        // The directory of the cluster contains the token of the node's disk. A late heartbeat from another disk is
-        // ignored.
-        let is_its_disk = |claimant: &&HeartbeatSender| {
-            observation.token.is_none_or(|token| token == claimant.process().token)
-        };
-        let claimant = watch.claimant.as_ref().filter(is_fresh).filter(is_its_disk);
-        let claimant = claimant.filter(|claimant| !claimant.heartbeat.is_leaving);
+        let claimant = self.valid_claimant(now, watch, observation);
         let Some(record) = metadata.node(node) else {
             // A node that was removed from the Raft group may not have noticed it yet. It is not registered again.
             return match claimant {
@@ -47,7 +39,8 @@ impl Controller {
         if let Some(claimant) = claimant {
             // Only one process at a time can lock the disk, so the previous process is gone.
             let is_successor = claimant.process().token == record.token;
-            let is_duplicate = !is_successor && watch.sender.as_ref().is_some_and(|sender| is_fresh(&sender));
+            let is_duplicate =
+                !is_successor && watch.sender.as_ref().is_some_and(|sender| self.is_fresh(now, sender));
             match record.state {
                 NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
                 NodeState::Fenced if observation.is_member => return register(claimant, metadata),
@@ -57,10 +50,7 @@ impl Controller {
                 NodeState::Fenced | NodeState::Active | NodeState::ShuttingDown => {}
             }
         }
-        let life = observation
-            .hint
-            .filter(|hint| u64::from(hint.boot) == boot_low_bits(record))
-            .map(|hint| hint.life);
+        let life = swim_state_of(record, observation);
         match record.state {
             NodeState::Fenced if !observation.is_member => {
                 let is_empty = metadata.partitions_of(node).next().is_none();
@@ -73,6 +63,25 @@ impl Controller {
         }
     }
 
+    /// Returns the unregistered process that sends heartbeats for a node, if it could be registered.
+    fn valid_claimant<'a>(
+        &self,
+        now: Instant,
+        watch: &'a Watch,
+        observation: NodeObservation,
+    ) -> Option<&'a HeartbeatSender> {
+        let claimant = watch.claimant.as_ref()?;
+        // The member directory lists the token of the node's disk. A late heartbeat from another disk is ignored.
+        let has_listed_disk = observation.token.is_none_or(|token| token == claimant.process().token);
+        let is_valid = self.is_fresh(now, claimant) && has_listed_disk && !claimant.heartbeat.is_leaving;
+        is_valid.then_some(claimant)
+    }
+
+    /// Returns whether the last heartbeat of a process is younger than the fence delay.
+    fn is_fresh(&self, now: Instant, sender: &HeartbeatSender) -> bool {
+        now.saturating_since(sender.received_at) < self.settings.fence_delay
+    }
+
     fn verdict_on_fenced(
         &self,
         now: Instant,
@@ -80,16 +89,18 @@ impl Controller {
         watch: &Watch,
         life: Option<Life>,
     ) -> Verdict {
-        let is_fresh =
-            |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
-        let Some(sender) = watch.sender.as_ref().filter(is_fresh) else { return Verdict::Away };
+        let Some(sender) = &watch.sender else { return Verdict::Away };
+        if !self.is_fresh(now, sender) {
+            return Verdict::Away;
+        }
         if matches!(record.reason, FenceReason::Operator | FenceReason::Disk) {
             return Verdict::Barred;
         }
         if sender.heartbeat.is_leaving || matches!(life, Some(Life::Dead | Life::Left)) {
             return Verdict::Away;
         }
-        if sender.heartbeat.applied.value() < record.epoch.value() || watch.speed.lacks_state {
+        let has_applied_registration = sender.heartbeat.applied.value() >= record.epoch.value();
+        if !has_applied_registration || watch.speed.lacks_state {
             return Verdict::Behind;
         }
         // The time since the last heartbeat does not count.
@@ -111,13 +122,13 @@ impl Controller {
         let silence = self.silence(now, watch);
         let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
         let is_stopping = record.state == NodeState::ShuttingDown;
-        if is_leaving || life == Some(Life::Left) || is_stopping {
-            let is_gone = life == Some(Life::Left) || silence >= delay;
-            return match (is_stopping, is_gone) {
-                (false, _) => Verdict::Relieve,
-                (true, true) => Verdict::Fence(FenceReason::Left),
-                (true, false) => Verdict::Stopping,
-            };
+        let has_left = life == Some(Life::Left);
+        if is_stopping {
+            let is_gone = has_left || silence >= delay;
+            return if is_gone { Verdict::Fence(FenceReason::Left) } else { Verdict::Stopping };
+        }
+        if is_leaving || has_left {
+            return Verdict::Relieve;
         }
         let is_dead = life == Some(Life::Dead);
         // Gossip has no news of a removed member.
@@ -126,21 +137,18 @@ impl Controller {
             return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
         }
         if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + silence_max <= now) {
-            // Released clients decode the metadata, and would fail on a reason of its own.
+            // Released clients decode the metadata, and would fail on a new variant of `FenceReason`.
             return Verdict::Fence(FenceReason::New);
         }
-        if silence < self.settings.beat_interval.saturating_mul(2) {
-            Verdict::Well
-        } else {
-            Verdict::Silent(timeout - silence)
-        }
+        let has_missed_heartbeat = silence >= self.settings.beat_interval.saturating_mul(2);
+        if has_missed_heartbeat { Verdict::Silent(timeout - silence) } else { Verdict::Well }
     }
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
     pub(super) fn silence(&self, now: Instant, watch: &Watch) -> Duration {
-        now.saturating_since(
-            watch.last_heartbeat().map_or(self.since, |received_at| received_at.max(self.since)),
-        )
+        let silent_since =
+            watch.last_heartbeat().map_or(self.since, |received_at| received_at.max(self.since));
+        now.saturating_since(silent_since)
     }
 
     /// Returns how long a fenced node must send heartbeats before it is unfenced.
@@ -191,15 +199,19 @@ impl Controller {
     }
 
     /// Returns the command that carries out a verdict, if it needs one.
-    pub(super) fn command_for(&self, id: NodeId, verdict: &Verdict, metadata: &Metadata) -> Option<Command> {
-        let watch = self.watches.get(&id)?;
+    pub(super) fn command_for(
+        &self,
+        node: NodeId,
+        verdict: &Verdict,
+        metadata: &Metadata,
+    ) -> Option<Command> {
+        let watch = self.watches.get(&node)?;
         if *verdict == Verdict::Register {
             let mut registration = watch.claimant.as_ref()?.heartbeat.registration.clone();
-            registration.known = metadata.node(id).map(|record| record.epoch);
+            registration.known = metadata.node(node).map(|record| record.epoch);
             return Some(Command::RegisterNode(registration));
         }
-        let record = metadata.node(id)?;
-        let node = id;
+        let record = metadata.node(node)?;
         let epoch = record.epoch;
         let seen = record.changed;
         match verdict {
@@ -231,6 +243,9 @@ fn register(claimant: &HeartbeatSender, metadata: &Metadata) -> Verdict {
     if supports_level { Verdict::Register } else { Verdict::Outdated }
 }
 
-fn boot_low_bits(record: &NodeRecord) -> u64 {
-    record.boot.value() & u64::from(u32::MAX)
+/// Returns the state of the registered process in SWIM. News of another process of the node does not count.
+fn swim_state_of(record: &NodeRecord, observation: NodeObservation) -> Option<Life> {
+    let hint = observation.hint?;
+    let boot_low_bits = record.boot.value() & u64::from(u32::MAX);
+    (u64::from(hint.boot) == boot_low_bits).then_some(hint.life)
 }

@@ -91,7 +91,7 @@ struct SourceLog {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct CopyBackoff {
     until: Instant,
-    /// Last change of the target's record. The next one, such as a restart, ends the backoff.
+    /// Version of the target's record. Any change of the record, such as a restart, ends the backoff.
     changed: Option<LogIndex>,
     retry: Retry,
 }
@@ -99,17 +99,18 @@ struct CopyBackoff {
 /// Whether copies start during a [`CopyBackoff`].
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 enum Retry {
-    /// The target was full, so they may as soon as it has free space.
+    /// The target was full, so a copy may start as soon as it has free space.
     Allowed,
-    /// One has started, and the backoff is remembered until it ends. If the target fills up again, it reports free space that
-    /// it lacks, as under a quota.
+    /// A copy has started, and the backoff is remembered until that copy ends. If the target fills up again, it reports
+    /// free space that it lacks, as under a quota.
     Started,
+    /// No copy starts before the backoff ends.
     Forbidden,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Disk {
-    /// Reports that were asked for earlier lack the copies that have started since.
+    /// Reports that were requested before this time are ignored, because they lack the copies that have started since.
     valid_from: Instant,
     has_reported: bool,
     capacity: Option<Capacity>,
@@ -137,6 +138,7 @@ impl Disks {
             let DiskReport { sent_at, capacity, pending_bytes, .. } = report;
             *disk = Disk { valid_from: sent_at, has_reported: true, capacity, pending_bytes };
         }
+        // A report covers the two lists of its query.
         for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
                 self.sources.insert(id, SourceLog { log, reported_at: now });
@@ -148,23 +150,26 @@ impl Disks {
         }
     }
 
-    /// Follows the copies of these partitions. One that no node reports on counts as advancing while its nodes are active.
+    /// Tracks the copies of these partitions. A copy that no node reports on counts as advancing while its nodes are active.
     pub(super) fn track(&mut self, now: Instant, moving: &[(PartitionId, &Partition)], metadata: &Metadata) {
         let previous = core::mem::take(&mut self.copies);
         for (id, partition) in moving {
             for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
-                let new = CopyProgress { log: LogReport::default(), advanced_at: now };
                 let has_source = partition.leader.is_some() && !self.is_damaged(*id);
-                let is_trusted =
+                let is_assumed_to_advance =
                     has_source && self.expects_no_report(node, metadata) && metadata.is_active(node);
-                let known = if is_trusted { None } else { previous.get(&(*id, node)).copied() };
-                self.copies.insert((*id, node), known.unwrap_or(new));
+                let progress = match previous.get(&(*id, node)) {
+                    Some(progress) if !is_assumed_to_advance => *progress,
+                    Some(_) | None => CopyProgress { log: LogReport::default(), advanced_at: now },
+                };
+                self.copies.insert((*id, node), progress);
             }
         }
         self.backoffs.retain(|(_, target), backoff| {
             let is_retrying =
                 || backoff.retry == Retry::Started && self.copies.keys().any(|(_, node)| node == target);
-            (now < backoff.until || is_retrying()) && backoff.changed == last_change(*target, metadata)
+            let is_target_unchanged = backoff.changed == last_change(*target, metadata);
+            is_target_unchanged && (now < backoff.until || is_retrying())
         });
     }
 
@@ -243,18 +248,13 @@ impl Disks {
     /// Returns what is known to be in the way of a copy from `source` to `target`.
     pub(super) fn obstacle(&self, id: PartitionId, source: NodeId, target: NodeId) -> Option<MoveObstacle> {
         if self.is_damaged(id) {
-            Some(MoveObstacle::Damaged)
-        } else if self.free_space(target).is_some_and(|free_space| free_space <= self.size(id)) {
-            Some(MoveObstacle::NoRoom(target))
-        } else if self
-            .backoffs
-            .get(&(source, target))
-            .is_some_and(|backoff| backoff.retry == Retry::Forbidden)
-        {
-            Some(MoveObstacle::CopyFailed(target))
-        } else {
-            None
+            return Some(MoveObstacle::Damaged);
         }
+        if self.free_space(target).is_some_and(|free_space| free_space <= self.size(id)) {
+            return Some(MoveObstacle::NoRoom(target));
+        }
+        let backoff = self.backoffs.get(&(source, target))?;
+        (backoff.retry == Retry::Forbidden).then_some(MoveObstacle::CopyFailed(target))
     }
 
     /// Counts a partition against the free space of a node.
@@ -302,9 +302,12 @@ impl Disks {
         let mut copied_bytes = 0_u64;
         let mut total_bytes = 0_u64;
         for node in partition.adding() {
-            let copied = self.copies.get(&(id, node)).map_or(0, |copy| copy.log.bytes.min(size));
-            let copied = if partition.in_sync.contains(&node) { size } else { copied };
-            copied_bytes = copied_bytes.saturating_add(copied);
+            let replica_bytes = if partition.in_sync.contains(&node) {
+                size
+            } else {
+                self.copies.get(&(id, node)).map_or(0, |copy| copy.log.bytes.min(size))
+            };
+            copied_bytes = copied_bytes.saturating_add(replica_bytes);
             total_bytes = total_bytes.saturating_add(size);
         }
         MoveProgress::Copying { copied_bytes, total_bytes }
@@ -337,10 +340,16 @@ impl Disks {
         self.sources.get(&id).map_or(0, |source| source.log.bytes)
     }
 
-    /// Returns whether no report is expected of a node. One that is pinned to an earlier level gets one interval to send one.
+    /// Returns whether no report is expected of a node.
+    ///
+    /// A node with an earlier feature level may be a new release that is pinned to it. So it is queried once before this holds.
     fn expects_no_report(&self, node: NodeId, metadata: &Metadata) -> bool {
+        if !self.is_connected {
+            return true;
+        }
         let is_old_release = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
-        !self.is_connected || (is_old_release && self.nodes.get(&node).is_some_and(|disk| !disk.has_reported))
+        let has_ignored_queries = self.nodes.get(&node).is_some_and(|disk| !disk.has_reported);
+        is_old_release && has_ignored_queries
     }
 }
 

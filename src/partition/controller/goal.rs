@@ -40,8 +40,9 @@ impl Goal {
 }
 
 impl Comparison<'_> {
-    /// Returns why the controller has to move a partition. One that is being reassigned is judged by its target.
+    /// Returns why the controller has to move a partition. A partition that is being reassigned is assessed by its target.
     pub(super) fn difference(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
+        // Without a leader there is nothing to copy from.
         partition.leader?;
         if let Some(reason) = self.reason(id, partition.target()) {
             return Some(reason);
@@ -54,11 +55,13 @@ impl Comparison<'_> {
     /// Returns whether the nodes have changed since a plan was made, so that the rest of this change would need a repair.
     pub(super) fn is_outdated(&self, change: &Change) -> bool {
         let Some(partition) = self.metadata.partition(change.partition) else { return false };
-        let mut added = change.to.iter().filter(|node| !partition.replicas.contains(node));
+        let adds_evacuating_node = change
+            .to
+            .iter()
+            .any(|node| !partition.replicas.contains(node) && self.goal.evacuating.contains(node));
         let crowds_a_rack = self.reason(change.partition, &change.to) == Some(MoveReason::TooFewRacks)
             && self.reason(change.partition, &partition.replicas).is_none();
-        partition.reassignment.is_none()
-            && (crowds_a_rack || added.any(|node| self.goal.evacuating.contains(node)))
+        partition.reassignment.is_none() && (crowds_a_rack || adds_evacuating_node)
     }
 
     /// Returns why a partition cannot stay on these replicas.
@@ -74,8 +77,10 @@ impl Comparison<'_> {
             Some(MoveReason::TooFewReplicas)
         } else if replicas.len() > factor {
             Some(MoveReason::TooManyReplicas)
+        } else if self.racks.crowding(replicas).is_some() {
+            Some(MoveReason::TooFewRacks)
         } else {
-            self.racks.crowding(replicas).map(|_| MoveReason::TooFewRacks)
+            None
         }
     }
 }

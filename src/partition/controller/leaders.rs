@@ -17,7 +17,7 @@ const ELECTIONS_AT_ONCE: usize = 64;
 const PARTITIONS_AT_ONCE: usize = 10_000;
 /// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
 const FAILBACK_HEARTBEATS: u32 = 5;
-/// This wait doubles for a node that is unfit again and again, up to this factor.
+/// Maximum factor by which the failback delay grows for a node that is repeatedly unfit. It doubles each time.
 const WAIT_FACTOR_MAX: u32 = 64;
 
 impl Controller {
@@ -62,7 +62,9 @@ impl Controller {
             && let Some(watch) = self.watches.get_mut(first)
         {
             watch.leads_all_preferred = false;
-            if let Some(rebalance) = self.rebalance.as_mut().filter(|rebalance| rebalance.node == *first) {
+            if let Some(rebalance) = &mut self.rebalance
+                && rebalance.node == *first
+            {
                 rebalance.leads_all_preferred = false;
             }
         }
@@ -73,24 +75,17 @@ impl Controller {
     /// It processes one node after the other, and limits the work per review, so that a review stays short however many
     /// replicas a node has.
     pub(super) fn move_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
-        let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
-        // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
-        let is_draining = |node: NodeId| metadata.node(node).is_some_and(|record| record.is_draining);
-        let is_due = |(node, watch): &(&NodeId, &Watch)| {
-            let is_back = watch.active_for(now).is_some_and(|active| active >= failback_delay)
-                && (may_take_over(now, **node, watch, metadata) || is_draining(**node));
-            watch.unfit.is_sustained || (is_back && !watch.leads_all_preferred)
-        };
-        let mut due: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
-        let first = self.rebalance.map_or(0, |rebalance| due.partition_point(|node| *node < rebalance.node));
-        due.rotate_left(first);
         let mut commands = Vec::new();
         let mut examined_count = 0;
-        for node in due {
-            let fresh = LeaderRebalance { node, after: None, leads_all_preferred: true };
-            let mut rebalance = self.rebalance.filter(|rebalance| rebalance.node == node).unwrap_or(fresh);
+        for node in self.nodes_to_rebalance(now, metadata) {
+            let mut rebalance = match self.rebalance {
+                Some(interrupted) if interrupted.node == node => interrupted,
+                Some(_) | None => LeaderRebalance { node, after: None, leads_all_preferred: true },
+            };
             let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit.is_sustained);
-            rebalance.leads_all_preferred &= !is_unfit;
+            if is_unfit {
+                rebalance.leads_all_preferred = false;
+            }
             for id in metadata.partitions_after(node, rebalance.after) {
                 if examined_count >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
                     || commands.len() >= ELECTIONS_AT_ONCE
@@ -111,7 +106,8 @@ impl Controller {
                 let election = if is_unfit && is_leader {
                     self.successor(now, node, partition, metadata).map(Election::Designated)
                 } else if !is_unfit && !is_leader && is_preferred {
-                    (may_return(node, partition) && !is_draining(node)).then_some(Election::Preferred)
+                    let can_fail_back = may_return(node, partition) && !is_draining(node, metadata);
+                    can_fail_back.then_some(Election::Preferred)
                 } else {
                     continue;
                 };
@@ -128,6 +124,24 @@ impl Controller {
         commands
     }
 
+    /// Returns the nodes that must lose or regain leaderships, beginning with the one at which the last review stopped.
+    fn nodes_to_rebalance(&self, now: Instant, metadata: &Metadata) -> Vec<NodeId> {
+        let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
+        let is_due = |(node, watch): &(&NodeId, &Watch)| {
+            let has_waited = watch.active_for(now).is_some_and(|active_for| active_for >= failback_delay);
+            // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
+            let is_back =
+                has_waited && (may_take_over(now, **node, watch, metadata) || is_draining(**node, metadata));
+            watch.unfit.is_sustained || (is_back && !watch.leads_all_preferred)
+        };
+        let mut nodes: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
+        if let Some(interrupted) = self.rebalance {
+            let resume_position = nodes.partition_point(|node| *node < interrupted.node);
+            nodes.rotate_left(resume_position);
+        }
+        nodes
+    }
+
     /// Returns the first replica that can take over from an unfit leader.
     ///
     /// A draining node is the last choice. It must hand the leadership over again, but it serves records until then.
@@ -140,18 +154,22 @@ impl Controller {
     ) -> Option<NodeId> {
         let delay_limit = self.watches.get(&leader)?.speed.takeover_delay_max?;
         let is_fitter = |node: &NodeId| {
-            let watch = self.watches.get(node).filter(|watch| watch.speed.delay < delay_limit);
-            watch.is_some_and(|watch| may_take_over(now, *node, watch, metadata))
+            self.watches.get(node).is_some_and(|watch| {
+                watch.speed.delay < delay_limit && may_take_over(now, *node, watch, metadata)
+            })
         };
-        let is_draining = |node: &NodeId| metadata.node(*node).is_some_and(|record| record.is_draining);
         let in_sync = partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node));
-        in_sync.filter(is_fitter).min_by_key(is_draining)
+        in_sync.filter(is_fitter).min_by_key(|node| is_draining(*node, metadata))
     }
+}
+
+fn is_draining(node: NodeId, metadata: &Metadata) -> bool {
+    metadata.node(node).is_some_and(|record| record.is_draining)
 }
 
 /// Returns the command that completes a reassignment whose only target replica has joined the ISR by its election.
 ///
-/// The metadata completes reassignments before it elects, so this one waits for another change, which may never come.
+/// The metadata completes reassignments before it elects, so such a reassignment waits for another change, which may never come.
 fn complete_reassignment(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
     let target = &partition.reassignment.as_ref()?.target;
     let is_ready = *target == partition.in_sync && metadata.topic(id.topic)?.spec.min_in_sync == 1;

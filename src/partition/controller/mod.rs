@@ -292,6 +292,7 @@ pub struct Controller {
     in_progress: SortedMap<Subject, PendingCommand>,
     /// Times of recent fencings of nodes that seemed gone.
     recent_fencings: VecDeque<Instant>,
+    /// Whether the circuit breaker is open.
     is_braking: bool,
     /// Node whose leaderships are being examined.
     rebalance: Option<LeaderRebalance>,
@@ -327,12 +328,8 @@ impl Controller {
     pub fn hear(&mut self, now: Instant, heartbeat: Heartbeat, metadata: &Metadata) {
         let record = metadata.node(heartbeat.registration.node);
         let watch = self.watches.entry(heartbeat.registration.node).or_default();
-        watch.on_heartbeat(
-            now,
-            heartbeat,
-            record,
-            self.settings.beat_interval.saturating_mul(STEADY_GAP_HEARTBEATS),
-        );
+        let steady_gap_max = self.settings.beat_interval.saturating_mul(STEADY_GAP_HEARTBEATS);
+        watch.on_heartbeat(now, heartbeat, record, steady_gap_max);
     }
 
     /// Handles the result of a command, proposed by this controller or by an operator.
@@ -346,13 +343,14 @@ impl Controller {
     ) {
         match answer {
             // A rejected command may be proposed again when its timeout expires, not at once.
-            Err(refusal)
-                if subject(command).is_some_and(|subject| self.in_progress.contains_key(&subject)) =>
-            {
-                self.moves.record_refusal(command, refusal);
+            Err(refusal) => {
+                // The rejection of an operator's command says nothing about the targets of a plan.
+                let is_own_command =
+                    subject(command).is_some_and(|subject| self.in_progress.contains_key(&subject));
+                if is_own_command {
+                    self.moves.record_refusal(command, refusal);
+                }
             }
-            // That an operator's target is invalid says nothing about those of a plan.
-            Err(_) => {}
             Ok(_) => {
                 if let Some(subject) = subject(command) {
                     self.in_progress.remove(&subject);
@@ -367,12 +365,11 @@ impl Controller {
                 self.recent_fencings.push_back(now);
             }
         }
-        if has_changed
-            && matches!(
-                command,
-                Command::FenceNode { .. } | Command::UnfenceNode { .. } | Command::FinishPlan { .. }
-            )
-        {
+        let may_need_repairs = matches!(
+            command,
+            Command::FenceNode { .. } | Command::UnfenceNode { .. } | Command::FinishPlan { .. }
+        );
+        if has_changed && may_need_repairs {
             self.moves.next_search_at = now;
         }
         for delta in deltas {
@@ -436,8 +433,9 @@ impl Controller {
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Review {
         // After a pause of this process, the silence of the other nodes means nothing.
-        if now.saturating_since(self.reviewed) > self.settings.beat_interval.saturating_mul(PAUSE_HEARTBEATS)
-        {
+        let was_paused = now.saturating_since(self.reviewed)
+            > self.settings.beat_interval.saturating_mul(PAUSE_HEARTBEATS);
+        if was_paused {
             self.since = now;
         }
         self.reviewed = now;
@@ -448,6 +446,7 @@ impl Controller {
         self.reconcile_partitions(now, metadata, observation);
         commands.extend(self.submit_plan(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
+        // Drops each command whose subject has one in progress, and records the others as in progress.
         commands.retain(|command| self.track_command(now, command));
         Review { commands, is_braking: self.is_braking }
     }
@@ -471,8 +470,8 @@ impl Controller {
             .keys()
             .map(|node| (*node, self.verdict(now, *node, metadata, observation(*node))))
             .collect();
-        let suspects = verdicts.iter().filter(|(_, verdict)| verdict.seems_failed());
-        let suspects: Vec<NodeId> = suspects.map(|(node, _)| *node).collect();
+        let suspects: Vec<NodeId> =
+            verdicts.iter().filter(|(_, verdict)| verdict.seems_failed()).map(|(node, _)| *node).collect();
         let mut allowed = self.fence_limit(now, metadata, &suspects);
         let mut commands = Vec::new();
         for (node, verdict) in &verdicts {
@@ -487,7 +486,7 @@ impl Controller {
         commands
     }
 
-    /// Returns how many of the `suspects` nodes, which seem gone, may be fenced now.
+    /// Opens or closes the circuit breaker, and returns how many of the `suspects`, which seem gone, may be fenced now.
     ///
     /// If there are many, it is one per heartbeat interval, and only after the previous command was answered or has
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
@@ -498,8 +497,10 @@ impl Controller {
             self.recent_fencings.pop_front();
         }
         let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-        let threshold = ((active + self.recent_fencings.len()) * FAILED_TENTHS_MAX / 10).max(1);
-        self.is_braking = suspects.len() + self.recent_fencings.len() > threshold;
+        let recently_active_count = active + self.recent_fencings.len();
+        let failed_count = suspects.len() + self.recent_fencings.len();
+        let failed_count_max = (recently_active_count * FAILED_TENTHS_MAX / 10).max(1);
+        self.is_braking = failed_count > failed_count_max;
         if !self.is_braking {
             return suspects.len();
         }

@@ -45,7 +45,9 @@ impl Controller {
         }
         // The cost of this grows with the number of changes, so once per heartbeat interval is enough.
         self.moves.next_check = now + self.settings.beat_interval;
-        if let Some(plan) = plan.filter(|plan| plan.is_cancelled) {
+        if let Some(plan) = plan
+            && plan.is_cancelled
+        {
             return self.revert(now, plan, metadata);
         }
         let mut commands = self.cancel_failed(now, &moving, metadata);
@@ -56,12 +58,13 @@ impl Controller {
         }
         let mut repaired = BTreeSet::new();
         for (id, change) in &self.moves.repairs {
-            let status = status(change, metadata, &self.disks);
-            if matches!(status, Status::Ready(_)) {
+            let repair_status = status(change, metadata, &self.disks);
+            if matches!(repair_status, Status::Ready(_)) {
                 repaired.insert(*id);
             }
-            if !statuses.contains_key(id) || matches!(status, Status::Ready(_) | Status::AwaitingReports) {
-                statuses.insert(*id, status);
+            let overrides_plan = matches!(repair_status, Status::Ready(_) | Status::AwaitingReports);
+            if overrides_plan || !statuses.contains_key(id) {
+                statuses.insert(*id, repair_status);
             }
         }
         let waiting: BTreeSet<PartitionId> = statuses.keys().copied().collect();
@@ -91,8 +94,8 @@ impl Controller {
                 timeout = timeout.min(self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS));
             }
             let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
-                self.disks.would_fill(*node)
-                    || self.since.max(*advanced_at) + timeout <= self.moves.current_at(now)
+                let stalled_since = self.since.max(*advanced_at);
+                self.disks.would_fill(*node) || stalled_since + timeout <= self.moves.current_at(now)
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
             let cancel = cancel_command(*id, metadata).or_else(|| exclude_command(*id, target, metadata));
@@ -118,8 +121,9 @@ impl Controller {
             let Some(partition) = metadata.partition(*id) else { return false };
             let Some(topic) = metadata.topic(id.topic) else { return false };
             let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
-            comparison.difference(*id, partition).is_some()
-                && change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync))
+            let keeps_enough_replicas =
+                change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync));
+            comparison.difference(*id, partition).is_some() && keeps_enough_replicas
         });
     }
 
@@ -141,8 +145,10 @@ impl Controller {
         metadata: &'a Metadata,
     ) -> impl Iterator<Item = &'a Change> {
         let comparison = self.moves.goal.compare(metadata);
-        let changes = plan.into_iter().flat_map(|plan| self.moves.current_part(plan));
-        changes.filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
+        let changes = plan.map(|plan| self.moves.current_part(plan)).unwrap_or_default();
+        changes
+            .iter()
+            .filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
     }
 
     /// Finishes the current part of a plan if nothing is left to do in it.
@@ -160,8 +166,8 @@ impl Controller {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
         let blocked_since = *self.moves.blocked_since.get_or_insert(now);
-        let since = self.since.max(blocked_since);
-        let has_waited = since + self.settings.plan_patience <= self.moves.current_at(now);
+        let waiting_since = self.since.max(blocked_since);
+        let has_waited = waiting_since + self.settings.plan_patience <= self.moves.current_at(now);
         if remaining.values().all(is_skipped) || has_waited {
             return self.moves.finish_part(now, plan);
         }
@@ -179,6 +185,7 @@ impl Controller {
         let copying = moving
             .iter()
             .filter(|(_, partition)| reassignment_obstacle(partition, metadata, &self.disks).is_none());
+        // The target of each step, or `None` for a reassignment in progress, which only counts against the limits.
         let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
             copying.map(|(id, _)| (*id, None)).collect();
         for (id, status) in statuses {
@@ -187,11 +194,14 @@ impl Controller {
             }
         }
         let states: Vec<_> = targets.keys().map(|id| PartitionState::of(*id, metadata)).collect();
-        let steps = targets.into_iter().zip(&states).filter_map(|((partition, target), state)| {
-            Some(Step { partition, state: state.as_ref()?.now(), target })
-        });
+        let mut candidate_steps = Vec::new();
+        for ((partition, target), state) in targets.into_iter().zip(&states) {
+            if let Some(state) = state {
+                candidate_steps.push(Step { partition, state: state.now(), target });
+            }
+        }
         let mut admitted = 0;
-        let schedule = steps::select(steps.collect(), self.settings.limits, &mut |id, added| {
+        let schedule = steps::select(candidate_steps, self.settings.limits, &mut |id, added| {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
             };
@@ -217,14 +227,15 @@ impl Controller {
         if !commands.is_empty() {
             return commands;
         }
-        let finish = self.moves.finish_part(now, plan);
-        if finish.is_some() && self.in_progress.keys().any(|subject| matches!(subject, Subject::Partition(_)))
-        {
+        let Some(finish) = self.moves.finish_part(now, plan) else { return Vec::new() };
+        let has_pending_partition_command =
+            self.in_progress.keys().any(|subject| matches!(subject, Subject::Partition(_)));
+        if has_pending_partition_command {
             // A reassignment that was proposed before may still be committed. Start again, so that it is canceled, too.
             self.moves.finished_changes = 0;
             return Vec::new();
         }
-        finish.into_iter().collect()
+        vec![finish]
     }
 
     /// Lists the moves that are in progress, and those that have yet to start.
@@ -238,8 +249,10 @@ impl Controller {
         let mut seen = BTreeSet::new();
         for (id, partition) in metadata.moving().take(QUERIED_MAX) {
             let Some(reassignment) = &partition.reassignment else { continue };
-            let blocked = reassignment_obstacle(partition, metadata, &self.disks).map(MoveProgress::Blocked);
-            let progress = blocked.unwrap_or_else(|| self.disks.progress(id, partition));
+            let progress = match reassignment_obstacle(partition, metadata, &self.disks) {
+                Some(obstacle) => MoveProgress::Blocked(obstacle),
+                None => self.disks.progress(id, partition),
+            };
             seen.insert(id);
             moves.push(describe(id, &reassignment.original, &reassignment.target, progress));
         }
@@ -278,7 +291,7 @@ fn exclude_command(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Opti
     target.retain(|node| *node != failed && stays(node));
     let are_active = partition.adding().all(|node| !target.contains(&node) || metadata.is_active(node));
     let is_enough = target.len() >= usize::from(metadata.topic(id.topic)?.spec.min_in_sync);
-    if !(are_active && is_enough && partition.keeps_everything(&target)) {
+    if !are_active || !is_enough || !partition.keeps_everything(&target) {
         return None;
     }
     let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };

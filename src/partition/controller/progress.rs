@@ -17,10 +17,12 @@ use crate::partition::planner::Change;
 /// to do for these.
 const CHANGES_PER_PART: usize = 4096;
 
+/// The state of the search for repairs, and of the mover.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Moves {
-    /// The goal and the latest plan at the last review.
+    /// The goal at the last review.
     pub(super) goal: Goal,
+    /// The latest plan at the last review.
     pub(super) last_plan: Option<PlanId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
@@ -96,7 +98,9 @@ impl Moves {
         };
     }
 
-    /// Returns the latest time of which the metadata is known to have all changes. What seems stuck may have ended since.
+    /// Returns the time up to which the metadata is known to be current.
+    ///
+    /// Timeouts are measured against it, because a move that seems stuck may have ended in entries that are not applied yet.
     pub(super) fn current_at(&self, now: Instant) -> Instant {
         self.lag.map_or(now, |lag| lag.current_at)
     }
@@ -126,8 +130,9 @@ impl Moves {
 
     /// Returns the changes of a plan that are to be processed now.
     pub(super) fn current_part<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
-        let rest = &plan.changes[self.finished_changes.min(plan.changes.len())..];
-        &rest[..rest.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_PART))]
+        let remaining_changes = &plan.changes[self.finished_changes.min(plan.changes.len())..];
+        let part_length = remaining_changes.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_PART));
+        &remaining_changes[..part_length]
     }
 
     /// Finishes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan

@@ -77,11 +77,13 @@ impl Controller {
         let timeout = self.settings.replace_after;
         let fenced_for = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
         let is_fetching = self.watches.get(&node).is_some_and(|watch| watch.speed.lacks_state);
-        let is_replaced =
-            !is_fetching && !timeout.is_zero() && fenced_for.is_some_and(|fenced_for| fenced_for >= timeout);
+        let is_replacement_enabled = !timeout.is_zero();
+        let has_timed_out = is_replacement_enabled
+            && !is_fetching
+            && fenced_for.is_some_and(|fenced_for| fenced_for >= timeout);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
         let is_superseded = fenced_for.is_some() && self.moves.superseded.contains(&node);
-        is_draining || is_replaced || is_superseded || !observation(node).is_member
+        is_draining || has_timed_out || is_superseded || !observation(node).is_member
     }
 
     /// Compares some partitions with their topics, and begins a search if one is due.
@@ -128,8 +130,10 @@ impl Controller {
     ) -> Goal {
         let nodes = || metadata.nodes().map(|(node, _)| node);
         let is_absent = |node: &NodeId| {
-            let watch = self.watches.get(node).filter(|watch| !watch.speed.lacks_state);
-            watch.is_some_and(|watch| watch.fenced_for(now) >= Some(self.settings.plan_patience))
+            let Some(watch) = self.watches.get(node) else { return false };
+            let is_fenced_too_long =
+                watch.fenced_for(now).is_some_and(|fenced_for| fenced_for >= self.settings.plan_patience);
+            is_fenced_too_long && !watch.speed.lacks_state
         };
         Goal {
             evacuating: nodes()
@@ -140,7 +144,7 @@ impl Controller {
         }
     }
 
-    /// Returns whether a search is needed. Looks at the next partitions in turn, and stays with one that differs.
+    /// Returns whether a search is needed. Each call compares the next partitions, and resumes at one that needed a move.
     fn finds_difference(&mut self, metadata: &Metadata) -> bool {
         let goal = &self.moves.goal;
         if !self.moves.repairs.is_empty()
@@ -149,7 +153,8 @@ impl Controller {
             return true;
         }
         let comparison = goal.compare(metadata);
-        let first = self.moves.next_to_compare.take().or_else(|| Some(metadata.all_partitions().next()?.0));
+        let first_partition = || metadata.all_partitions().next().map(|(id, _)| id);
+        let first = self.moves.next_to_compare.take().or_else(first_partition);
         let Some(first) = first else { return false };
         for (compared, (id, partition)) in metadata.partitions_from(first).enumerate() {
             let differs = comparison.difference(id, partition).is_some();

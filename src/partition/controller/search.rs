@@ -79,9 +79,8 @@ pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSe
     let is_blocked =
         |change: &Change| matches!(status(change, metadata, disks), Status::Blocked(_) | Status::Finished);
     let evacuates = |change: &Change| {
-        let replicas =
-            metadata.partition(change.partition).into_iter().flat_map(|partition| &partition.replicas);
-        replicas.filter(|node| goal.evacuating.contains(node)).any(|node| !change.to.contains(node))
+        let Some(partition) = metadata.partition(change.partition) else { return false };
+        partition.replicas.iter().any(|node| goal.evacuating.contains(node) && !change.to.contains(node))
     };
     if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && !is_blocked(change)) {
         changes.retain(|change| !is_blocked(change));
@@ -90,9 +89,12 @@ pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSe
     placements.retain(|placement| {
         changes.binary_search_by_key(&placement.partition, |change| change.partition).is_err()
     });
-    changes.extend(solve(&nodes, &placements, metadata, &mut |_, _| true));
+    // The partitions that are left fit nowhere. They are planned regardless of free space.
+    let admit_all = &mut |_, _| true;
+    changes.extend(solve(&nodes, &placements, metadata, admit_all));
     let in_sync =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
+    // Changes that can start come first, and among them the partitions with the smallest ISR.
     changes.sort_by_cached_key(|change| (is_blocked(change), in_sync(change)));
     changes.truncate(PENDING_MAX);
     Repairs { changes, is_plan: false }
@@ -110,8 +112,8 @@ fn planned_targets<'a>(
             && !change.to.iter().any(|node| goal.evacuating.contains(node))
             && !matches!(status(change, metadata, disks), Status::Finished | Status::Blocked(_))
     };
-    let changes = metadata.plan().into_iter().flat_map(|plan| &plan.changes);
-    changes.filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
+    let Some(plan) = metadata.plan() else { return SortedMap::new() };
+    plan.changes.iter().filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
 }
 
 /// Returns the planner's input: the partitions that differ, and the nodes with all other replicas as their burden.
@@ -128,16 +130,18 @@ fn planner_input(
     for (mut placement, (id, partition)) in
         planning::placements(metadata).into_iter().zip(metadata.all_partitions())
     {
-        match (planned_targets.get(&id).copied(), comparison.difference(id, partition)) {
-            (None, Some(MoveReason::TooFewRacks)) => placements.push(placement),
-            (None, Some(_)) => {
+        let planned_target = planned_targets.get(&id).copied();
+        let move_reason = comparison.difference(id, partition);
+        if planned_target.is_none()
+            && let Some(move_reason) = move_reason
+        {
+            if move_reason != MoveReason::TooFewRacks {
                 placement.replicas.retain(|node| !goal.is_stuck(*node, partition));
-                placements.push(placement);
             }
-            (target, _) => {
-                for node in target.unwrap_or(partition.target()) {
-                    *burdens.entry(*node).or_default() += 1;
-                }
+            placements.push(placement);
+        } else {
+            for node in planned_target.unwrap_or(partition.target()) {
+                *burdens.entry(*node).or_default() += 1;
             }
         }
     }
@@ -158,21 +162,29 @@ fn solve(
     let changes = planner::repair(nodes, placements, admit).unwrap_or_default();
     let mut targets: SortedMap<_, _> =
         changes.into_iter().map(|change| (change.partition, change.to)).collect();
-    let complete = |placement: &Placement| {
-        let partition = metadata.partition(placement.partition)?;
-        let spec = &metadata.topic(placement.partition.topic)?.spec;
-        let from = partition.target().to_vec();
-        let mut to = targets.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
-        // A draining node keeps a replica that no other node takes.
-        let replicas_min = from.len().min(usize::from(spec.replicas));
-        for node in from.iter().filter(|node| partition.in_sync.contains(node)) {
-            if to.len() < replicas_min && !to.contains(node) {
-                to.push(*node);
-            }
+    let mut safe_changes = Vec::new();
+    for placement in placements {
+        let target = targets.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
+        if let Some(change) = safe_change(placement.partition, target, metadata) {
+            safe_changes.push(change);
         }
-        let is_same = to.len() == from.len() && to.iter().all(|node| from.contains(node));
-        let is_enough = to.len() >= replicas_min.max(usize::from(spec.min_in_sync));
-        (is_enough && !is_same).then_some(Change { partition: placement.partition, from, to })
-    };
-    placements.iter().filter_map(complete).collect()
+    }
+    safe_changes
+}
+
+/// Returns the change that moves a partition to the replicas `to`, unless it changes nothing or leaves too few replicas.
+fn safe_change(id: PartitionId, mut to: Vec<NodeId>, metadata: &Metadata) -> Option<Change> {
+    let partition = metadata.partition(id)?;
+    let spec = &metadata.topic(id.topic)?.spec;
+    let from = partition.target().to_vec();
+    // A draining node keeps a replica that no other node takes.
+    let replicas_min = from.len().min(usize::from(spec.replicas));
+    for node in from.iter().filter(|node| partition.in_sync.contains(node)) {
+        if to.len() < replicas_min && !to.contains(node) {
+            to.push(*node);
+        }
+    }
+    let has_same_replicas = to.len() == from.len() && to.iter().all(|node| from.contains(node));
+    let has_enough_replicas = to.len() >= replicas_min.max(usize::from(spec.min_in_sync));
+    (has_enough_replicas && !has_same_replicas).then_some(Change { partition: id, from, to })
 }

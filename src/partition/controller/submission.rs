@@ -22,9 +22,13 @@ impl Controller {
             }
             None => {
                 // A plan that was submitted in part and is not active any more was canceled.
-                self.moves.draft.take_if(|draft| draft.has_begun);
-                let first = PlanPart::First { last: metadata.last_plan() };
-                Some(submission(first, &self.moves.draft.as_ref()?.changes))
+                let draft = self.moves.draft.as_ref()?;
+                if draft.has_begun {
+                    self.moves.draft = None;
+                    return None;
+                }
+                let first_part = PlanPart::First { last: metadata.last_plan() };
+                Some(submission(first_part, &draft.changes))
             }
         }
     }

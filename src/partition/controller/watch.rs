@@ -52,11 +52,11 @@ impl Process {
 /// The periods in which a node has reported that it is unfit to lead.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct UnfitPeriods {
-    /// Start of the present one.
+    /// Start of the current period, or `None` while the node is fit.
     pub since: Option<Instant>,
-    /// Whether it has lasted long enough for the node to lose its leaderships.
+    /// Whether the current period has lasted long enough for the node to lose its leaderships.
     pub is_sustained: bool,
-    /// Number of recent ones that have.
+    /// Number of recent periods that were sustained.
     pub count: u32,
     /// Time before which the node gets no leadership.
     pub ineligible_until: Instant,
@@ -101,10 +101,14 @@ impl Watch {
             return;
         }
         let slot = if registered == Some(process) { &mut self.sender } else { &mut self.claimant };
-        let is_same = |sender: &&HeartbeatSender| sender.process() == process;
-        let previous =
-            slot.as_ref().filter(is_same).filter(|sender| now.saturating_since(sender.received_at) <= gap);
-        let steady_since = previous.map_or(now, |sender| sender.steady_since);
+        let steady_since = match slot {
+            Some(previous)
+                if previous.process() == process && now.saturating_since(previous.received_at) <= gap =>
+            {
+                previous.steady_since
+            }
+            Some(_) | None => now,
+        };
         *slot = Some(HeartbeatSender { heartbeat, received_at: now, steady_since });
     }
 
@@ -139,7 +143,9 @@ impl Watch {
         if let Some(claimant) = self.claimant.take_if(|claimant| claimant.process() == registered) {
             self.sender = Some(claimant);
         }
-        self.claimant.take_if(|claimant| is_predecessor(claimant.process(), record));
+        if self.claimant.as_ref().is_some_and(|claimant| is_predecessor(claimant.process(), record)) {
+            self.claimant = None;
+        }
     }
 
     /// Counts a fencing.
@@ -154,6 +160,7 @@ impl Watch {
     /// Returns the number of recent fencings. It is halved for each period `calm` since the last one.
     pub(super) fn flaps_now(&self, now: Instant, calm: Duration) -> u32 {
         let quiet = self.last_fence.map_or(Duration::ZERO, |last| now.saturating_since(last));
+        // A half-life of zero disables the decay.
         let halvings = quiet.as_nanos().checked_div(calm.as_nanos()).unwrap_or(0);
         self.flaps.checked_shr(saturating_u32(halvings)).unwrap_or(0)
     }

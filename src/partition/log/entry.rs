@@ -51,9 +51,11 @@ impl<T> Entry<T> {
     pub fn end(&self) -> Offset {
         self.first.plus(self.count.into())
     }
-}
 
-impl<T> Entry<T> {
+    /// Returns whether the entry stands for lost records, and has no payload.
+    pub(super) fn is_placeholder(&self) -> bool {
+        self.length == 0
+    }
     /// Builds a batch from this header and `records`.
     #[must_use]
     pub fn batch(&self, records: Bytes) -> Batch {
@@ -66,8 +68,11 @@ impl Entry<()> {
     /// Returns the parts of this placeholder before and after `other`.
     pub(super) fn around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
         let part = |Range { start, end }: Range<Offset>| {
-            let count = u32::try_from(end.value().checked_sub(start.value())?).ok()?;
-            (count > 0).then(|| Entry { first: start, count, ..self.clone() })
+            if end <= start {
+                return None;
+            }
+            let count = u32::try_from(end.value() - start.value()).ok()?;
+            Some(Entry { first: start, count, ..self.clone() })
         };
         [self.first..other.first, other.end()..self.end()].into_iter().filter_map(part)
     }

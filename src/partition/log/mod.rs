@@ -173,8 +173,9 @@ impl<T> Logs<T> {
                 }
             }
             What::Restart(start) => {
-                let before = self.all.insert(partition, Log::new(*start));
-                before.into_iter().flat_map(|log| log.batches).for_each(&mut on_removed);
+                if let Some(old_log) = self.all.insert(partition, Log::new(*start)) {
+                    old_log.batches.into_iter().for_each(&mut on_removed);
+                }
             }
             What::Committed(end) => {
                 if let Some(log) = log {
@@ -182,8 +183,9 @@ impl<T> Logs<T> {
                 }
             }
             What::Remove => {
-                let before = self.all.remove(&partition);
-                before.into_iter().flat_map(|log| log.batches).for_each(&mut on_removed);
+                if let Some(old_log) = self.all.remove(&partition) {
+                    old_log.batches.into_iter().for_each(&mut on_removed);
+                }
             }
         }
     }
@@ -197,16 +199,16 @@ impl<T> Logs<T> {
     /// Returns the same logs, with the records of each batch converted by `records`.
     #[must_use]
     pub fn map<U>(&self, records: impl Fn(&T) -> U) -> Logs<U> {
-        let entry = |entry: &Entry<T>| entry.with(records(&entry.records));
-        let log = |(partition, log): (&PartitionId, &Log<T>)| {
+        let convert_entry = |entry: &Entry<T>| entry.with(records(&entry.records));
+        let convert_log = |(partition, log): (&PartitionId, &Log<T>)| {
             let Log { start, end, high_watermark, .. } = *log;
-            let batches = log.batches.iter().map(entry).collect();
+            let batches = log.batches.iter().map(convert_entry).collect();
             (*partition, Log { start, end, high_watermark, batches })
         };
         let summaries = self.summaries.clone();
         let damage = self.damage.clone();
         Logs {
-            all: self.all.iter().map(log).collect(),
+            all: self.all.iter().map(convert_log).collect(),
             room: self.room,
             space_for_entries: self.space_for_entries,
             summaries,
@@ -274,7 +276,7 @@ impl<T> Logs<T> {
     /// Returns the summary of each log, which a node needs at startup.
     #[must_use]
     pub fn stored(&self) -> Vec<Stored> {
-        let stored = |(partition, log): (&PartitionId, &Log<T>)| {
+        let summarize = |(partition, log): (&PartitionId, &Log<T>)| {
             let mut stored = Stored::new(*partition, log.start, log.high_watermark);
             match &self.summaries {
                 Some(summaries) => summaries.fill(&mut stored),
@@ -286,7 +288,7 @@ impl<T> Logs<T> {
             }
             stored
         };
-        self.all.iter().map(stored).collect()
+        self.all.iter().map(summarize).collect()
     }
 }
 
@@ -418,8 +420,10 @@ impl Log<()> {
     /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
         let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
-        let is_covered = |batch: &&Entry<()>| batch.length == 0 && batch.first < entry.end();
-        if let Some(lost) = self.batches.get(position).filter(is_covered).cloned() {
+        if let Some(lost) = self.batches.get(position).cloned()
+            && lost.is_placeholder()
+            && lost.first < entry.end()
+        {
             self.batches.remove(position);
             for rest in lost.around(&entry) {
                 self.place(rest);

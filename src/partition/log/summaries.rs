@@ -46,7 +46,7 @@ impl Summaries {
         let runs = self.0.entry(partition).or_default();
         carve_placeholder(runs, entry);
         let mut position = runs.partition_point(|run| run.start < entry.end());
-        let can_merge = |before: &Stored| entry.length > 0 && placeholder(before).is_none();
+        let can_merge = |before: &Stored| !entry.is_placeholder() && placeholder(before).is_none();
         match runs[..position].last() {
             Some(before) if entry.first < before.end => return,
             Some(before) if entry.first == before.end && can_merge(before) => position -= 1,
@@ -63,7 +63,9 @@ impl Summaries {
         let Some(runs) = self.0.get_mut(&partition) else { return };
         match *what {
             What::Append(_) => {}
-            What::Restart(_) | What::Remove => drop(self.0.remove(&partition)),
+            What::Restart(_) | What::Remove => {
+                self.0.remove(&partition);
+            }
             What::Committed(end) => {
                 for run in runs.iter_mut() {
                     run.producers.commit(run.high_watermark..end);
@@ -72,7 +74,9 @@ impl Summaries {
             }
             What::Truncate(end) => {
                 runs.retain(|run| run.start < end);
-                if let Some(last) = runs.last_mut().filter(|last| end < last.end) {
+                if let Some(last) = runs.last_mut()
+                    && end < last.end
+                {
                     last.end = end;
                     last.high_watermark = last.high_watermark.min(end);
                     last.epochs.truncate(end);
@@ -82,7 +86,9 @@ impl Summaries {
             }
             What::Trim(start) => {
                 runs.retain(|run| start < run.end);
-                if let Some(first) = runs.first_mut().filter(|first| first.start < start) {
+                if let Some(first) = runs.first_mut()
+                    && first.start < start
+                {
                     first.start = start;
                     first.epochs.trim(start);
                     first.producers.trim(start);
@@ -94,7 +100,8 @@ impl Summaries {
 
     /// Appends all runs of its partition to an empty log.
     pub(crate) fn fill(&self, log: &mut Stored) {
-        for run in self.0.get(&log.partition).into_iter().flatten() {
+        let Some(runs) = self.0.get(&log.partition) else { return };
+        for run in runs {
             log.end = run.end;
             for (epoch, first) in run.epochs.iter() {
                 log.epochs.begin(epoch, first.max(log.start));
@@ -108,21 +115,25 @@ impl Summaries {
 /// Removes the offsets of a batch from the placeholder that has them, if there is one.
 fn carve_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
     let position = runs.partition_point(|run| run.end <= entry.first);
-    let Some(lost) = runs.get(position).filter(|run| run.start < entry.end()).and_then(placeholder) else {
+    let Some(run) = runs.get(position) else { return };
+    if run.start >= entry.end() {
         return;
+    }
+    let Some(lost) = placeholder(run) else { return };
+    let partition = run.partition;
+    let to_run = |remainder: Entry<()>| {
+        let mut new_run = Stored::new(partition, remainder.first, Offset::default());
+        new_run.push(&remainder);
+        new_run
     };
-    let partition = runs[position].partition;
-    let run = |rest: Entry<()>| {
-        let mut run = Stored::new(partition, rest.first, Offset::default());
-        run.push(&rest);
-        run
-    };
-    runs.splice(position..=position, lost.around(entry).map(run));
+    runs.splice(position..=position, lost.around(entry).map(to_run));
 }
 
 /// Returns the placeholder that a run consists of, if it does.
 fn placeholder(run: &Stored) -> Option<Entry<()>> {
-    if run.chunks.bytes() > 0 || run.chunks.last() != WallSeconds::default() {
+    let has_payload = run.chunks.bytes() > 0;
+    let has_timestamp = run.chunks.last() != WallSeconds::default();
+    if has_payload || has_timestamp {
         return None;
     }
     if run.epochs.iter().count() != 1 {

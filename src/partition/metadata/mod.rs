@@ -136,6 +136,7 @@ struct State {
     nodes: SortedMap<NodeId, NodeRecord>,
     /// Shared with copies that wait to be serialized, so that a copy is cheap.
     topics: SortedMap<TopicId, Arc<Topic>>,
+    /// ID of each topic, by name.
     names: SortedMap<String, TopicId>,
     /// Shared for the same reason.
     plan: Option<Arc<ActivePlan>>,
@@ -378,7 +379,8 @@ impl Metadata {
 
     /// Iterates over the partitions that have a replica on `node`, including replicas that are being added.
     pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = PartitionId> {
-        self.partitions_by_node.get(&node).into_iter().flatten().copied().inspect(|_| effort::spend(1))
+        let partitions = self.partitions_by_node.get(&node).map(BTreeSet::iter).unwrap_or_default();
+        partitions.copied().inspect(|_| effort::spend(1))
     }
 
     /// Iterates over the partitions that lose their last complete copy with `node`, by topic name and number.
@@ -392,21 +394,23 @@ impl Metadata {
         self.partitions_of(node).filter_map(move |id| {
             let record = self.partition(id)?;
             let topic = self.topic(id.topic)?;
-            let complete = || record.in_sync.iter().chain(&record.eligible).copied();
-            let is_lost = complete().any(|other| other == node)
-                && !complete().any(|other| other != node && stays(other));
+            let complete_replicas = || record.in_sync.iter().chain(&record.eligible).copied();
+            let has_complete_copy = complete_replicas().any(|replica| replica == node);
+            let is_lost =
+                has_complete_copy && !complete_replicas().any(|replica| replica != node && stays(replica));
             is_lost.then_some((topic.spec.name.as_str(), id.number))
         })
     }
 
-    /// Does the same as [`partitions_of`](Metadata::partitions_of), but begins after `after`.
+    /// Iterates over the partitions that have a replica on `node` and an ID above `after`, or over all if that is `None`.
     pub(crate) fn partitions_after(
         &self,
         node: NodeId,
         after: Option<PartitionId>,
     ) -> impl Iterator<Item = PartitionId> {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let partitions = self.partitions_by_node.get(&node).into_iter().flat_map(move |all| all.range(range));
+        let partitions =
+            self.partitions_by_node.get(&node).map(|partitions| partitions.range(range)).unwrap_or_default();
         partitions.copied().inspect(|_| effort::spend(1))
     }
 

@@ -29,20 +29,27 @@ impl Metadata {
             return Err(Refusal::Weightless);
         }
         let old = self.state.nodes.get(&node);
-        if let Some(old) = old.filter(|old| (old.token, old.boot) == (token, boot)) {
+        // The same process repeats its registration.
+        if let Some(old) = old
+            && old.token == token
+            && old.boot == boot
+        {
             return Ok(Outcome::Registered(old.epoch));
         }
         let current = old.map(|old| old.epoch);
         if current != known {
             return Err(Refusal::NodeEpochStale { node, current });
         }
-        if let Some(old) = old.filter(|old| old.state != NodeState::Fenced) {
+        if let Some(old) = old
+            && old.state != NodeState::Fenced
+        {
             return Err(Refusal::NodeIsHere { node, boot: old.boot });
         }
         // The state of the previous session decides whether the node may have lost records.
         let keeps_everything = old.is_some_and(|old| {
-            let lost_nothing = old.is_durable || new.ended == current;
-            old.token == token && old.reason != FenceReason::Disk && lost_nothing
+            let has_same_disk = old.token == token && old.reason != FenceReason::Disk;
+            let has_shut_down_cleanly = new.ended == current;
+            has_same_disk && (old.is_durable || has_shut_down_cleanly)
         });
         let epoch = NodeEpoch::new(index.value());
         let record = NodeRecord {
@@ -94,7 +101,8 @@ impl Metadata {
         record.reason = reason;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
-        self.remove_from_isrs(node, Why::Fenced(node), reason == FenceReason::Disk);
+        let may_have_lost_records = reason == FenceReason::Disk;
+        self.remove_from_isrs(node, Why::Fenced(node), may_have_lost_records);
         Ok(Outcome::Changed)
     }
 
@@ -121,7 +129,7 @@ impl Metadata {
         self.deltas.push(Delta::Node(node));
         for id in self.collect_partitions_of(node) {
             if self.leaderless.contains(&id) {
-                self.change(id, Why::Unfenced(node), |_| ());
+                self.reevaluate_partition(id, Why::Unfenced(node));
             }
         }
         Ok(Outcome::Changed)
@@ -144,7 +152,8 @@ impl Metadata {
         record.state = NodeState::ShuttingDown;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
-        self.remove_from_isrs(node, Why::ShuttingDown(node), false);
+        let may_have_lost_records = false;
+        self.remove_from_isrs(node, Why::ShuttingDown(node), may_have_lost_records);
         Ok(Outcome::Changed)
     }
 
@@ -193,10 +202,9 @@ impl Metadata {
         if self.session(node, epoch)?.state != NodeState::Fenced {
             return Err(Refusal::NodeIsNotFenced(node));
         }
-        let replicas = self.partitions_by_node.get(&node).map_or(0, |partitions| partitions.len());
-        if replicas > 0 {
-            let replicas = to_u64(replicas);
-            return Err(Refusal::NodeHasReplicas { node, replicas });
+        let replica_count = self.replica_count(node);
+        if replica_count > 0 {
+            return Err(Refusal::NodeHasReplicas { node, replicas: to_u64(replica_count) });
         }
         self.state.nodes.remove(&node);
         self.deltas.push(Delta::NodeGone(node));

@@ -126,7 +126,8 @@ impl Partition {
     pub(super) fn lagging(&self) -> impl Iterator<Item = NodeId> {
         let settled =
             self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original);
-        settled.iter().copied().filter(|node| self.leader.is_some() && !self.in_sync.contains(node))
+        let has_leader = self.leader.is_some();
+        settled.iter().copied().filter(move |node| has_leader && !self.in_sync.contains(node))
     }
 
     /// Adds this partition to the number of partitions for which each node lags.
@@ -152,7 +153,8 @@ impl Partition {
     #[must_use]
     pub fn min_in_sync(&self, topic_min_in_sync: u16) -> usize {
         let is_incomplete = |node: &NodeId| !self.in_sync.contains(node) && !self.eligible.contains(node);
-        usize::from(topic_min_in_sync).min(self.replicas.len() - self.adding().filter(is_incomplete).count())
+        let catching_up_count = self.adding().filter(is_incomplete).count();
+        usize::from(topic_min_in_sync).min(self.replicas.len() - catching_up_count)
     }
 
     /// Returns whether the ISR is so large that no replica outside of it stays eligible.
@@ -209,7 +211,9 @@ impl Partition {
         self.complete_reassignment();
         self.update_eligible(before, rules);
         let may_have_lost = self.elect(rules);
-        self.clear_eligible_if_isr_is_full(rules);
+        if self.has_full_isr(rules.min_in_sync) {
+            self.clear_eligible();
+        }
         let lost_a_replica = before.replicas.iter().any(|node| !self.replicas.contains(node));
         if self.leader != before.leader {
             self.why = why;
@@ -233,8 +237,8 @@ impl Partition {
     /// Updates the eligible replicas. Those that were in sync when too few were left stay eligible, since nothing is
     /// acknowledged from then on.
     fn update_eligible(&mut self, before: &Partition, rules: &TopicRules<'_>) {
-        let is_isr_full = self.clear_eligible_if_isr_is_full(rules);
-        if is_isr_full {
+        if self.has_full_isr(rules.min_in_sync) {
+            self.clear_eligible();
             return;
         }
         for node in &before.in_sync {
@@ -248,18 +252,14 @@ impl Partition {
         self.doubted.retain(|node| replicas.contains(node) && !self.in_sync.contains(node));
     }
 
-    /// Removes all eligible replicas if enough are in sync to continue without them. Returns whether enough are.
-    fn clear_eligible_if_isr_is_full(&mut self, rules: &TopicRules<'_>) -> bool {
-        let is_enough = self.has_full_isr(rules.min_in_sync);
-        if is_enough {
-            self.eligible.clear();
-            self.doubted.clear();
-        }
-        is_enough
+    /// Forgets the eligible and the doubted replicas, which matter only while the ISR is below its minimum size.
+    fn clear_eligible(&mut self) {
+        self.eligible.clear();
+        self.doubted.clear();
     }
 
     /// Elects a leader if the current one cannot lead. Only a topic with [`Recovery::Unclean`] elects a replica that is
-    /// not eligible. Returns whether that was necessary.
+    /// not eligible. Returns whether the election was unclean.
     fn elect(&mut self, rules: &TopicRules<'_>) -> bool {
         let can_lead = |node: &NodeId| (rules.is_active)(*node);
         let in_sync = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
@@ -278,10 +278,14 @@ impl Partition {
         if rules.recovery != Recovery::Unclean || !self.eligible.is_empty() {
             return false;
         }
-        // A replica that was eligible before probably has the most records, and one that is still being added the
+        // A doubted replica was eligible before, so it probably has the most records. One that is still being added has the
         // fewest.
         let adding: Vec<NodeId> = self.adding().collect();
-        let rank = |node: &&NodeId| (!self.doubted.contains(*node), adding.contains(*node));
+        let rank = |node: &&NodeId| {
+            let was_eligible = self.doubted.contains(*node);
+            let is_being_added = adding.contains(*node);
+            (!was_eligible, is_being_added)
+        };
         let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(rank).copied() else {
             return false;
         };

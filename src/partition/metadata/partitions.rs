@@ -57,6 +57,11 @@ impl Metadata {
         }
     }
 
+    /// Updates the eligible replicas and the leader of a partition after a change outside of its record.
+    pub(super) fn reevaluate_partition(&mut self, id: PartitionId, why: Why) {
+        self.change(id, why, |_| ());
+    }
+
     /// Returns a partition if its record has this epoch.
     fn record(&self, id: PartitionId, epoch: PartitionEpoch) -> Result<&Partition, Refusal> {
         let partition = self.partition(id).ok_or(Refusal::PartitionUnknown(id))?;
@@ -152,7 +157,9 @@ impl Metadata {
         }
         self.change(id, Why::Altered, |partition| {
             partition.in_sync = in_sync;
-            partition.is_recovering &= !recovers;
+            if recovers {
+                partition.is_recovering = false;
+            }
         });
         Ok(Outcome::Changed)
     }
@@ -165,6 +172,7 @@ impl Metadata {
     ) -> Result<Outcome, Refusal> {
         let partition = self.record(id, epoch)?;
         let node = match election {
+            // The preferred leader is the first replica.
             Election::Preferred => partition.replicas[0],
             Election::Designated(node) => node,
             Election::Unclean(node) => return self.elect_unclean(id, node),

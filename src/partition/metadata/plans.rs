@@ -75,9 +75,12 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
+    /// Returns the plan in progress if it has this ID.
     fn active(&mut self, id: PlanId) -> Result<&mut ActivePlan, Refusal> {
-        let plan = self.state.plan.as_mut().filter(|plan| plan.id == id).ok_or(Refusal::PlanUnknown(id))?;
-        Ok(Arc::make_mut(plan))
+        match &mut self.state.plan {
+            Some(plan) if plan.id == id => Ok(Arc::make_mut(plan)),
+            Some(_) | None => Err(Refusal::PlanUnknown(id)),
+        }
     }
 }
 

@@ -48,14 +48,20 @@ impl Partition {
             leader: None,
             leader_epoch: LeaderEpoch::new(at.value()),
             epoch: PartitionEpoch::new(at.value()),
-            is_recovering: holding == Holding::Partial || (leads_next && self.is_recovering),
+            is_recovering: match holding {
+                Holding::Complete => self.is_recovering,
+                Holding::Partial => true,
+                Holding::Nothing => false,
+            },
             why: Why::Reassigned,
         };
     }
 }
 
 impl Metadata {
-    /// Makes each [`holding`](Partition::holding) of a node what its copies say. [`keep_only`](Self::keep_only) must follow.
+    /// Rewrites each partition so that [`holding`](Partition::holding) reports what the restored node has.
+    ///
+    /// The result violates the invariants until [`keep_only`](Self::keep_only) is called.
     pub(crate) fn adopt(&mut self, copies: &Copies) {
         let mut state = core::mem::take(self).state;
         state.topics.retain(|topic, _| !copies.deleted.contains(topic));
@@ -78,6 +84,7 @@ impl Metadata {
     /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `at`.
     pub(crate) fn keep_only(&mut self, at: LogIndex, survivor: NodeId, address: &PeerName) {
         let mut state = core::mem::take(self).state;
+        // No disk, process or session has the default values, so the survivor must register before it leads.
         let unregistered = NodeRecord {
             token: Token::default(),
             boot: BootId::default(),
@@ -92,9 +99,12 @@ impl Metadata {
             rack: None,
             features: state.feature_level,
         };
-        let is_needed = !state.topics.is_empty();
-        let known = state.nodes.remove(&survivor).or_else(|| is_needed.then_some(unregistered));
-        let reset = |known: NodeRecord| NodeRecord {
+        let mut survivor_record = state.nodes.remove(&survivor);
+        if survivor_record.is_none() && !state.topics.is_empty() {
+            // Each partition will list the survivor, and a replica needs a node record.
+            survivor_record = Some(unregistered);
+        }
+        let reset = |record: NodeRecord| NodeRecord {
             // A restored data directory counts its starts from the beginning. So no process must look older than the
             // known one.
             boot: BootId::default(),
@@ -104,9 +114,12 @@ impl Metadata {
             state: NodeState::Fenced,
             reason: FenceReason::New,
             is_draining: false,
-            ..known
+            ..record
         };
-        state.nodes = known.map(|known| (survivor, reset(known))).into_iter().collect::<SortedMap<_, _>>();
+        state.nodes = SortedMap::new();
+        if let Some(record) = survivor_record {
+            state.nodes.insert(survivor, reset(record));
+        }
         for topic in state.topics.values_mut() {
             for partition in &mut Arc::make_mut(topic).partitions {
                 partition.keep_only(at, survivor);

@@ -121,7 +121,7 @@ impl Metadata {
             if is_min_new || self.leaderless.contains(&partition_id) {
                 // Eligible replicas stay eligible while too few are in sync, also by the new minimum: nothing was
                 // committed without them. (KIP-966 removes them, since there the minimum is not in the log.)
-                self.change(partition_id, Why::Configured, |_| {});
+                self.reevaluate_partition(partition_id, Why::Configured);
             }
         }
         Ok(Outcome::Changed)
@@ -168,7 +168,8 @@ impl Metadata {
 
     /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority.
     pub(crate) fn inactive_max(&self, replicas: u16) -> usize {
-        if self.feature_level() < INACTIVE_REPLICAS { 0 } else { usize::from(replicas.saturating_sub(1) / 2) }
+        let largest_minority = usize::from(replicas.saturating_sub(1) / 2);
+        if self.feature_level() < INACTIVE_REPLICAS { 0 } else { largest_minority }
     }
 
     /// Returns whether a node takes no new replica because it is draining. An operator may already have found it empty.
@@ -205,6 +206,7 @@ impl Metadata {
         Ok(())
     }
 
+    /// Appends one partition for each assignment. Only replicas on active nodes begin in the ISR.
     fn append(&mut self, id: TopicId, assignments: &[Vec<NodeId>]) {
         let new = |assignment: &Vec<NodeId>| {
             let mut partition = Partition::new(assignment);

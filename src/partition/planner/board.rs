@@ -19,6 +19,14 @@ use crate::base::sorted_map::SortedMap;
 /// Marks an empty slot.
 pub(super) const NO_NODE: u32 = u32::MAX;
 
+/// A limit on the replicas of a partition in one rack that is never reached.
+pub(super) const NO_RACK_CAP: u32 = u32::MAX;
+
+/// Returns `dividend / divisor` as a fixed-point number with 32 fractional bits, so that ratios compare without floats.
+pub(super) fn fixed_point_ratio(dividend: impl Into<u128>, divisor: impl Into<u128>) -> u128 {
+    (dividend.into() << 32) / divisor.into()
+}
+
 /// A node, as the planner sees it.
 pub(super) struct NodeEntry {
     pub(super) id: NodeId,
@@ -26,11 +34,13 @@ pub(super) struct NodeEntry {
     pub(super) weight: u32,
     pub(super) rack: usize,
     pub(super) state: PlanNodeState,
+    /// Maximum number of replicas on the node.
     pub(super) capacity: u64,
+    /// Number of replicas on the node that are not part of the plan.
     pub(super) burden: u64,
 }
 
-/// The nodes of one failure domain. The last `Rack` is not a real one: it contains all nodes without a rack.
+/// The nodes of one failure domain. The last `Rack` is a pseudo-rack: it contains all nodes without a rack.
 pub(super) struct Rack {
     pub(super) hash: u64,
     /// Nodes that take replicas.
@@ -43,7 +53,9 @@ pub(super) struct Rack {
 pub(super) struct Row {
     /// Index in the `placements` argument.
     pub(super) source: usize,
+    /// Hash of the partition, which breaks ties.
     pub(super) key: u64,
+    /// Index of its topic among the topics of the plan.
     pub(super) topic: u32,
     pub(super) first: u32,
     pub(super) end: u32,
@@ -57,9 +69,25 @@ pub(super) struct Row {
 }
 
 impl Row {
+    /// Returns the indexes of its slots in [`Board::slots`].
+    pub(super) fn slot_range(&self) -> Range<usize> {
+        to_usize(self.first)..to_usize(self.end)
+    }
+
+    pub(super) fn slot_count(&self) -> u32 {
+        self.end - self.first
+    }
+
+    /// Returns the indexes of its current replicas in `Board::current`.
     fn current_range(&self) -> Range<usize> {
         to_usize(self.current_first)..to_usize(self.current_end)
     }
+}
+
+/// A replica that was removed from its row although another one could have been removed instead.
+pub(super) struct DroppedReplica {
+    row_index: usize,
+    node: u32,
 }
 
 /// The placement that is being planned.
@@ -72,8 +100,8 @@ pub(super) struct Board<'a> {
     pub(super) load: Vec<u64>,
     /// Number of slots that were empty at the start. Filling each costs one move.
     pub(super) vacancies: u64,
-    /// Replicas that were dropped although another one could have been dropped instead: row and node.
-    pub(super) dropped: Vec<(usize, u32)>,
+    /// Replicas that were dropped although another one could have been dropped instead, in ascending order of row.
+    pub(super) dropped: Vec<DroppedReplica>,
     /// Current replicas of all rows, with `NO_NODE` for nodes that are not known.
     current: Vec<u32>,
     /// Number of current replicas that each node has not dropped, used to choose the node that drops one.
@@ -173,10 +201,11 @@ impl<'a> Board<'a> {
             }
             self.drop_surplus(number);
             let kept = self.slots.len() - start;
-            let unavailable =
+            let unavailable_count =
                 self.slots[start..].iter().filter(|node| !self.accepts_replicas(**node)).count();
             let factor = self.factor(&self.rows[number]);
-            let possible = factor.min(recipients + unavailable).max(kept);
+            // A replica needs a node that takes replicas, or an unavailable one that has it already.
+            let possible = factor.min(recipients + unavailable_count).max(kept);
             self.slots.resize(start + possible, NO_NODE);
             let row = &mut self.rows[number];
             row.shortfall = u32::try_from(factor - possible).expect("at most the factor");
@@ -218,7 +247,7 @@ impl<'a> Board<'a> {
             self.slots.remove(slot);
             self.current_load[to_usize(worst)] -= 1;
             if self.accepts_replicas(worst) {
-                self.dropped.push((number, worst));
+                self.dropped.push(DroppedReplica { row_index: number, node: worst });
             }
         }
     }
@@ -226,6 +255,7 @@ impl<'a> Board<'a> {
     /// Compares two nodes by their current replicas relative to their weight. Of equal nodes, the one with the lower
     /// score for the row is greater.
     fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
+        // Multiplying by the weight of the other node compares `load / weight` without a division.
         let fullness = |node: u32, other: u32| {
             u128::from(self.current_load[to_usize(node)])
                 * u128::from(self.node_entries[to_usize(other)].weight)
@@ -242,9 +272,9 @@ impl<'a> Board<'a> {
         self.rack_of[to_usize(node)]
     }
 
-    /// Returns the number of the pool, which contains the nodes without a rack.
-    pub(super) fn pool(&self) -> usize {
-        self.racks.len() - 1
+    /// Returns whether `rack` is the pseudo-rack that contains the nodes without a rack.
+    pub(super) fn is_pseudo_rack(&self, rack: usize) -> bool {
+        rack == self.racks.len() - 1
     }
 
     fn current_of(&self, row: &Row) -> &[u32] {
@@ -252,12 +282,12 @@ impl<'a> Board<'a> {
     }
 
     pub(super) fn slots_of(&self, row: &Row) -> &[u32] {
-        &self.slots[to_usize(row.first)..to_usize(row.end)]
+        &self.slots[row.slot_range()]
     }
 
     /// Returns the maximum number of replicas of a row in a rack.
     pub(super) fn cap_in(&self, row: &Row, rack: usize) -> u32 {
-        if rack == self.pool() { u32::MAX } else { row.rack_cap }
+        if self.is_pseudo_rack(rack) { NO_RACK_CAP } else { row.rack_cap }
     }
 
     /// Returns how many of these slots are in a rack.
@@ -266,10 +296,10 @@ impl<'a> Board<'a> {
         u32::try_from(slots.iter().filter(inside).count()).expect("at most the factor")
     }
 
-    /// Returns whether a replica of a row may move to `rack` when the one on `leaving` is removed.
+    /// Returns whether a replica of a row may move to `rack` from node `leaving`, which is `NO_NODE` for a new replica.
     pub(super) fn has_capacity(&self, row: &Row, rack: usize, leaving: u32) -> bool {
         effort::spend(1);
-        if rack == self.pool() {
+        if self.is_pseudo_rack(rack) {
             return true;
         }
         let leaves_this_rack = leaving != NO_NODE && self.rack_of(leaving) == rack;
@@ -297,27 +327,29 @@ impl<'a> Board<'a> {
 
     /// Returns how many dropped replicas are back on their node, because there was no better place.
     pub(super) fn restored(&self) -> usize {
-        let is_back = |(row, node): &&(usize, u32)| self.slots_of(&self.rows[*row]).contains(node);
+        let is_back =
+            |replica: &&DroppedReplica| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
         self.dropped.iter().filter(is_back).count()
     }
 
     /// Returns whether a replica of a row was dropped although another one could have been dropped instead.
     pub(super) fn has_dropped(&self, number: usize) -> bool {
-        self.dropped.binary_search_by_key(&number, |(row, _)| *row).is_ok()
+        self.dropped.binary_search_by_key(&number, |replica| replica.row_index).is_ok()
     }
 
     /// Restores the current order in rows with a dropped replica that is back on its node: such a row has not changed.
     pub(super) fn restore_order(&mut self) {
-        for (number, node) in core::mem::take(&mut self.dropped) {
-            let row = &self.rows[number];
+        for DroppedReplica { row_index, node } in core::mem::take(&mut self.dropped) {
+            let row = &self.rows[row_index];
             let current = &self.current[row.current_range()];
-            let position = |node: &u32| {
+            // New replicas and empty slots go last.
+            let current_position = |node: &u32| {
                 let position = current.iter().position(|other| other == node && *node != NO_NODE);
                 position.unwrap_or(usize::MAX)
             };
-            let slots = &mut self.slots[to_usize(row.first)..to_usize(row.end)];
+            let slots = &mut self.slots[row.slot_range()];
             if slots.contains(&node) {
-                slots.sort_by_key(position);
+                slots.sort_by_key(current_position);
             }
         }
     }
@@ -368,21 +400,26 @@ fn to_index(length: usize) -> Result<u32, PlanError> {
 
 /// Returns how many replicas of a partition may be in one rack: one, if there are as many racks as replicas.
 fn rack_cap(racks: &[Rack], factor: u16) -> u32 {
-    let (pool, racks) = racks.split_last().expect("the pool is always there");
-    let capacity_with = |cap: u32| racks.iter().map(|rack| u64::from(rack.nodes.min(cap))).sum::<u64>();
-    let max = u32::from(factor);
-    (1..max).find(|cap| capacity_with(*cap) + u64::from(pool.nodes) >= u64::from(factor)).unwrap_or(max)
+    let (pseudo_rack, real_racks) = racks.split_last().expect("the pseudo-rack is always there");
+    let is_sufficient = |cap: &u32| {
+        let replicas_in_racks: u64 = real_racks.iter().map(|rack| u64::from(rack.nodes.min(*cap))).sum();
+        replicas_in_racks + u64::from(pseudo_rack.nodes) >= u64::from(factor)
+    };
+    let cap_max = u32::from(factor);
+    (1..cap_max).find(is_sufficient).unwrap_or(cap_max)
 }
 
 fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanError> {
     let mut sorted: Vec<&PlanNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.id);
-    let names: SortedMap<&str, ()> =
-        nodes.iter().filter_map(|node| Some((node.rack.as_deref()?, ()))).collect();
-    let empty = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), nodes: 0 };
-    let mut racks: Vec<Rack> = names.keys().map(|name| empty(name)).chain([empty("")]).collect();
-    let number: SortedMap<&str, usize> =
-        names.keys().enumerate().map(|(number, name)| (*name, number)).collect();
+    let rack_names: SortedMap<&str, ()> =
+        nodes.iter().filter_map(|node| node.rack.as_deref()).map(|name| (name, ())).collect();
+    let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), nodes: 0 };
+    let mut racks: Vec<Rack> = rack_names.keys().map(|name| empty_rack(name)).collect();
+    let pseudo_rack = racks.len();
+    racks.push(empty_rack(""));
+    let rack_by_name: SortedMap<&str, usize> =
+        rack_names.keys().enumerate().map(|(rack, name)| (*name, rack)).collect();
     let mut node_entries: Vec<NodeEntry> = Vec::with_capacity(nodes.len());
     for node in sorted {
         if node_entries.last().is_some_and(|node_entry| node_entry.id == node.id) {
@@ -391,7 +428,7 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
         if node.weight == 0 {
             return Err(PlanError::Weightless(node.id));
         }
-        let rack = node.rack.as_deref().map_or(racks.len() - 1, |name| number[name]);
+        let rack = node.rack.as_deref().map_or(pseudo_rack, |name| rack_by_name[name]);
         if node.standing != PlanNodeState::Leaves {
             racks[rack].nodes += 1;
         }
@@ -414,7 +451,7 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
 /// Finds the number of a node by its ID.
 struct Lookup {
     ids: Vec<NodeId>,
-    /// Numbers by ID, used if IDs are small, as they usually are: one access instead of a search.
+    /// Numbers by ID, with `NO_NODE` in the gaps: one access instead of a search. It is empty if the IDs are too sparse.
     direct: Vec<u32>,
 }
 

@@ -79,7 +79,7 @@ pub enum Unsatisfied {
     },
 }
 
-/// The balance before the plan.
+/// The load of the most loaded node before the plan, in millionths of its share.
 pub(super) struct InitialBalance {
     replicas: u64,
     leaders: u64,
@@ -95,18 +95,21 @@ impl InitialBalance {
     }
 }
 
-/// Returns the number of moves that are due: one for each empty slot, and one for each replica above a quota.
+/// Returns the number of required moves: one for each empty slot, and one for each replica above a quota.
 ///
 /// The latter do not count if replicas were dropped where there was a choice. With another choice, their nodes might
 /// not be above their quotas.
 pub(super) fn required_moves(board: &Board<'_>, quotas: &Quotas) -> u64 {
-    let excess = quotas.amount.iter().zip(&quotas.quota).map(|(amount, quota)| amount.saturating_sub(*quota));
-    let empty = board.slots.iter().filter(|node| **node == NO_NODE).count();
-    let excess: u64 = if board.dropped.is_empty() { excess.sum() } else { 0 };
-    to_u64(empty) + excess
+    let vacancy_count = to_u64(board.slots.iter().filter(|node| **node == NO_NODE).count());
+    if !board.dropped.is_empty() {
+        return vacancy_count;
+    }
+    let excess_by_node =
+        quotas.amount.iter().zip(&quotas.quota).map(|(amount, quota)| amount.saturating_sub(*quota));
+    vacancy_count + excess_by_node.sum::<u64>()
 }
 
-/// Returns a lower bound on the moves of any plan that achieves as much. Each due move that is done has cost one,
+/// Returns a lower bound on the moves of any plan that achieves as much. Each required move that was made has cost one,
 /// unless it put a replica back on its node.
 pub(super) fn lower_bound(board: &Board<'_>, quotas: &Quotas, required_before: u64) -> u64 {
     let restored = to_u64(board.restored());
@@ -141,8 +144,10 @@ fn highest_load(board: &Board<'_>, amounts: &[u64]) -> u64 {
     let total: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
     let weights: u128 = recipients().map(|node| u128::from(board.node_entries[node].weight)).sum();
     let part = |node: usize| {
-        let share = total * u128::from(board.node_entries[node].weight);
-        u128::from(amounts[node]) * weights * 1_000_000 / share.max(1)
+        // The node's share is `total * weight / weights`. Both sides of the ratio are multiplied by `weights`.
+        let scaled_share = total * u128::from(board.node_entries[node].weight);
+        let scaled_amount = u128::from(amounts[node]) * weights;
+        scaled_amount * 1_000_000 / scaled_share.max(1)
     };
     saturating_u64(recipients().map(part).max().unwrap_or(0))
 }
@@ -157,8 +162,8 @@ fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
         if missing > 0 {
             found.push(Unsatisfied::Replicas { partition, missing });
         }
-        // Such a row cannot have too many in a rack. Checking it anyway would cost as much as everything else.
-        if u64::from(row.rack_cap) >= u64::from(row.end - row.first) {
+        // A row whose slots all fit into one rack cannot break the cap. Checking it would cost as much as everything else.
+        if row.rack_cap >= row.slot_count() {
             continue;
         }
         for (position, node) in slots.iter().enumerate().filter(|(_, node)| **node != NO_NODE) {

@@ -16,15 +16,15 @@ use core::cmp::Reverse;
 use std::collections::VecDeque;
 
 use super::super::hash;
-use super::board::{Board, NO_NODE};
-use super::fill::Unplaced;
+use super::board::{Board, NO_NODE, fixed_point_ratio};
+use super::fill::{Unplaced, Vacancy};
 use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
 /// The step by which the search reached a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// Something of this row moves here from node `from`, or fills an empty slot if that is `NO_NODE`.
+    /// A replica or the leadership of this row moves here from node `from`, or fills an empty slot if that is `NO_NODE`.
     Move { row: usize, from: u32 },
     /// The share of this node is rounded down, and that of node `up` is rounded up.
     Round { up: u32 },
@@ -60,6 +60,7 @@ pub(super) struct Reached<'a> {
     quotas: &'a Quotas,
     steps: Vec<Option<Step>>,
     queue: VecDeque<u32>,
+    /// The node above its quota at which the path begins, or `NO_NODE` if it begins at an empty slot.
     start: u32,
     /// A node below its quota, if one was reached.
     end: Option<u32>,
@@ -108,7 +109,7 @@ impl Reached<'_> {
 /// Finds a shortest path to a node below its quota.
 ///
 /// The path begins at `start`, a node with too much. If `start` is `NO_NODE`, it begins at the nodes that `begin`
-/// reaches. `expand` reports the nodes to which something on a node could move.
+/// reaches. `expand` reports the nodes to which a replica or leadership of a node could move.
 pub(super) fn search(
     quotas: &Quotas,
     start: u32,
@@ -117,15 +118,16 @@ pub(super) fn search(
 ) -> Option<AugmentingPath> {
     let steps = vec![None; quotas.amount.len()];
     let mut reached = Reached { quotas, steps, queue: VecDeque::new(), start, end: None };
-    let mut is_rounding_open = true;
+    // One rounding step reaches every node that rounding can reach, so a second one is useless.
+    let mut has_rounded = false;
     if start != NO_NODE {
         reached.queue.push_back(start);
     }
     begin(&mut reached);
     while reached.end.is_none() {
         let node = reached.queue.pop_front()?;
-        if is_rounding_open && quotas.quota[to_usize(node)] < quotas.ceil[to_usize(node)] {
-            is_rounding_open = false;
+        if !has_rounded && quotas.can_round_up(node) {
+            has_rounded = true;
             reached.by_rounding(node);
         }
         expand(node, &mut reached);
@@ -159,21 +161,21 @@ pub(super) fn finish(board: &mut Board<'_>, quotas: &mut Quotas, unplaced: Unpla
     }
     let mut rows_of = Rows::of(board);
     let mut unfilled = Vec::new();
-    for (row, slot) in unplaced.vacancies {
-        match find(board, quotas, &rows_of, NO_NODE, Some(row)) {
+    for vacancy in unplaced.vacancies {
+        match find(board, quotas, &rows_of, PathStart::VacancyInRow(vacancy.row)) {
             Some(path) => apply(board, quotas, &mut rows_of, &path),
-            None => unfilled.push((row, slot)),
+            None => unfilled.push(vacancy),
         }
     }
     for node in unplaced.overloaded {
         while quotas.is_overloaded(node) {
-            let Some(path) = find(board, quotas, &rows_of, node, None) else { break };
+            let Some(path) = find(board, quotas, &rows_of, PathStart::OverloadedNode(node)) else { break };
             apply(board, quotas, &mut rows_of, &path);
         }
     }
     // Rows with a dropped replica go first: it may be put back on its node, and copying another one instead is useless.
-    unfilled.sort_by_key(|(row, _)| !board.has_dropped(*row));
-    for (row, slot) in unfilled {
+    unfilled.sort_by_key(|vacancy| !board.has_dropped(vacancy.row));
+    for Vacancy { row, slot } in unfilled {
         if let Some(node) = fallback_node(board, quotas, row) {
             board.put(slot, node);
             quotas.amount[to_usize(node)] += 1;
@@ -196,19 +198,22 @@ impl Rows {
     }
 }
 
-fn find(
-    board: &Board<'_>,
-    quotas: &Quotas,
-    rows: &Rows,
-    start: u32,
-    vacant: Option<usize>,
-) -> Option<AugmentingPath> {
+/// The reason for a chain of moves.
+#[derive(Clone, Copy)]
+enum PathStart {
+    VacancyInRow(usize),
+    OverloadedNode(u32),
+}
+
+/// Finds a shortest chain of replica moves that ends at a node below its quota.
+fn find(board: &Board<'_>, quotas: &Quotas, rows: &Rows, start: PathStart) -> Option<AugmentingPath> {
     // Nodes that were not reached yet, by rack, so that none is examined repeatedly.
-    let unreached: Vec<Vec<u32>> = board.racks.iter().map(|rack| rack.recipients.clone()).collect();
-    let unreached = RefCell::new(unreached);
+    let unreached_by_rack: RefCell<Vec<Vec<u32>>> =
+        RefCell::new(board.racks.iter().map(|rack| rack.recipients.clone()).collect());
+    // Reaches each node to which the replica of `row` on node `from` may move.
     let offer = |row: usize, from: u32, reached: &mut Reached<'_>| {
         let slots = board.slots_of(&board.rows[row]);
-        for (rack, unreached) in unreached.borrow_mut().iter_mut().enumerate() {
+        for (rack, unreached) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
             if !unreached.is_empty() && board.has_capacity(&board.rows[row], rack, from) {
                 unreached.retain(|node| {
                     let stays = slots.contains(node);
@@ -220,11 +225,7 @@ fn find(
             }
         }
     };
-    let begin = |reached: &mut Reached<'_>| {
-        if let Some(row) = vacant {
-            offer(row, NO_NODE, reached);
-        }
-    };
+
     let expand = |node: u32, reached: &mut Reached<'_>| {
         for row in &rows.0[to_usize(node)] {
             if reached.is_done() {
@@ -233,7 +234,12 @@ fn find(
             offer(*row, node, reached);
         }
     };
-    search(quotas, start, begin, expand)
+    match start {
+        PathStart::VacancyInRow(row) => {
+            search(quotas, NO_NODE, |reached| offer(row, NO_NODE, reached), expand)
+        }
+        PathStart::OverloadedNode(node) => search(quotas, node, |_| (), expand),
+    }
 }
 
 fn apply(board: &mut Board<'_>, quotas: &mut Quotas, rows: &mut Rows, path: &AugmentingPath) {
@@ -262,10 +268,22 @@ fn fallback_node(board: &Board<'_>, quotas: &Quotas, row: usize) -> Option<u32> 
     recipients.filter(is_free).min_by_key(|node| {
         let node_entry = &board.node_entries[to_usize(*node)];
         let excess = (quotas.amount[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
-        let excess = (u128::from(excess) << 32) / u128::from(node_entry.weight);
-        let breaks_rule = !board.has_capacity(row, node_entry.rack, NO_NODE);
-        let needs_copy = !board.had_replica(row, *node);
-        let score = hash::score(row.key, node_entry.hash);
-        (breaks_rule, needs_copy, excess, Reverse(score), *node)
+        FallbackRank {
+            exceeds_rack_cap: !board.has_capacity(row, node_entry.rack, NO_NODE),
+            needs_copy: !board.had_replica(row, *node),
+            excess_per_weight: fixed_point_ratio(excess, node_entry.weight),
+            tie_breaker: Reverse(hash::score(row.key, node_entry.hash)),
+            node: *node,
+        }
     })
+}
+
+/// The order of [`fallback_node`]: the least is chosen.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct FallbackRank {
+    exceeds_rack_cap: bool,
+    needs_copy: bool,
+    excess_per_weight: u128,
+    tie_breaker: Reverse<u64>,
+    node: u32,
 }

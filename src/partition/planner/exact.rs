@@ -75,20 +75,23 @@ impl Vertices {
     }
 }
 
+/// Builds the residual graph of the current plan.
 fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
     let vertices =
         Vertices { nodes: board.node_entries.len(), rows: board.rows.len(), racks: board.racks.len() };
-    // One unit of each kind of cost outweighs all units of the next kind.
-    let slots = i64::try_from(board.slots.len()).expect("bounded") + 1;
-    let unbalanced = 4 * slots;
-    let broken = 16 * slots * slots;
+    // A move costs 1. One unit of each kind of cost outweighs all units of the kind before it, except that a missing
+    // replica counts as sixteen violations.
+    let slot_bound = i64::try_from(board.slots.len()).expect("bounded") + 1;
+    let unbalanced = 4 * slot_bound;
+    let broken = 16 * slot_bound * slot_bound;
     let missing = 16 * broken;
     let mut arcs = Vec::new();
     for (node, node_entry) in board.node_entries.iter().enumerate() {
         if node_entry.state != PlanNodeState::Takes {
             continue;
         }
-        let cost = |amount: u64| {
+        // Cost of one more replica on the node, if it has `amount`.
+        let marginal_cost = |amount: u64| {
             if amount < quotas.floor[node] {
                 -unbalanced
             } else if amount >= node_entry.capacity {
@@ -102,37 +105,44 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
         let amount = quotas.amount[node];
         // A rule may be broken if necessary, but the capacity of a node is never exceeded.
         if amount < node_entry.capacity {
-            arcs.push(Arc { from: node, to: vertices.sink(), cost: cost(amount), effect: None });
+            arcs.push(Arc { from: node, to: vertices.sink(), cost: marginal_cost(amount), effect: None });
         }
         if amount > 0 {
-            arcs.push(Arc { from: vertices.sink(), to: node, cost: -cost(amount - 1), effect: None });
+            arcs.push(Arc {
+                from: vertices.sink(),
+                to: node,
+                cost: -marginal_cost(amount - 1),
+                effect: None,
+            });
         }
     }
     for (number, row) in board.rows.iter().enumerate() {
         let slots = board.slots_of(row);
-        let at = vertices.row(number);
+        let row_vertex = vertices.row(number);
         let sink = vertices.sink();
-        arcs.push(Arc { from: at, to: sink, cost: missing, effect: None });
+        arcs.push(Arc { from: row_vertex, to: sink, cost: missing, effect: None });
         if slots.contains(&NO_NODE) {
-            arcs.push(Arc { from: sink, to: at, cost: -missing, effect: None });
+            arcs.push(Arc { from: sink, to: row_vertex, cost: -missing, effect: None });
         }
         for (rack, Rack { recipients, .. }) in board.racks.iter().enumerate() {
-            let used = board.count_in_rack(slots, rack);
-            let moving = slots.iter().any(|node| recipients.contains(node));
-            let cost = |used: u32| if used < board.cap_in(row, rack) { 0 } else { broken };
-            let at = vertices.rack(number, rack);
-            arcs.push(Arc { from: vertices.row(number), to: at, cost: cost(used), effect: None });
-            if moving {
-                arcs.push(Arc { from: at, to: vertices.row(number), cost: -cost(used - 1), effect: None });
+            let replicas_in_rack = board.count_in_rack(slots, rack);
+            let has_movable_replica = slots.iter().any(|node| recipients.contains(node));
+            let marginal_cost = |count: u32| if count < board.cap_in(row, rack) { 0 } else { broken };
+            let rack_vertex = vertices.rack(number, rack);
+            let cost = marginal_cost(replicas_in_rack);
+            arcs.push(Arc { from: row_vertex, to: rack_vertex, cost, effect: None });
+            if has_movable_replica {
+                let cost = -marginal_cost(replicas_in_rack - 1);
+                arcs.push(Arc { from: rack_vertex, to: row_vertex, cost, effect: None });
             }
             for node in recipients {
-                let cost = i64::from(!board.had_replica(row, *node));
+                let move_cost = i64::from(!board.had_replica(row, *node));
                 let has_replica = slots.contains(node);
                 let effect = Some(Effect { row: number, node: *node, adds: !has_replica });
                 arcs.push(if has_replica {
-                    Arc { from: to_usize(*node), to: at, cost: -cost, effect }
+                    Arc { from: to_usize(*node), to: rack_vertex, cost: -move_cost, effect }
                 } else {
-                    Arc { from: at, to: to_usize(*node), cost, effect }
+                    Arc { from: rack_vertex, to: to_usize(*node), cost: move_cost, effect }
                 });
             }
         }
@@ -155,6 +165,7 @@ fn negative_cycle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
                 changed = Some(arc.to);
             }
         }
+        // A pass without a change proves that there is no negative cycle.
         changed?;
     }
     // Going back as many steps as there are vertices, from a vertex that still changes, always ends on the cycle.

@@ -12,7 +12,7 @@ use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::super::hash;
-use super::board::{Board, NO_NODE};
+use super::board::{Board, NO_NODE, Row, fixed_point_ratio};
 use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
@@ -20,10 +20,15 @@ use crate::base::sorted_map::SortedMap;
 /// Replicas that could not be placed by a direct move.
 #[derive(Default)]
 pub(super) struct Unplaced {
-    /// Empty slots, each with its row: `(row, slot)`.
-    pub(super) vacancies: Vec<(usize, usize)>,
+    pub(super) vacancies: Vec<Vacancy>,
     /// Nodes that are still above their quota.
     pub(super) overloaded: Vec<u32>,
+}
+
+/// An empty slot, and the row that it belongs to.
+pub(super) struct Vacancy {
+    pub(super) row: usize,
+    pub(super) slot: usize,
 }
 
 /// Makes all possible direct moves.
@@ -65,19 +70,18 @@ fn fill_vacancies(
     }
     let mut spread = TopicCounts::new(board);
     for row in 0..board.rows.len() {
-        for slot in to_usize(board.rows[row].first)..to_usize(board.rows[row].end) {
+        for slot in board.rows[row].slot_range() {
             if board.slots[slot] != NO_NODE {
                 continue;
             }
             spread.select_topic(board, row);
-            match recipients
-                .take(board, quotas, row, NO_NODE, |recipient| spread.has_capacity(board, recipient))
-            {
+            let is_within_topic_limit = |recipient: u32| spread.has_capacity(board, recipient);
+            match recipients.take(board, quotas, row, NO_NODE, is_within_topic_limit) {
                 Some(recipient) => {
                     board.put(slot, recipient);
                     spread.counts[to_usize(recipient)] += 1;
                 }
-                None => unplaced.vacancies.push((row, slot)),
+                None => unplaced.vacancies.push(Vacancy { row, slot }),
             }
         }
     }
@@ -98,21 +102,20 @@ struct Movable {
 /// Slots of the topics with most replicas on the node come first, so that topics are spread. Usually only few slots are
 /// needed, so a heap is cheaper than sorting.
 fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
-    let mut place = vec![usize::MAX; board.node_entries.len()];
-    for (number, node) in nodes.iter().enumerate() {
-        place[to_usize(*node)] = number;
+    let mut position_in_nodes = vec![None; board.node_entries.len()];
+    for (position, node) in nodes.iter().enumerate() {
+        position_in_nodes[to_usize(*node)] = Some(position);
     }
     let mut found: Vec<Vec<Movable>> = vec![Vec::new(); nodes.len()];
     // The last topic seen on each node, and how often it was seen.
     let mut last_topic = vec![None; nodes.len()];
     let mut rank_in_topic = vec![0_u64; nodes.len()];
     for (number, row) in board.rows.iter().enumerate() {
-        let slots = to_usize(row.first)..to_usize(row.end);
-        for (slot, &node) in slots.clone().zip(&board.slots[slots]) {
-            if node == NO_NODE || place[to_usize(node)] == usize::MAX {
+        for (slot, &node) in row.slot_range().zip(board.slots_of(row)) {
+            if node == NO_NODE {
                 continue;
             }
-            let at = place[to_usize(node)];
+            let Some(at) = position_in_nodes[to_usize(node)] else { continue };
             if last_topic[at] != Some(row.topic) {
                 last_topic[at] = Some(row.topic);
                 rank_in_topic[at] = 0;
@@ -162,14 +165,14 @@ impl NodesBelowQuota {
 
     fn entry(board: &Board<'_>, quotas: &Quotas, node: u32) -> Candidate {
         let missing = quotas.missing(node);
-        let deficit = (u128::from(missing) << 32) / u128::from(quotas.quota[to_usize(node)].max(1));
+        let deficit = fixed_point_ratio(missing, quotas.quota[to_usize(node)].max(1));
         let deficit = u64::try_from(deficit).expect("at most one");
         let tie_breaker = hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing));
         Candidate { deficit, tie_breaker, node }
     }
 
-    /// Chooses a node for a replica of a row, when the replica on `leaving` is removed. Nodes for which `has_capacity` is
-    /// false are chosen only if there are no others.
+    /// Chooses a node for a replica of a row, and counts the replica for it. The replica moves from node `leaving`, or is
+    /// new if that is `NO_NODE`. A node for which `is_preferred` is false is chosen only if there is no other.
     fn take(
         &mut self,
         board: &Board<'_>,
@@ -239,6 +242,7 @@ impl NodesBelowQuota {
 struct TopicCounts {
     topic: Option<u32>,
     counts: Vec<u64>,
+    /// Number of slots of the topic.
     total: u64,
     weights: u64,
 }
@@ -262,10 +266,11 @@ impl TopicCounts {
         self.topic = Some(topic);
         self.total = 0;
         self.counts.fill(0);
-        let first = board.rows[..row].iter().rev().take_while(|row| row.topic == topic).count();
-        for row in board.rows[row - first..].iter().take_while(|row| row.topic == topic) {
-            self.total += u64::from(row.end - row.first);
-            for node in board.slots_of(row).iter().filter(|node| **node != NO_NODE) {
+        let is_same_topic = |other: &&Row| other.topic == topic;
+        let first_row = row - board.rows[..row].iter().rev().take_while(is_same_topic).count();
+        for topic_row in board.rows[first_row..].iter().take_while(is_same_topic) {
+            self.total += u64::from(topic_row.slot_count());
+            for node in board.slots_of(topic_row).iter().filter(|node| **node != NO_NODE) {
                 self.counts[to_usize(*node)] += 1;
             }
         }
@@ -288,6 +293,7 @@ fn is_below_twice_share(count: u64, total: u64, weight: u32, weights: u64) -> bo
 
 /// Number of replicas of each topic on each node that is below its quota.
 struct Spread {
+    /// Number of replicas by `(topic, node)`.
     counts: SortedMap<(u32, u32), u64>,
     /// Number of replicas of each topic, by its number.
     totals: Vec<u64>,
@@ -303,7 +309,7 @@ impl Spread {
         }
         for row in &board.rows {
             spread.totals.resize(to_usize(row.topic) + 1, 0);
-            spread.totals[to_usize(row.topic)] += u64::from(row.end - row.first);
+            spread.totals[to_usize(row.topic)] += u64::from(row.slot_count());
             for node in board
                 .slots_of(row)
                 .iter()

@@ -61,16 +61,17 @@ fn transfer_directly(board: &mut Board<'_>, quotas: &mut Quotas, led: &mut [Vec<
     let mut position = 0;
     while quotas.is_overloaded(node) && position < led[to_usize(node)].len() {
         let row = led[to_usize(node)][position];
-        let best = successors(board, row).max_by_key(|other| quotas.missing(*other));
-        match best.filter(|other| quotas.missing(*other) > 0) {
-            Some(other) => {
-                led[to_usize(node)].swap_remove(position);
-                led[to_usize(other)].push(row);
-                lead(board, row, other);
-                quotas.amount[to_usize(node)] -= 1;
-                quotas.amount[to_usize(other)] += 1;
-            }
-            None => position += 1,
+        let neediest = successors(board, row).max_by_key(|successor| quotas.missing(*successor));
+        if let Some(successor) = neediest
+            && quotas.missing(successor) > 0
+        {
+            led[to_usize(node)].swap_remove(position);
+            led[to_usize(successor)].push(row);
+            lead(board, row, successor);
+            quotas.amount[to_usize(node)] -= 1;
+            quotas.amount[to_usize(successor)] += 1;
+        } else {
+            position += 1;
         }
     }
 }
@@ -92,14 +93,13 @@ pub(super) fn counts(board: &Board<'_>) -> Vec<u64> {
 
 /// Returns the leader of a row, if it is a node that takes replicas.
 fn leader(board: &Board<'_>, row: &super::board::Row) -> Option<u32> {
-    board.slots_of(row).first().copied().filter(|node| *node != NO_NODE && board.accepts_replicas(*node))
+    let node = *board.slots_of(row).first()?;
+    (node != NO_NODE && board.accepts_replicas(node)).then_some(node)
 }
 
 /// Makes a node the first one in a row. The others keep their order.
 fn lead(board: &mut Board<'_>, row: usize, node: u32) {
-    let first = to_usize(board.rows[row].first);
-    let end = to_usize(board.rows[row].end);
-    let slots = &mut board.slots[first..end];
+    let slots = &mut board.slots[board.rows[row].slot_range()];
     let position = slots.iter().position(|slot| *slot == node).expect("it has a replica");
     slots[..=position].rotate_right(1);
 }

@@ -133,8 +133,9 @@ pub(crate) fn place(
 ) -> Result<Vec<Change>, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
     balance_replicas(&mut board);
+    let admit_all = &mut |_, _| true;
     for row in 0..board.rows.len() {
-        repair::spread(&mut board, row, &mut |_, _| true);
+        repair::spread(&mut board, row, admit_all);
     }
     let leaderships = quota::new_leaders(&board, &leaders::counts(&board), led);
     leaders::balance(&mut board, leaderships);
@@ -171,13 +172,13 @@ fn balance_replicas(board: &mut board::Board<'_>) -> Balanced {
     chain::finish(board, &mut quotas, unplaced);
     let reaches_bound =
         board.moves() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
-    let is_minimal = reaches_bound || exact::improve(board, &mut quotas);
+    let is_minimal = if reaches_bound { true } else { exact::improve(board, &mut quotas) };
     let bound = certificate::lower_bound(board, &quotas, required_moves);
     board.restore_order();
     Balanced { quotas, bound, is_minimal }
 }
 
-/// Returns each node's share of the replicas, rounded down and up. The test that tries all plans measures balance by it.
+/// Returns each node's share of the replicas, rounded down and up. The exhaustive test of the planner uses it.
 #[doc(hidden)]
 pub fn replica_shares(
     nodes: &[PlanNode],

@@ -13,7 +13,7 @@
 
 use core::cmp::Reverse;
 
-use super::board::{Board, NO_NODE};
+use super::board::{Board, NO_NODE, NO_RACK_CAP, fixed_point_ratio};
 use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
@@ -31,6 +31,7 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
+    /// Returns how far a node is below its quota.
     pub(super) fn missing(&self, node: u32) -> u64 {
         self.quota[to_usize(node)].saturating_sub(self.amount[to_usize(node)])
     }
@@ -41,6 +42,11 @@ impl Quotas {
             .zip(self.amount.iter().zip(&self.quota))
             .filter(|(_, (amount, quota))| amount > quota)
             .map(|(node, _)| node)
+    }
+
+    /// Returns whether a node's share has a fraction, and is rounded down at present.
+    pub(super) fn can_round_up(&self, node: u32) -> bool {
+        self.quota[to_usize(node)] < self.ceil[to_usize(node)]
     }
 
     pub(super) fn are_met(&self) -> bool {
@@ -70,7 +76,7 @@ struct Recipient {
 impl Recipient {
     fn new(board: &Board<'_>, node: u32, amount: u64, max: u64) -> Recipient {
         let node_entry = &board.node_entries[to_usize(node)];
-        let burden = (u128::from(node_entry.burden) << 32) / u128::from(node_entry.weight);
+        let burden = fixed_point_ratio(node_entry.burden, node_entry.weight);
         Recipient { node, weight: u64::from(node_entry.weight), max, amount, burden, hash: node_entry.hash }
     }
 }
@@ -97,20 +103,21 @@ pub(super) fn replicas(board: &Board<'_>) -> Quotas {
     // shares.
     loop {
         let all: Vec<Recipient> = free.iter().flat_map(|rack| recipients[*rack].iter().copied()).collect();
-        let shares = shares(&all, total);
-        let share_of = |rack: usize| {
-            let inside = shares
+        let tentative_shares = shares(&all, total);
+        let exceeds_limit = |rack: &usize| {
+            let rack_shares: Vec<Share> = tentative_shares
                 .iter()
-                .filter(|(recipient, _)| board.node_entries[to_usize(recipient.node)].rack == rack);
-            inside.map(|(_, share)| *share).collect::<Vec<Share>>()
+                .filter(|(recipient, _)| board.node_entries[to_usize(recipient.node)].rack == *rack)
+                .map(|(_, share)| *share)
+                .collect();
+            sum_exceeds(&rack_shares, bounds.rack[*rack])
         };
-        let Some(exceeding) = free.iter().position(|rack| sum_exceeds(&share_of(*rack), bounds.rack[*rack]))
-        else {
-            found.extend(shares);
+        let Some(position) = free.iter().position(exceeds_limit) else {
+            found.extend(tentative_shares);
             break;
         };
-        let rack = free.remove(exceeding);
-        found.extend(self::shares(&recipients[rack], bounds.rack[rack]));
+        let rack = free.remove(position);
+        found.extend(shares(&recipients[rack], bounds.rack[rack]));
         total -= bounds.rack[rack];
     }
     let bound = |recipient: &Recipient| {
@@ -126,15 +133,13 @@ pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Quotas {
     leaderships(board, led, |recipient| recipient)
 }
 
-/// Does the same for new partitions, whose order costs nothing to change. The nodes that lead the fewest `others` are rounded up.
+/// Computes the quotas of leaderships for new partitions, whose order costs nothing to change.
+///
+/// `others` counts the existing partitions that each node leads. The nodes that lead the fewest are rounded up.
 pub(super) fn new_leaders(board: &Board<'_>, led: &[u64], others: &SortedMap<NodeId, u64>) -> Quotas {
     leaderships(board, led, |recipient| {
-        let others = others.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
-        Recipient {
-            amount: 0,
-            burden: (u128::from(others) << 32) / u128::from(recipient.weight),
-            ..recipient
-        }
+        let other_count = others.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
+        Recipient { amount: 0, burden: fixed_point_ratio(other_count, recipient.weight), ..recipient }
     })
 }
 
@@ -147,7 +152,7 @@ fn leaderships(board: &Board<'_>, led: &[u64], adjust: impl Fn(Recipient) -> Rec
         board.racks.iter().flat_map(|rack| &rack.recipients).map(recipient).map(adjust).collect();
     let total = led.iter().sum();
     let shares = shares(&recipients, total);
-    round_shares(&mut quotas, &shares, total, |_| RackLimit { rack: 0, limit: u64::MAX });
+    round_shares(&mut quotas, &shares, total, |_| RackLimit::UNLIMITED);
     quotas
 }
 
@@ -158,6 +163,14 @@ struct Bounds {
     rows: u64,
     /// Maximum number of replicas in each rack.
     rack: Vec<u64>,
+}
+
+/// The properties of a row that determine how many of its replicas a rack can take.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct RowShape {
+    /// Number of its slots that are not on unavailable nodes.
+    movable_count: u32,
+    rack_cap: u32,
 }
 
 impl Bounds {
@@ -171,31 +184,30 @@ impl Bounds {
         for row in &board.rows {
             let slots = board.slots_of(row);
             let kept = slots.iter().filter(|node| **node != NO_NODE && !board.accepts_replicas(**node));
-            let wanted =
-                row.end - row.first - u32::try_from(kept.clone().count()).expect("at most the factor");
+            let wanted = row.slot_count() - u32::try_from(kept.clone().count()).expect("at most the factor");
             bounds.total += u64::from(wanted);
             if wanted > 0 {
                 bounds.rows += 1;
             }
-            *shapes.entry((wanted, row.rack_cap)).or_insert(0) += 1;
+            *shapes.entry(RowShape { movable_count: wanted, rack_cap: row.rack_cap }).or_insert(0) += 1;
             // Each replica that stays on an unavailable node reduces what its rack can take by one, unless the rack has
-            // room to spare.
-            let mut used = SortedMap::new();
+            // room to spare. The limit wraps below zero here, because the next loop adds what the rack can take.
+            let mut kept_by_rack = SortedMap::new();
             for node in kept {
                 let rack = board.rack_of(*node);
-                let max = wanted.min(recipients[rack]);
-                let used = used.entry(rack).or_insert(0_u32);
-                let capacity = board.cap_in(row, rack).saturating_sub(*used);
-                let lost = max.min(capacity) - max.min(capacity.saturating_sub(1));
-                *used += 1;
-                bounds.rack[rack] = bounds.rack[rack].wrapping_sub(u64::from(lost));
+                let usable_max = wanted.min(recipients[rack]);
+                let kept_in_rack = kept_by_rack.entry(rack).or_insert(0_u32);
+                let capacity = board.cap_in(row, rack).saturating_sub(*kept_in_rack);
+                let lost_capacity = usable_max.min(capacity) - usable_max.min(capacity.saturating_sub(1));
+                *kept_in_rack += 1;
+                bounds.rack[rack] = bounds.rack[rack].wrapping_sub(u64::from(lost_capacity));
             }
         }
-        for ((wanted, cap), rows) in shapes {
-            for (rack, recipients) in recipients.iter().enumerate() {
-                let cap = if rack == board.pool() { u32::MAX } else { cap };
-                let max = u64::from(wanted.min(cap).min(*recipients)) * rows;
-                bounds.rack[rack] = bounds.rack[rack].wrapping_add(max);
+        for (shape, row_count) in shapes {
+            for (rack, recipient_count) in recipients.iter().enumerate() {
+                let cap = if board.is_pseudo_rack(rack) { NO_RACK_CAP } else { shape.rack_cap };
+                let replicas_per_row = shape.movable_count.min(cap).min(*recipient_count);
+                bounds.rack[rack] = bounds.rack[rack].wrapping_add(u64::from(replicas_per_row) * row_count);
             }
         }
         let mut total_capacity = 0_u64;
@@ -212,7 +224,7 @@ impl Bounds {
     }
 }
 
-/// A fraction of replicas: `amount * weight / weights`.
+/// A node's exact share: `whole + remainder / denominator`.
 #[derive(Clone, Copy)]
 struct Share {
     whole: u64,
@@ -266,6 +278,22 @@ struct RackLimit {
     limit: u64,
 }
 
+impl RackLimit {
+    /// Treats all nodes as one rack without a limit.
+    const UNLIMITED: RackLimit = RackLimit { rack: 0, limit: u64::MAX };
+}
+
+/// The order in which shares are rounded up: the least comes first.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct RoundingRank {
+    /// Whether the node has more than its rounded-down share already.
+    is_above_floor: Reverse<bool>,
+    burden: u128,
+    fraction: Reverse<u128>,
+    tie_breaker: Reverse<u64>,
+    node: u32,
+}
+
 /// Rounds the shares: all of them down, and then some up by one until the total is reached, as far as the limits of the
 /// racks allow.
 fn round_shares(
@@ -286,14 +314,16 @@ fn round_shares(
     }
     let mut order: Vec<&(Recipient, Share)> =
         shares.iter().filter(|(_, share)| share.remainder > 0).collect();
-    order.sort_by_key(|(recipient, share)| {
-        let is_above = recipient.amount > share.whole;
-        let remainder = (share.remainder << 32) / share.denominator;
-        (Reverse(is_above), recipient.burden, Reverse(remainder), Reverse(recipient.hash), recipient.node)
+    order.sort_by_key(|(recipient, share)| RoundingRank {
+        is_above_floor: Reverse(recipient.amount > share.whole),
+        burden: recipient.burden,
+        fraction: Reverse(fixed_point_ratio(share.remainder, share.denominator)),
+        tie_breaker: Reverse(recipient.hash),
+        node: recipient.node,
     });
     for (recipient, _) in order {
         let RackLimit { rack, limit } = limit_of(recipient);
-        let inside = in_rack.get_mut(&rack).expect("each taker was counted");
+        let inside = in_rack.get_mut(&rack).expect("each recipient was counted");
         if remaining > 0 && *inside < limit {
             quotas.quota[to_usize(recipient.node)] += 1;
             *inside += 1;

@@ -7,18 +7,19 @@ use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::super::hash;
-use super::board::{Board, NO_NODE, Row};
+use super::board::{Board, NO_NODE, NO_RACK_CAP, Row, fixed_point_ratio};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::to_usize;
 
-/// Returns whether a node may get a copy of a partition. If it may, it gets one.
+/// Decides whether a node may get a copy of a partition. After `true` the copy is planned, so the callback may reserve
+/// space for it.
 pub(crate) type Admit<'a> = &'a mut dyn FnMut(PartitionId, NodeId) -> bool;
 
 /// Fills the empty slots of a row, as far as nodes are admitted.
-pub(super) fn fill(board: &mut Board<'_>, number: usize, admit: Admit<'_>) {
-    for slot in to_usize(board.rows[number].first)..to_usize(board.rows[number].end) {
+pub(super) fn fill(board: &mut Board<'_>, row_index: usize, admit: Admit<'_>) {
+    for slot in board.rows[row_index].slot_range() {
         if board.slots[slot] == NO_NODE
-            && let Some(node) = choose(board, &board.rows[number], u32::MAX, admit)
+            && let Some(node) = choose_recipient(board, &board.rows[row_index], NO_RACK_CAP, admit)
         {
             board.put(slot, node);
         }
@@ -26,44 +27,74 @@ pub(super) fn fill(board: &mut Board<'_>, number: usize, admit: Admit<'_>) {
 }
 
 /// Moves replicas out of the fullest rack of a row, for as long as another rack has at least two fewer.
-pub(super) fn spread(board: &mut Board<'_>, number: usize, admit: Admit<'_>) {
+pub(super) fn spread(board: &mut Board<'_>, row_index: usize, admit: Admit<'_>) {
+    // With a difference of one, a move would only make the other rack the fullest.
+    const DIFFERENCE_MIN: u32 = 2;
+
     loop {
-        let row = &board.rows[number];
-        let movable = board
+        let row = &board.rows[row_index];
+        let movable_nodes = board
             .slots_of(row)
             .iter()
             .copied()
             .filter(|node| *node != NO_NODE && board.accepts_replicas(*node));
-        let Some(from) = movable.max_by_key(|node| in_rack_of(board, row, *node)) else { return };
-        let Some(max) = in_rack_of(board, row, from).checked_sub(2) else { return };
-        let Some(to) = choose(board, row, max, admit) else { return };
-        board.replace(number, from, to);
+        let Some(source) = movable_nodes.max_by_key(|node| replicas_in_rack_of(board, row, *node)) else {
+            return;
+        };
+        let replicas_in_source_rack = replicas_in_rack_of(board, row, source);
+        if replicas_in_source_rack < DIFFERENCE_MIN {
+            return;
+        }
+        let rack_replicas_max = replicas_in_source_rack - DIFFERENCE_MIN;
+        let Some(recipient) = choose_recipient(board, row, rack_replicas_max, admit) else { return };
+        board.replace(row_index, source, recipient);
     }
 }
 
-/// Returns the best node for another replica of a row, among those whose racks have at most `max` of its replicas.
-fn choose(board: &Board<'_>, row: &Row, max: u32, admit: Admit<'_>) -> Option<u32> {
+/// Returns the best node for another replica of a row, among those whose racks have at most `rack_replicas_max` of its
+/// replicas.
+fn choose_recipient(board: &Board<'_>, row: &Row, rack_replicas_max: u32, admit: Admit<'_>) -> Option<u32> {
     let recipients = board.racks.iter().flat_map(|rack| &rack.recipients).copied();
-    let free =
-        recipients.filter(|node| !board.slots_of(row).contains(node) && in_rack_of(board, row, *node) <= max);
-    let rank = |node: u32| {
-        let entry = &board.node_entries[to_usize(node)];
-        let load =
-            (u128::from(board.load[to_usize(node)] + entry.burden + 1) << 32) / u128::from(entry.weight);
-        (in_rack_of(board, row, node), !board.had_replica(row, node), load, hash::score(row.key, entry.hash))
-    };
-    let mut ranked: BinaryHeap<_> = free.map(|node| Reverse((rank(node), node))).collect();
-    while let Some(Reverse((_, node))) = ranked.pop() {
-        if board.had_replica(row, node) || admit(board.partition(row), board.node_entries[to_usize(node)].id)
-        {
+    let mut candidates: BinaryHeap<Reverse<Candidate>> = recipients
+        .filter(|node| !board.slots_of(row).contains(node))
+        .filter(|node| replicas_in_rack_of(board, row, *node) <= rack_replicas_max)
+        .map(|node| Reverse(Candidate::new(board, row, node)))
+        .collect();
+    while let Some(Reverse(Candidate { node, needs_copy, .. })) = candidates.pop() {
+        if !needs_copy || admit(board.partition(row), board.node_entries[to_usize(node)].id) {
             return Some(node);
         }
     }
     None
 }
 
+/// A node that could take a replica of a row. The fields are compared in order, and the least candidate is the best.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Candidate {
+    replicas_in_rack: u32,
+    needs_copy: bool,
+    /// Number of replicas that the node would have, divided by its weight.
+    load_per_weight: u128,
+    tie_breaker: u64,
+    node: u32,
+}
+
+impl Candidate {
+    fn new(board: &Board<'_>, row: &Row, node: u32) -> Candidate {
+        let node_entry = &board.node_entries[to_usize(node)];
+        let load_with_replica = board.load[to_usize(node)] + node_entry.burden + 1;
+        Candidate {
+            replicas_in_rack: replicas_in_rack_of(board, row, node),
+            needs_copy: !board.had_replica(row, node),
+            load_per_weight: fixed_point_ratio(load_with_replica, node_entry.weight),
+            tie_breaker: hash::score(row.key, node_entry.hash),
+            node,
+        }
+    }
+}
+
 /// Returns the number of a row's replicas in the rack of a node, or 0 if the node has no rack.
-fn in_rack_of(board: &Board<'_>, row: &Row, node: u32) -> u32 {
+fn replicas_in_rack_of(board: &Board<'_>, row: &Row, node: u32) -> u32 {
     let rack = board.rack_of(node);
-    if rack == board.pool() { 0 } else { board.count_in_rack(board.slots_of(row), rack) }
+    if board.is_pseudo_rack(rack) { 0 } else { board.count_in_rack(board.slots_of(row), rack) }
 }

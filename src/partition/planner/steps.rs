@@ -142,11 +142,12 @@ pub fn next<'a>(
             ChangeProgress::Next(target) if can_complete(&state, &target) => {
                 open.push(Step { partition: change.partition, state, target: Some(target) });
             }
-            // Otherwise it would use up the limits and wait forever.
+            // A step that cannot complete would use up the limits and wait forever.
             ChangeProgress::Stale | ChangeProgress::Next(_) => stale.push(change.partition),
         }
     }
-    Schedule { done, stale, ..select(open, limits, &mut |_, _| true) }
+    let admit_all = &mut |_: PartitionId, _: &[NodeId]| true;
+    Schedule { done, stale, ..select(open, limits, admit_all) }
 }
 
 /// A reassignment that is in progress, or could start.
@@ -155,6 +156,15 @@ pub(crate) struct Step<'a> {
     pub(crate) state: Now<'a>,
     /// The replicas after it, or `None` if it is in progress.
     pub(crate) target: Option<Vec<NodeId>>,
+}
+
+/// A reassignment that could start.
+struct ReadyStep<'a> {
+    /// Whether the partition is not at risk. Those at risk start first.
+    is_safe: bool,
+    partition: PartitionId,
+    state: Now<'a>,
+    target: Vec<NodeId>,
 }
 
 /// Selects the steps that start now. `admit` decides last, with the nodes that a step copies to.
@@ -166,11 +176,14 @@ pub(crate) fn select(
     let mut schedule = Schedule::default();
     let mut loads = Loads { limits, total: 0, to: SortedMap::new(), from: SortedMap::new() };
     let mut ready = Vec::new();
-    let mut is_at_risk = false;
+    let mut is_any_at_risk = false;
     for Step { partition, state, target } in steps {
-        is_at_risk |= state.leader.is_some() && state.is_at_risk();
+        // Without a leader there is nothing to copy from, so holding back the others would not help.
+        if state.leader.is_some() && state.is_at_risk() {
+            is_any_at_risk = true;
+        }
         if let Some(target) = target {
-            ready.push((!state.is_at_risk(), partition, state, target));
+            ready.push(ReadyStep { is_safe: !state.is_at_risk(), partition, state, target });
             continue;
         }
         schedule.under_way += 1;
@@ -178,20 +191,21 @@ pub(crate) fn select(
             loads.add(*node, state.leader);
         }
     }
-    ready.sort_by_key(|(is_safe, partition, _, _)| (*is_safe, *partition));
-    for (is_safe, partition, current_state, target) in ready {
-        let copied: Vec<NodeId> =
-            target.iter().copied().filter(|node| !current_state.replicas.contains(node)).collect();
-        let is_paused = is_at_risk && is_safe && !copied.is_empty();
-        schedule.is_paused |= is_paused;
-        let is_limited = copied.iter().any(|node| !loads.has_capacity(*node, current_state.leader));
-        let is_admitted = !is_paused && !is_limited && admit(partition, &copied);
-        if !is_admitted {
+    ready.sort_by_key(|step| (step.is_safe, step.partition));
+    for ReadyStep { is_safe, partition, state, target } in ready {
+        let new_replicas: Vec<NodeId> =
+            target.iter().copied().filter(|node| !state.replicas.contains(node)).collect();
+        let is_held_back = is_any_at_risk && is_safe && !new_replicas.is_empty();
+        if is_held_back {
+            schedule.is_paused = true;
+        }
+        let exceeds_limits = new_replicas.iter().any(|node| !loads.has_capacity(*node, state.leader));
+        if is_held_back || exceeds_limits || !admit(partition, &new_replicas) {
             schedule.waiting += 1;
             continue;
         }
-        for node in copied.iter() {
-            loads.add(*node, current_state.leader);
+        for node in &new_replicas {
+            loads.add(*node, state.leader);
         }
         schedule.start.push(Start { partition, target });
     }
@@ -201,10 +215,13 @@ pub(crate) fn select(
 /// Returns whether a reassignment can complete in the current state: there is a leader to copy from, and all remaining
 /// replicas are in sync.
 fn can_complete(now: &Now<'_>, target: &[NodeId]) -> bool {
-    let is_move =
-        target.len() != now.replicas.len() || target.iter().any(|node| !now.replicas.contains(node));
-    let stays = |node: &&NodeId| now.replicas.contains(node);
-    now.leader.is_some() && (!is_move || target.iter().filter(stays).all(|node| now.in_sync.contains(node)))
+    if now.leader.is_none() {
+        return false;
+    }
+    let is_reordering =
+        target.len() == now.replicas.len() && target.iter().all(|node| now.replicas.contains(node));
+    let mut kept_replicas = target.iter().filter(|node| now.replicas.contains(node));
+    is_reordering || kept_replicas.all(|node| now.in_sync.contains(node))
 }
 
 /// Returns how far a change has come.
@@ -223,10 +240,12 @@ pub(crate) fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress 
     let is_gone = |node: &NodeId| !change.to.contains(node) && !now.in_sync.contains(node);
     let replaced_count = now.replicas.iter().filter(|node| is_gone(node)).count().max(1);
     for _ in 0..replaced_count {
-        let missing = change.to.iter().find(|node| !target.contains(node));
-        let surplus = target.iter().position(is_gone);
-        let surplus = surplus.or_else(|| target.iter().position(|node| !change.to.contains(node)));
-        match (missing, surplus) {
+        let incoming_node = change.to.iter().find(|node| !target.contains(node));
+        let outgoing_position = target
+            .iter()
+            .position(is_gone)
+            .or_else(|| target.iter().position(|node| !change.to.contains(node)));
+        match (incoming_node, outgoing_position) {
             // Replace one by one as long as possible. The number of replicas changes last.
             (Some(add), Some(position)) => target[position] = *add,
             (Some(add), None) => target.push(*add),
@@ -257,9 +276,9 @@ struct Loads {
 
 impl Loads {
     fn has_capacity(&self, to: NodeId, from: Option<NodeId>) -> bool {
-        let below = |count: Option<&u32>| count.copied().unwrap_or(0) < self.limits.per_node;
-        let source = from.is_none_or(|from| below(self.from.get(&from)));
-        self.total < self.limits.total && below(self.to.get(&to)) && source
+        let is_below_limit = |count: Option<&u32>| count.copied().unwrap_or(0) < self.limits.per_node;
+        let source_has_capacity = from.is_none_or(|from| is_below_limit(self.from.get(&from)));
+        self.total < self.limits.total && is_below_limit(self.to.get(&to)) && source_has_capacity
     }
 
     fn add(&mut self, to: NodeId, from: Option<NodeId>) {

@@ -21,7 +21,9 @@ impl Epochs {
     /// A new leader calls this once, and a follower calls it for each batch. An earlier epoch that also starts at `at`
     /// has no records, and is removed.
     pub fn begin(&mut self, epoch: LeaderEpoch, at: Offset) {
-        self.starts.truncate(self.starts.partition_point(|(old, start)| *old <= epoch && *start < at));
+        let kept_count =
+            self.starts.partition_point(|(known_epoch, start)| *known_epoch <= epoch && *start < at);
+        self.starts.truncate(kept_count);
         if self.starts.last().is_none_or(|(last, _)| *last != epoch) {
             self.starts.push((epoch, at));
         }
@@ -35,6 +37,7 @@ impl Epochs {
     /// Removes the epochs that end at `start` or earlier, after the log was trimmed to `start`.
     pub fn trim(&mut self, start: Offset) {
         let before = self.starts.partition_point(|(_, first)| *first <= start);
+        // The last epoch that begins at or before `start` contains it, and stays.
         self.starts.drain(..before.saturating_sub(1));
         if let Some((_, first)) = self.starts.first_mut() {
             *first = start.max(*first);

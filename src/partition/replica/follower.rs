@@ -18,7 +18,7 @@ impl Replica {
         self.role = Role::Follower { leader, epoch, shares_history };
     }
 
-    /// Returns whether this is a follower whose leader may have other records than those that it has deleted.
+    /// Returns whether this is a follower whose deleted records may differ from the leader's at the same offsets.
     pub(super) fn may_have_other_history(&self) -> bool {
         matches!(self.role, Role::Follower { shares_history: false, .. })
     }
@@ -46,14 +46,20 @@ impl Replica {
     }
 
     fn next_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
-        let at = self.log.end;
+        let fetch_offset = self.log.end;
         let last_epoch = self.epochs.of_last_record(self.log.end);
-        if last_epoch.is_none() && at > Offset::default() && self.may_have_other_history() {
-            // The leader would count the records before `at` as copied, and could not compare them.
+        let has_deleted_all_records = last_epoch.is_none() && fetch_offset > Offset::default();
+        if has_deleted_all_records && self.may_have_other_history() {
+            // The leader would count the records before the fetch offset as copied, and could not compare them.
             return self.fetch_of_start(leader_epoch);
         }
-        let knows = (self.high_watermark, self.log.start);
-        Fetch { session: self.session, leader_epoch, at, last_epoch, knows }
+        Fetch {
+            session: self.session,
+            leader_epoch,
+            at: fetch_offset,
+            last_epoch,
+            knows: (self.high_watermark, self.log.start),
+        }
     }
 
     /// Returns the leader and a fetch that only asks where the leader's log starts.
@@ -66,17 +72,26 @@ impl Replica {
     }
 
     fn fetch_of_start(&self, leader_epoch: LeaderEpoch) -> Fetch {
-        let start = if self.may_have_other_history() { Offset::default() } else { self.log.durable_start };
-        let at = Fetch::BEYOND;
-        let knows = (Offset::default(), start);
-        Fetch { session: self.session, leader_epoch, at, last_epoch: None, knows }
+        // An offset of 0 claims nothing.
+        let high_watermark = Offset::default();
+        let log_start =
+            if self.may_have_other_history() { Offset::default() } else { self.log.durable_start };
+        Fetch {
+            session: self.session,
+            leader_epoch,
+            at: Fetch::BEYOND,
+            last_epoch: None,
+            knows: (high_watermark, log_start),
+        }
     }
 
     /// Handles the answer to [`start_query`](Replica::start_query): deletes what the leader no longer keeps.
     ///
     /// The logs were not compared. So uncommitted records stay for a later truncation, unless the whole log is deleted.
     pub(crate) fn handle_leader_start(&mut self, start: Offset) {
-        if start >= self.log.end && (start > self.high_watermark || self.may_have_other_history()) {
+        let deletes_whole_log = start >= self.log.end;
+        let can_trim = start <= self.high_watermark && !self.may_have_other_history();
+        if deletes_whole_log && !can_trim {
             self.restart(start);
         } else {
             self.trim(start);
@@ -129,7 +144,7 @@ impl Replica {
         is_next && fits && is_epoch_valid
     }
 
-    /// Truncates the log to the point where it agrees with the leader's. There, `epoch` ends at `end`, and none of the
+    /// Truncates the log to the point where it agrees with the leader's. In the leader's log, `epoch` ends at `end`, and none of the
     /// later epochs in this log exist (KIP-101, KIP-279). Returns whether anything was removed. An answer that removes
     /// nothing changes nothing.
     fn truncate_to(&mut self, epoch: LeaderEpoch, end: Offset) -> bool {
@@ -158,7 +173,8 @@ impl Replica {
     /// Starts an empty log, since the leader has nothing to compare this one with (KAFKA-9491).
     fn restart(&mut self, start: Offset) {
         self.mark_history_shared();
-        if (self.log.start, self.log.end) == (start, start) {
+        let is_already_empty_at_start = self.log.start == start && self.log.end == start;
+        if is_already_empty_at_start {
             return;
         }
         self.stats.restarted += 1;

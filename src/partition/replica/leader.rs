@@ -15,6 +15,14 @@ use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, Re
 use crate::base::time::Instant;
 use crate::partition::metadata::{Alteration, Refusal};
 
+/// What an ISR proposal that changes nothing else does to the proposals that may still be in flight.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum EarlierProposals {
+    Keep,
+    /// The partition epoch is incremented, so that they are rejected.
+    Invalidate,
+}
+
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
         // The ISR shrinks only while no proposal is open.
@@ -33,14 +41,16 @@ impl Replica {
             self.settings.lag_max
         } else {
             // The high watermark is unknown until it fetches, and by default a call times out after `lag_max`, too.
-            (self.settings.lag_max / 2)
-                .saturating_sub(self.silent_times.get(&node).copied().unwrap_or_default())
+            let silent_time = self.silent_times.get(&node).copied().unwrap_or_default();
+            (self.settings.lag_max / 2).saturating_sub(silent_time)
         };
-        // The follower may have been well under other leaders, so it always gets a chance to fetch.
-        Some(leader.lags_since(node, self.log.offsets())? + timeout.max(self.settings.lag_max / 4))
+        // The follower may have kept up under other leaders, so it always gets a chance to fetch.
+        let timeout_min = self.settings.lag_max / 4;
+        let lags_since = leader.lags_since(node, self.log.offsets())?;
+        Some(lags_since + timeout.max(timeout_min))
     }
 
-    /// Records who has not fetched, if the new view ends this leader's epoch.
+    /// If the new view ends this leader's epoch, adds its length to the silent time of each ISR member that never fetched.
     ///
     /// Otherwise frequent elections would keep such a follower in the ISR, and nothing would commit.
     pub(super) fn update_silent_times(&mut self, now: Instant) {
@@ -92,7 +102,7 @@ impl Replica {
         }
         if self.view.partition.is_recovering && self.proposal().is_none() {
             // This replica is the only one in sync, so there is no other copy from which it could recover.
-            self.propose(now, self.view.partition.in_sync.clone(), false);
+            self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Keep);
         }
         self.fail_waiting_under_min_in_sync();
         self.advance_high_watermark();
@@ -189,12 +199,13 @@ impl Replica {
         if fetch.at == Fetch::BEYOND {
             self.record_start(now, from, fetch);
         }
-        let difference = self.compare(fetch);
-        if difference.is_none() || fetch.at < self.log.start {
+        let mismatch = self.compare(fetch);
+        // A follower that is merely behind the start of the log is catching up, too.
+        if mismatch.is_none() || fetch.at < self.log.start {
             self.record_joiner(now, from, fetch);
         }
-        if let Some(difference) = difference {
-            return Ok(difference);
+        if let Some(answer) = mismatch {
+            return Ok(answer);
         }
         self.record_progress(now, from, fetch);
         self.propose_isr_expansion(now, from);
@@ -236,9 +247,10 @@ impl Replica {
             return Err(FetchRefusal::ReplicaUnknown);
         }
         // Records that an earlier process of the follower had may be gone (KIP-903).
-        let sessions =
-            [self.view.session(from), leader.followers.get(&from).map(|progress| progress.session)];
-        if sessions.into_iter().flatten().any(|session| fetch.session < session) {
+        let registered_session = self.view.session(from);
+        let last_fetch_session = leader.followers.get(&from).map(|progress| progress.session);
+        let is_newer = |session: NodeEpoch| fetch.session < session;
+        if registered_session.is_some_and(is_newer) || last_fetch_session.is_some_and(is_newer) {
             return Err(FetchRefusal::SessionEnded);
         }
         Ok(())
@@ -284,8 +296,8 @@ impl Replica {
     /// Records the start of a follower that fetches no records, if its log has matched in this epoch.
     fn record_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
-        if let Some(progress) =
-            leader.followers.get_mut(&from).filter(|progress| progress.session == fetch.session)
+        if let Some(progress) = leader.followers.get_mut(&from)
+            && progress.session == fetch.session
         {
             let start = fetch.log_start().max(progress.start.offset);
             progress.start = Reported::next(Some(progress.start), now, start, self.log.start);
@@ -297,9 +309,9 @@ impl Replica {
     fn propose_isr_expansion(&mut self, now: Instant, from: NodeId) {
         let leader = self.role.leader();
         let record = &self.view.partition;
-        let progress = leader.followers.get(&from).expect("the progress of the fetch was noted");
+        let progress = leader.followers.get(&from).expect("the progress of the fetch was recorded");
         // A recovering leader admits no follower, because its proposal is open until the record shows the recovery.
-        let has_no_proposal = leader.proposal.is_none();
+        let has_open_proposal = leader.proposal.is_some();
         let may_join = self.view.may_join(from, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
@@ -310,17 +322,17 @@ impl Replica {
         let keeps_up = progress.end.offset == self.log.end
             || progress.end.caught_up.is_some_and(|at| now < at + self.settings.lag_max);
         let is_in_sync = has_committed && keeps_up;
-        if !has_no_proposal || !may_join || !is_in_sync {
+        if has_open_proposal || !may_join || !is_in_sync {
             return;
         }
         let mut in_sync = record.in_sync.clone();
         in_sync.push(from);
         self.stats.admitted += 1;
-        self.propose(now, in_sync, false);
+        self.propose(now, in_sync, EarlierProposals::Keep);
     }
 
     /// Proposes the replicas in sync to the controller. From now on each of them counts for the high watermark.
-    fn propose(&mut self, now: Instant, in_sync: Vec<NodeId>, voids_earlier: bool) {
+    fn propose(&mut self, now: Instant, in_sync: Vec<NodeId>, earlier_proposals: EarlierProposals) {
         let leader = self.role.leader_mut();
         let session = |node: NodeId| Some((node, self.view.session(node)?));
         let alteration = Alteration {
@@ -331,7 +343,7 @@ impl Replica {
             epoch: self.view.partition.epoch,
             in_sync: in_sync.iter().filter_map(|node| session(*node)).collect(),
             is_recovered: true,
-            voids_earlier,
+            voids_earlier: earlier_proposals == EarlierProposals::Invalidate,
         };
         leader.proposed.extend(in_sync);
         leader.proposal = Some(PendingProposal {
@@ -360,15 +372,15 @@ impl Replica {
         epoch: PartitionEpoch,
         refusal: &Refusal,
     ) {
-        let is_last = self
+        let is_open_proposal = self
             .proposal()
-            .is_some_and(|alteration| (alteration.leader_epoch, alteration.epoch) == (leader_epoch, epoch));
+            .is_some_and(|alteration| alteration.leader_epoch == leader_epoch && alteration.epoch == epoch);
         // After any other rejection, the replica learns the newer state from the log.
-        if !is_last || !matches!(refusal, Refusal::NotInSync(_)) {
+        if !is_open_proposal || !matches!(refusal, Refusal::NotInSync(_)) {
             return;
         }
         self.stats.voided += 1;
-        self.propose(now, self.view.partition.in_sync.clone(), true);
+        self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Invalidate);
     }
 
     /// Fires the timers that are due.
@@ -403,7 +415,7 @@ impl Replica {
         let remaining: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
         if remaining.len() < in_sync.len() {
             self.stats.put_out += 1;
-            self.propose(now, remaining, false);
+            self.propose(now, remaining, EarlierProposals::Keep);
         }
     }
 
@@ -422,7 +434,7 @@ impl Replica {
         self.view.partition.in_sync.iter().copied().filter(|node| *node != self.own)
     }
 
-    /// Commits the records and the deletions that all replicas have which are in sync, proposed, or about to join.
+    /// Commits the records and deletions that are durable on every replica that is in sync, proposed, or about to join.
     pub(super) fn advance_high_watermark(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
@@ -437,7 +449,7 @@ impl Replica {
             end = end.min(progress.end.offset);
         }
         let leader = self.role.leader_mut();
-        leader.committed_start = leader.committed_start.max(Some(start));
+        leader.committed_start = Some(leader.committed_start.unwrap_or_default().max(start));
         if end > self.high_watermark {
             self.high_watermark = end;
             self.effects.push_back(Effect::Committed(end));
@@ -478,9 +490,7 @@ impl Replica {
         }
         for write in core::mem::take(&mut leader.waiting) {
             if is_selected(&write) {
-                let request = write.request;
-                let result = result(&write);
-                self.effects.push_back(Effect::Reply { request, result });
+                self.effects.push_back(Effect::Reply { request: write.request, result: result(&write) });
             } else {
                 leader.waiting.push_back(write);
             }

@@ -22,6 +22,7 @@ pub(super) struct Leader {
     inherited_start: Offset,
     /// Start that all in-sync replicas have on their disks, once they have reported it in this epoch.
     pub(super) committed_start: Option<Offset>,
+    /// Time at which this replica began to lead in this epoch.
     pub(super) since: Instant,
     /// Followers that have fetched in this epoch.
     pub(super) followers: SortedMap<NodeId, Progress>,
@@ -48,16 +49,19 @@ pub(super) struct PendingProposal {
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct Progress {
     pub(super) session: NodeEpoch,
+    /// Offset before which the follower has durably deleted everything.
     pub(super) start: Reported,
     /// Offset before which the follower has everything on its disk.
     pub(super) end: Reported,
 }
 
 /// The start or the end of a follower's log, as it has last reported it.
+///
+/// Lag is measured in *rounds*. A round ends when the follower reaches the offset that the leader had when the round began.
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct Reported {
     pub(super) offset: Offset,
-    /// Start of the current round, which ends when the follower has what the leader had then.
+    /// Time at which the current round began.
     at: Instant,
     /// The leader's own offset at that time.
     leader_offset: Offset,
@@ -97,6 +101,7 @@ pub(super) struct Joiner {
     fetched: Offset,
     /// Offset of the first record that it still has to copy.
     next_needed: Reported,
+    /// Duration of its last complete round. See [`Reported`].
     last_round: Option<Duration>,
     /// Time until which commits wait for it. An ISR member would be removed then.
     pub(super) awaited_until: Option<Instant>,
@@ -122,14 +127,17 @@ impl Joiner {
         self.fetched = at;
         let before = self.next_needed;
         self.next_needed = Reported::next(Some(before), now, at.max(log.start), log.end);
-        if self.next_needed.offset < before.leader_offset {
+        let is_round_complete = self.next_needed.offset >= before.leader_offset;
+        if !is_round_complete {
             return;
         }
         let round = now.saturating_since(before.at);
         let is_steady = self.last_round.is_some_and(|last| last <= round);
         self.last_round = Some(round);
         // The deadline counts from the start of this round, so the next one has to fit, too.
-        if round < lag_max / 2 && (is_steady || self.awaited_until.is_some()) {
+        let do_two_rounds_fit = round < lag_max / 2;
+        let is_awaited = self.awaited_until.is_some();
+        if do_two_rounds_fit && (is_steady || is_awaited) {
             self.awaited_until = Some(before.at + lag_max);
         }
     }
@@ -139,10 +147,13 @@ impl Joiner {
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct PendingWrite {
     pub(super) request: RequestId,
+    /// Offset of its first record.
     pub(super) first: Offset,
+    /// Offset after its last record.
     pub(super) end: Offset,
     /// Whether the records need to be on the leader's disk only.
     pub(super) is_leader_ack: bool,
+    /// Deadline of the request.
     pub(super) until: Instant,
 }
 
@@ -180,7 +191,9 @@ impl Leader {
             let caught_up = reported.caught_up.map_or(self.since, |at| at.max(self.since));
             (reported.offset < leader_offset).then_some(caught_up)
         };
-        [since(progress.start, log.start), since(progress.end, log.end)].into_iter().flatten().min()
+        let lacks_deletion_since = since(progress.start, log.start);
+        let lacks_record_since = since(progress.end, log.end);
+        [lacks_deletion_since, lacks_record_since].into_iter().flatten().min()
     }
 
     /// Returns the followers outside the ISR for which commits wait.
@@ -188,7 +201,7 @@ impl Leader {
         self.joiners.iter().filter(|(_, joiner)| joiner.awaited_until.is_some()).map(|(node, _)| *node)
     }
 
-    /// Returns a start that is at least as high as any that was committed, in this epoch or earlier.
+    /// Returns the log start offset that a follower needs in order to join the ISR. It covers all committed deletions.
     pub(super) fn required_start(&self) -> Offset {
         self.committed_start.unwrap_or_default().max(self.inherited_start)
     }

@@ -136,18 +136,12 @@ impl View {
         let spec = &metadata.topic(id.topic)?.spec;
         let min_in_sync = partition.min_in_sync(spec.min_in_sync);
         let retention = spec.retention;
-        let session = |node: &NodeId| {
+        let session_entry = |node: &NodeId| {
             let record = metadata.node(*node)?;
-            Some((
-                *node,
-                Session {
-                    epoch: record.epoch,
-                    is_active: record.state == NodeState::Active,
-                    features: record.features,
-                },
-            ))
+            let is_active = record.state == NodeState::Active;
+            Some((*node, Session { epoch: record.epoch, is_active, features: record.features }))
         };
-        let sessions = partition.replicas.iter().chain(nodes).filter_map(session).collect();
+        let sessions = partition.replicas.iter().chain(nodes).filter_map(session_entry).collect();
         Some(View { partition, min_in_sync, retention, sessions })
     }
 
@@ -192,7 +186,7 @@ impl Extent {
 
     /// Returns whether the disk has exactly this log.
     fn is_durable(&self) -> bool {
-        (self.durable_start, self.durable) == (self.start, self.end) && !self.is_restarted
+        self.durable_start == self.start && self.durable == self.end && !self.is_restarted
     }
 
     /// Returns the extent of a log that is durable from `start` to `end`.
@@ -239,6 +233,7 @@ pub struct Stats {
 /// The replica of one partition on one node, during one session of that node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Replica {
+    /// ID of the local node.
     own: NodeId,
     session: NodeEpoch,
     id: PartitionId,
@@ -337,7 +332,8 @@ impl Replica {
             is_removed: false,
             stats: Stats::default(),
         };
-        replica.update_role(now, true);
+        let is_record_new = true;
+        replica.update_role(now, is_record_new);
         replica
     }
 
@@ -504,7 +500,8 @@ impl Replica {
 
     /// Returns whether this replica leads, and knows that no later leader will have records before `start`.
     pub(crate) fn has_committed_start(&self, start: Offset) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.committed_start.is_some_and(|own| start <= own))
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.committed_start.is_some_and(|committed_start| start <= committed_start)
     }
 
     /// Returns the part of the metadata that this replica has applied.

@@ -82,7 +82,7 @@ impl Written {
     }
 }
 
-/// The result of checking a batch's sequence number against the log.
+/// The result of a sequence check: whether a batch is next in sequence, a duplicate, or out of order.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Sequel {
     /// The batch is the next one in sequence.
@@ -99,31 +99,38 @@ pub enum Sequel {
 impl Producers {
     /// Returns the offset after the last batch of any producer.
     pub(crate) fn end(&self) -> Offset {
-        let last = self.last.values().next_back().and_then(|producer| self.by_producer.get(producer)?.back());
-        last.map(Written::end).unwrap_or_default()
+        let Some(last_producer) = self.last.values().next_back() else { return Offset::default() };
+        self.last_batch_of(*last_producer).map(Written::end).unwrap_or_default()
+    }
+
+    fn last_batch_of(&self, producer: ProducerId) -> Option<&Written> {
+        self.by_producer.get(&producer)?.back()
     }
 
     /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
     #[must_use]
     pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {
-        let Some(written) = self.by_producer.get(&stamp.producer) else { return Sequel::Next };
-        let is_duplicate = |written: &&Written| written.sequence == stamp.sequence && written.count == count;
-        if let Some(before) = written.iter().rev().find(is_duplicate) {
-            return Sequel::Repeats(*before);
+        let Some(batches) = self.by_producer.get(&stamp.producer) else { return Sequel::Next };
+        let is_original = |batch: &&Written| batch.sequence == stamp.sequence && batch.count == count;
+        if let Some(original) = batches.iter().rev().find(is_original) {
+            return Sequel::Repeats(*original);
         }
-        let expected = written.back().map_or(stamp.sequence, Written::next_sequence);
+        let expected = batches.back().map_or(stamp.sequence, Written::next_sequence);
         if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
     }
 
-    /// Works as [`judge`](Producers::judge) for a slot of a pipelining producer, which may skip the numbers of batches that have failed.
+    /// Checks the sequence number of a batch from a pipelining producer.
+    ///
+    /// Unlike in [`judge`](Producers::judge), the producer may skip the numbers of batches that have failed.
     pub(crate) fn check_with_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
         if let repeats @ Sequel::Repeats(_) = self.judge(stamp, count) {
             return repeats;
         }
-        let first = stamp.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
-        let slots =
-            self.by_producer.range(ProducerId::new(first)..=ProducerId::new(first + (PRODUCER_SLOTS - 1)));
-        match slots.filter_map(|(_, written)| written.back()).map(Written::next_sequence).max() {
+        let first_slot = stamp.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let last_slot = first_slot + (PRODUCER_SLOTS - 1);
+        let slots = self.by_producer.range(ProducerId::new(first_slot)..=ProducerId::new(last_slot));
+        let next_sequence = slots.filter_map(|(_, batches)| batches.back()).map(Written::next_sequence).max();
+        match next_sequence {
             Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
             Some(_) | None => Sequel::Next,
         }
@@ -131,22 +138,22 @@ impl Producers {
 
     /// Returns the remembered batches that lie within some offsets, in the order of the log.
     pub(crate) fn within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
-        let producers =
-            self.last.range(offsets.start..).filter_map(|(_, id)| Some((id, self.by_producer.get(id)?)));
-        let mut all: Vec<(ProducerId, Written)> = producers
-            .flat_map(|(id, all)| all.iter().map(|written| (*id, *written)))
-            .filter(|(_, written)| offsets.start <= written.first && written.end() <= offsets.end)
-            .collect();
-        all.sort_unstable_by_key(|(_, written)| written.first);
-        all
+        let mut batches_within = Vec::new();
+        for (_, producer) in self.last.range(offsets.start..) {
+            let Some(batches) = self.by_producer.get(producer) else { continue };
+            for batch in batches {
+                if offsets.start <= batch.first && batch.end() <= offsets.end {
+                    batches_within.push((*producer, *batch));
+                }
+            }
+        }
+        batches_within.sort_unstable_by_key(|(_, batch)| batch.first);
+        batches_within
     }
 
-    /// Returns whether the log contains the batch with this stamp, or a later one of its producer.
+    /// Returns whether the log contains the batch with this sequence number, or a later one of its producer.
     pub(crate) fn contains(&self, stamp: Stamp) -> bool {
-        self.by_producer
-            .get(&stamp.producer)
-            .and_then(VecDeque::back)
-            .is_some_and(|last| stamp.sequence <= last.sequence)
+        self.last_batch_of(stamp.producer).is_some_and(|last| stamp.sequence <= last.sequence)
     }
 
     /// Adds a batch that was appended to the log. Everything before `committed` is safe from truncation.
@@ -163,6 +170,7 @@ impl Producers {
             self.last.remove(&before.first);
         }
         written.push_back(Written { sequence: stamp.sequence, first, count });
+        // Of the committed batches, only the last one can be retried.
         while written.get(1).is_some_and(|second| second.end() <= committed) {
             written.pop_front();
         }
@@ -192,10 +200,9 @@ impl Producers {
 
     /// Adds the batches of a later part of the log.
     pub(crate) fn extend(&mut self, later: &Producers, committed: Offset) {
-        for (producer, all) in
-            later.last.values().filter_map(|producer| Some((producer, later.by_producer.get(producer)?)))
-        {
-            for Written { sequence, first, count } in all.iter().copied() {
+        for producer in later.last.values() {
+            let Some(batches) = later.by_producer.get(producer) else { continue };
+            for Written { sequence, first, count } in batches.iter().copied() {
                 self.add(Stamp { producer: *producer, sequence }, first, count, committed);
             }
         }
@@ -204,7 +211,7 @@ impl Producers {
     /// Forgets the producers that have no record from `start` on.
     pub(crate) fn trim(&mut self, start: Offset) {
         while let Some((_, oldest)) = self.last.first_key_value()
-            && self.by_producer.get(oldest).and_then(VecDeque::back).is_none_or(|last| last.end() <= start)
+            && self.last_batch_of(*oldest).is_none_or(|last| last.end() <= start)
         {
             self.by_producer.remove(oldest);
             self.last.pop_first();
@@ -219,9 +226,10 @@ impl Producers {
         for producer in changed {
             let Some(written) = self.by_producer.get_mut(&producer) else { continue };
             written.retain(|batch| batch.end() <= end);
-            match written.back() {
-                Some(last) => drop(self.last.insert(last.first, producer)),
-                None => drop(self.by_producer.remove(&producer)),
+            if let Some(last) = written.back() {
+                self.last.insert(last.first, producer);
+            } else {
+                self.by_producer.remove(&producer);
             }
         }
     }
@@ -236,6 +244,7 @@ impl Producers {
 fn forget_old(written: &mut VecDeque<Written>, committed: Offset) {
     // A slot is reused after a timeout, so it can have many uncommitted batches.
     let uncommitted = written.len() - written.partition_point(|batch| batch.end() <= committed);
+    // A truncation can make the batch before the uncommitted ones the last one again.
     let kept = RECENT_BATCHES.max(uncommitted.min(UNCOMMITTED_MAX) + 1);
     written.drain(..written.len().saturating_sub(kept));
 }

@@ -4,10 +4,11 @@ use crate::base::id::RequestId;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
-/// It affects no output, and stays empty until a driver first asks for the times.
+/// The arrival times of produce requests. They affect no output, and are recorded only after the first [`drain`](Self::drain).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arrivals {
     is_enabled: bool,
+    /// Arrival times of the requests that have no response yet.
     waiting: SortedMap<RequestId, Instant>,
     /// Arrival times of the batches that were answered since the driver last asked.
     answered: Vec<Instant>,
@@ -21,7 +22,9 @@ impl Arrivals {
     }
 
     pub(super) fn end(&mut self, request: RequestId) {
-        self.answered.extend(self.waiting.remove(&request));
+        if let Some(arrived_at) = self.waiting.remove(&request) {
+            self.answered.push(arrived_at);
+        }
     }
 
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Instant> {

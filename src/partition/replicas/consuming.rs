@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Replicas;
 use super::due::Due as _;
-use super::hosted::{Consumer, Hosted, Reader, WaitCondition};
+use super::hosted::{Consumer, Hosted, Reader, Turn, WaitCondition};
 use super::io::{Answer, Consume, PartitionRequestError, offset_error};
 use super::reading::RecordSource;
 use super::tail::length;
@@ -33,6 +33,7 @@ impl Replicas {
         consume: Consume,
         condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
+        // Reads in exchanges have a higher limit, and do not count against that of the other reads.
         let mut waiting = self.consumer_deadlines.len();
         let mut limit = self.settings.waiting_max;
         if self.mailboxes.origin(request).is_some() {
@@ -57,25 +58,19 @@ impl Replicas {
     pub(super) fn answer_consumers(&mut self, id: PartitionId) -> usize {
         let Some(hosted) = self.hosted.get(&id) else { return 0 };
         let all: Vec<RequestId> = hosted.consumers.keys().copied().collect();
-        all.into_iter().map(|request| self.answer_consumer(id, request, false)).sum()
+        all.into_iter().map(|request| self.answer_consumer(id, request, Turn::NotGranted)).sum()
     }
 
     /// Answers a consumer if the partition has records for it, and its session has room. Returns their bytes.
-    pub(super) fn answer_consumer(
-        &mut self,
-        id: PartitionId,
-        request: RequestId,
-        is_admitted: bool,
-    ) -> usize {
+    pub(super) fn answer_consumer(&mut self, id: PartitionId, request: RequestId, turn: Turn) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(consumer) = hosted.consumers.get_mut(&request) else { return 0 };
-        if is_admitted {
+        if turn == Turn::Granted {
             consumer.is_queued = false;
         }
         let consumer = *consumer;
+        let from = consumer.consume.from;
         let end = hosted.replica.high_watermark();
-        let Consumer { consume: Consume { from, bytes, .. }, condition, reading, read_to, is_queued, .. } =
-            consumer;
         if let Err(error) = hosted.check(&consumer) {
             self.complete_consumer(id, request, Err(error));
             return 0;
@@ -84,34 +79,34 @@ impl Replicas {
             self.complete_consumer(id, request, Err(PartitionRequestError::Busy));
             return 0;
         }
-        let has_new_records = from < end && read_to != Some(end);
-        let is_in_progress = reading.is_some() || is_queued;
-        let until = match condition {
+        let is_in_progress = consumer.reading.is_some() || consumer.is_queued;
+        let until = match consumer.condition {
             WaitCondition::Deletion(start) => {
                 self.delete_before(id, request, start);
                 return 0;
             }
-            _ if !has_new_records || is_in_progress => return 0,
+            _ if !consumer.has_new_records(end) || is_in_progress => return 0,
             WaitCondition::Epoch => {
                 let batches = Vec::from_iter(hosted.header_at(from));
                 self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark: end }));
                 return 0;
             }
-            WaitCondition::Records(until) => until.map_or(end, |until| until.clamp(from.next(), end)),
-            WaitCondition::Boundary(_) => end,
+            WaitCondition::Records(Some(range_end)) => range_end.clamp(from.next(), end),
+            WaitCondition::Records(None) | WaitCondition::Boundary(_) => end,
         };
-        let mut bytes = to_usize(bytes).min(self.settings.answer_bytes);
-        if is_admitted {
-            bytes = bytes.min(self.mailboxes.turn_bytes(request));
-        } else if let WaitCondition::Records(backlog) = condition {
+        let mut bytes_max = to_usize(consumer.consume.bytes).min(self.settings.answer_bytes);
+        if turn == Turn::Granted {
+            bytes_max = bytes_max.min(self.mailboxes.turn_bytes(request));
+        } else if let WaitCondition::Records(range_end) = consumer.condition {
+            let has_backlog = range_end.is_some();
             let must_wait =
-                self.mailboxes.queue(request, hosted.estimate(from..until, bytes), backlog.is_some());
+                self.mailboxes.queue(request, hosted.estimate(from..until, bytes_max), has_backlog);
             if must_wait {
                 hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
                 return 0;
             }
         }
-        match hosted.find(id, from..until, bytes) {
+        match hosted.find(id, from..until, bytes_max) {
             RecordSource::InMemory(batches) => {
                 let bytes = length(&batches);
                 self.send_batches(id, request, batches);
@@ -136,7 +131,7 @@ impl Replicas {
         self.send_batches(id, request, batches);
     }
 
-    /// Handles that the disk cannot read the records for a consumer.
+    /// Handles a failure to read the records for a consumer.
     pub(super) fn fail_read(&mut self, id: PartitionId, request: RequestId) {
         let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request));
         // If the damage begins at the offset of a deletion, the batch before it shows that.
@@ -159,8 +154,9 @@ impl Replicas {
         batches.retain(|batch| batch.end() <= high_watermark);
         let Some(first) = batches.first() else { return };
         if let WaitCondition::Boundary(offset) = consumer.condition {
-            consumer.condition =
-                WaitCondition::Deletion(if first.end() == offset { offset } else { first.first });
+            // A log starts at a batch, so the batch that contains the offset stays.
+            let new_start = if first.end() == offset { offset } else { first.first };
+            consumer.condition = WaitCondition::Deletion(new_start);
             self.touched.insert(id);
             return;
         }
@@ -191,8 +187,7 @@ impl Replicas {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
             let high_watermark = hosted.replica.high_watermark();
-            let has_new_records =
-                consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark);
+            let has_new_records = consumer.has_new_records(high_watermark);
             let answer = match consumer.condition {
                 WaitCondition::Boundary(_) => Err(PartitionRequestError::NotAvailable),
                 WaitCondition::Deletion(_) => match hosted.replica.may_produce(Acks::All) {
@@ -232,7 +227,17 @@ impl Replicas {
 
     pub(super) fn offsets(&self, id: PartitionId) -> Result<Answer, PartitionRequestError> {
         let start = self.replica(id).map(|replica| replica.log().start).unwrap_or_default();
-        self.offsets_within(id, start..Offset::new(u64::MAX))
+        self.offsets_from(id, start)
+    }
+
+    /// Returns the offsets of a log as if it began at `start`.
+    pub(super) fn offsets_from(
+        &self,
+        id: PartitionId,
+        start: Offset,
+    ) -> Result<Answer, PartitionRequestError> {
+        let unbounded_end = Offset::new(u64::MAX);
+        self.offsets_within(id, start..unbounded_end)
     }
 
     /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
@@ -244,11 +249,7 @@ impl Replicas {
     }
 
     /// Returns the offsets of a log as if it had only a part of its committed records.
-    pub(super) fn offsets_within(
-        &self,
-        id: PartitionId,
-        part: Range<Offset>,
-    ) -> Result<Answer, PartitionRequestError> {
+    fn offsets_within(&self, id: PartitionId, part: Range<Offset>) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let replica = &hosted.replica;
         let record = &hosted.replica.view().partition;

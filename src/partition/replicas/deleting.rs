@@ -38,18 +38,15 @@ impl Replicas {
             latest => latest.map_err(|error| offset_error(error, record.leader, record.leader_epoch))?,
         };
         let start = replica.log().start;
-        let condition = if offset <= start || offset == end {
+        let is_known_boundary = offset <= start || offset == end;
+        let condition = if is_known_boundary {
             WaitCondition::Deletion(offset.max(start))
         } else {
             WaitCondition::Boundary(offset)
         };
-        self.consume(
-            now,
-            id,
-            request,
-            Consume { from: offset, bytes: 1, wait: TIMEOUT, from_anybody: false },
-            condition,
-        )
+        // A read returns at least one batch, so one byte is enough to get the batch that contains the offset.
+        let one_batch = Consume { from: offset, bytes: 1, wait: TIMEOUT, from_anybody: false };
+        self.consume(now, id, request, one_batch, condition)
     }
 
     /// Trims the log, and answers the request if that is committed.
@@ -61,14 +58,15 @@ impl Replicas {
             return self.apply_effects(id);
         }
         if before >= start && hosted.replica.has_committed_start(start) {
-            self.complete_consumer(id, request, self.offsets_within(id, start..Offset::new(u64::MAX)));
+            self.complete_consumer(id, request, self.offsets_from(id, start));
         }
     }
 
-    /// Carries out a deletion of a replica.
+    /// Deletes the records before `start` from the stored log, and keeps their tombstones.
     pub(super) fn trim_log(&mut self, id: PartitionId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let tombstones = hosted.tombstones.trim(start, &hosted.producers, self.level >= TOMBSTONES);
+        let writes_tombstones = self.level >= TOMBSTONES;
+        let tombstones = hosted.tombstones.trim(start, &hosted.producers, writes_tombstones);
         let before = hosted.chunks.bytes();
         hosted.chunks.trim(start);
         self.deleted_bytes += before - hosted.chunks.bytes();
@@ -84,9 +82,8 @@ impl Replicas {
         let hosted = Hosted::of(&mut self.hosted, id);
         let log = hosted.replica.log();
         deleted.truncate(valid_prefix_length(&deleted, start));
-        if (log.start, log.end) != (start, start)
-            || hosted.producers.within(Offset::default()..start) == deleted
-        {
+        let is_empty_at_start = log.start == start && log.end == start;
+        if !is_empty_at_start || hosted.producers.within(Offset::default()..start) == deleted {
             return;
         }
         hosted.producers.clear();

@@ -59,7 +59,7 @@ impl Exchange {
     }
 }
 
-/// A question, and the leader for which it is meant.
+/// A request in an exchange, with the partition and the leader epoch for which it is meant.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Addressed {
@@ -77,7 +77,7 @@ pub struct Addressed {
 pub enum Question {
     /// A request that can also be sent alone.
     Plain(PartitionRequest),
-    /// Append a batch if the log contains the one with this stamp. Otherwise fail with `NotAvailable`.
+    /// Append a batch if the log contains the batch with this producer ID and sequence number. Otherwise fail with `NotAvailable`.
     After(Stamp, Produce),
     /// Read the batches of a backlog that end at or before this offset. There may be none.
     Range(Consume, Offset),
@@ -85,8 +85,8 @@ pub enum Question {
     Epoch(Consume),
     /// Delete the batches that end at or before this offset, and return the offsets of the log.
     Delete(Offset),
-    /// Append a batch unless a later one of its producer [fences](crate::partition::replica::producers#fencing) it. With a stamp, the
-    /// log must contain that batch, as for [`After`](Question::After).
+    /// Append a batch unless a later one of its producer [fences](crate::partition::replica::producers#fencing) it. If a
+    /// preceding batch is given, the log must contain it, as for [`After`](Question::After).
     Fencing(Option<Stamp>, Produce),
     /// Answer as for a batch of this many bytes, but write nothing.
     Admits(Acks, u32),
@@ -124,7 +124,7 @@ impl Question {
         }
     }
 
-    /// Returns the same question, but for a batch on the condition that the log contains the one `before` it.
+    /// Makes the append of a batch conditional on the log containing the batch `before`. Other requests are unchanged.
     #[cfg(feature = "quic-base")]
     pub(crate) fn after(self, before: Option<Stamp>) -> Question {
         match (self, before) {
@@ -163,8 +163,10 @@ impl Question {
 
     /// Returns the bytes of records that it asks for without waiting for new ones.
     pub(crate) fn backlog(&self) -> usize {
-        let consume = self.consume().filter(|consume| consume.wait.is_zero());
-        consume.map_or(0, |consume| to_usize(consume.bytes))
+        match self.consume() {
+            Some(consume) if consume.wait.is_zero() => to_usize(consume.bytes),
+            Some(_) | None => 0,
+        }
     }
 
     /// Returns whether its answer is due soon, so that it is worth an exchange of its own.

@@ -1,12 +1,9 @@
 //! Sends this node's fetches to the partition leaders, and retries those that get no response.
 
-use std::collections::BTreeSet;
-
 use super::Replicas;
 use super::hosted::{Hosted, SentFetch};
 use super::io::Delivery;
 use super::traffic::Restart;
-use super::upstreams::Upstream;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -23,15 +20,17 @@ impl Replicas {
         fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) {
         let Some((leader, fetch)) = self.next_fetch(id) else { return };
-        if self.is_disk_busy(0) {
+        let additional_bytes = 0;
+        if self.is_disk_busy(additional_bytes) {
             // Records are fetched when the disk has completed a write, or has room again.
             self.postponed.insert(id);
+            // With a full disk, the fetch only asks for the leader's log start offset, so it is sent anyway.
             if !self.is_disk_full {
                 return;
             }
         }
         let hosted = Hosted::of(&mut self.hosted, id);
-        if hosted.sent_fetch.is_some_and(|sent| (sent.leader, sent.fetch) == (leader, fetch)) {
+        if hosted.sent_fetch.is_some_and(|sent| sent.leader == leader && sent.fetch == fetch) {
             return;
         }
         hosted.sent_fetch = Some(SentFetch { leader, fetch, at: now });
@@ -49,15 +48,15 @@ impl Replicas {
     /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
     pub(super) fn retry_fetches(&mut self, now: Instant) {
         let wait = self.settings.wait_max;
-        let is_due =
-            |(leader, upstream): (&NodeId, &Upstream)| (upstream.next_check_at <= now).then_some(*leader);
-        let due: BTreeSet<NodeId> = self.upstreams.0.iter().filter_map(is_due).collect();
+        let due = self.upstreams.take_due(now);
         if due.is_empty() {
             return;
         }
-        self.upstreams.0.retain(|leader, _| !due.contains(leader));
         for (id, hosted) in &mut self.hosted {
-            let Some(sent) = hosted.sent_fetch.filter(|sent| due.contains(&sent.leader)) else { continue };
+            let Some(sent) = hosted.sent_fetch else { continue };
+            if !due.contains(&sent.leader) {
+                continue;
+            }
             self.upstreams.begin(now, sent.leader, wait);
             // A recent fetch may still be answered.
             if sent.at + wait / 2 <= now {
@@ -67,7 +66,7 @@ impl Replicas {
         }
     }
 
-    /// Handles that this follower has to begin at the start of the leader's log.
+    /// Handles a response that makes this follower begin at the start of the leader's log.
     pub(super) fn handle_restart(&mut self, from: NodeId, restart: Restart) {
         if self.next_fetch(restart.partition) == Some((from, restart.fetch)) {
             self.handle_delivery(from, restart.delivery());
@@ -107,8 +106,8 @@ impl Replicas {
         let is_accepted = hosted.replica.fetched(&fetched, records);
         // Records that do not continue the log are useless.
         let is_useless = is_refused || (has_records && hosted.replica.log().end == end);
+        // After a useless response, the fetch is repeated only after the waiting time, or when the metadata changes.
         if is_accepted && !is_useless {
-            // Otherwise the fetch is repeated after the waiting time, or when the metadata changes.
             hosted.sent_fetch = None;
         }
         self.apply_effects(id);

@@ -30,7 +30,7 @@ pub(super) struct Hosted {
     pub(super) chunks: Chunks,
     /// High watermark when the last batch was closed.
     checkpoint: Offset,
-    /// End of the log when the last batch was closed.
+    /// Start and end of the log when the last batch was closed.
     marked: Mark,
     /// Followers that have sent a fetch and wait for new records.
     pub(super) parked: SortedMap<NodeId, Parked>,
@@ -38,6 +38,7 @@ pub(super) struct Hosted {
     pub(super) consumers: SortedMap<RequestId, Consumer>,
     /// Fetch that the leader has not answered yet.
     pub(super) sent_fetch: Option<SentFetch>,
+    /// Deadline under which the replica is registered in the node's timers.
     pub(super) timer: Option<Instant>,
 }
 
@@ -72,14 +73,23 @@ impl Hosted {
         all.get_mut(&id).expect("the partition has a replica on this node")
     }
 
-    /// Lets a fetch wait for records. It keeps the turn of the follower's previous one, and a disk read at the same offset.
+    /// Lets a fetch wait for records.
+    ///
+    /// It inherits the place in the queue of the follower's previous fetch, and its disk read if the offset is the same.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
-        let before = self.parked.remove(&follower);
-        let needs_update = before.as_ref().is_some_and(|before| before.fetch == fetch)
-            || fetch.log_start() < self.replica.log().start;
-        let is_queued = before.as_ref().is_some_and(|before| before.is_queued);
-        let same = before.filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch);
-        let parked = Parked { fetch, needs_update, is_queued, ..same.unwrap_or_else(|| Parked::new(fetch)) };
+        let mut parked = Parked::new(fetch);
+        parked.needs_update = fetch.log_start() < self.replica.log().start;
+        if let Some(previous) = self.parked.remove(&follower) {
+            parked.is_queued = previous.is_queued;
+            if previous.fetch == fetch {
+                parked.needs_update = true;
+            }
+            let asks_for_same_records = Fetch { knows: fetch.knows, ..previous.fetch } == fetch;
+            if asks_for_same_records {
+                parked.reading = previous.reading;
+                parked.gathered = previous.gathered;
+            }
+        }
         self.parked.insert(follower, parked);
     }
 
@@ -121,9 +131,10 @@ impl Hosted {
     /// and must be written, too.
     pub(super) fn close_batch(&mut self) -> (Mark, Option<Offset>) {
         let high_watermark = self.replica.high_watermark();
-        let before = core::mem::replace(&mut self.checkpoint, high_watermark);
+        let has_high_watermark_changed = self.checkpoint != high_watermark;
+        self.checkpoint = high_watermark;
         self.marked = self.replica.mark();
-        (self.marked, (before != high_watermark).then_some(high_watermark))
+        (self.marked, has_high_watermark_changed.then_some(high_watermark))
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -162,7 +173,9 @@ impl Parked {
 pub(super) struct Consumer {
     pub(super) consume: Consume,
     pub(super) condition: WaitCondition,
+    /// Deadline of the request.
     pub(super) until: Instant,
+    /// Disk read in progress for it.
     pub(super) reading: Option<ReadId>,
     /// Whether it waits for a grant of its session.
     pub(super) is_queued: bool,
@@ -170,16 +183,32 @@ pub(super) struct Consumer {
     pub(super) read_to: Option<Offset>,
 }
 
+impl Consumer {
+    /// Returns whether there are committed records that no disk read has looked for yet.
+    pub(super) fn has_new_records(&self, high_watermark: Offset) -> bool {
+        self.consume.from < high_watermark && self.read_to != Some(high_watermark)
+    }
+}
+
+/// Whether a follower or a consumer has already waited for its turn in the queue of its window or session.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Turn {
+    /// It has not, and is queued if others wait or the link has no capacity.
+    NotGranted,
+    /// It was just taken from the queue, and gets records now.
+    Granted,
+}
+
 /// What a consumer waits for.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum WaitCondition {
-    /// The batches that end at or before an offset, or any.
+    /// Committed batches. With an offset, only those that end at or before it.
     Records(Option<Offset>),
     /// The leader epoch of a record.
     Epoch,
     /// The start of the batch with the record at an offset, so that the batches before it can be deleted.
     Boundary(Offset),
-    /// That the deletion of the records before an offset is committed.
+    /// The commit of the deletion of the records before an offset.
     Deletion(Offset),
 }
 
@@ -195,6 +224,7 @@ pub(super) struct PendingRead {
     pub(super) reader: Reader,
     /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
     pub(super) reserved: usize,
+    /// `None` unless the reader is a request in an exchange.
     pub(super) origin: Option<RequestOrigin>,
 }
 

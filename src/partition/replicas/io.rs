@@ -92,6 +92,7 @@ pub(crate) fn start_in(answer: &Result<Answer, PartitionRequestError>) -> Option
         Ok(Answer::Offsets { start, .. }) | Err(PartitionRequestError::OutOfRange { start, .. }) => {
             Some(*start)
         }
+        // The offset of the read is in range, even if its record is damaged.
         Ok(Answer::Consumed { .. }) | Err(PartitionRequestError::Malformed(_)) => {
             Some(Consume::FINDS_START.from)
         }

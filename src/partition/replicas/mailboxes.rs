@@ -40,10 +40,19 @@ pub(super) struct Mailboxes {
     questions: SortedMap<RequestId, RequestOrigin>,
     /// Last number of a mailbox or a question.
     last: u64,
+    /// The [deadline](Mailbox::timer) of each mailbox, with its session.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that may have a read to admit, or a reply to send.
     changed: BTreeSet<u64>,
-    replies: VecDeque<(RequestId, MailboxId, Vec<Tagged>)>,
+    replies: VecDeque<ExchangeReply>,
+}
+
+/// The reply to an exchange, before it is sent.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct ExchangeReply {
+    pub(super) request_id: RequestId,
+    pub(super) mailbox: MailboxId,
+    pub(super) answers: Vec<Tagged>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -51,23 +60,28 @@ struct Mailbox {
     id: MailboxId,
     /// Exchanges that wait for answers, the oldest first.
     polls: VecDeque<Poll>,
+    /// Answers that wait for a reply.
     ready: VecDeque<Tagged>,
     ready_bytes: usize,
     /// Bytes of the disk reads in progress.
     reserved: usize,
     /// Reads whose records wait for a grant.
     queued: FairQueue<PartitionId, (PartitionId, RequestId)>,
-    /// Number of questions without an answer, and of the urgent ones among them.
+    /// Number of questions without an answer.
     open: usize,
+    /// Number of the [urgent](super::exchange::Question::is_urgent) ones among them.
     urgent: usize,
     /// Bytes that the last exchange has granted. A read that has waited for its turn gets no more.
     last_grant: usize,
+    /// Time at which its first exchange times out, or at which it is dropped if it has none.
     timer: Instant,
 }
 
+/// An exchange that waits for answers: a long poll.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Poll {
     request: RequestId,
+    /// Bytes of records that its reply may carry.
     bytes: usize,
     until: Instant,
     /// Number of its own batches without an answer. Their answers share one reply.
@@ -102,19 +116,23 @@ impl Mailbox {
     /// Returns whether the oldest exchange gets its reply now.
     fn is_due(&self, poll: &Poll, now: Instant) -> bool {
         let is_full = self.ready_bytes >= poll.bytes || self.ready.len() >= questions_max();
-        let is_complete =
-            !self.ready.is_empty() && poll.batches + self.reserved == 0 && self.queued.is_empty();
-        let due_soon = if self.reserved > 0 { self.open } else { self.urgent };
-        let wanted = due_soon.clamp(self.open.min(1), 2 * flow::CHUNKS_PER_WINDOW) + self.ready.len();
-        let is_surplus = self.polls.len() > wanted;
+        let expects_more_answers = poll.batches > 0 || self.reserved > 0 || !self.queued.is_empty();
+        let is_complete = !self.ready.is_empty() && !expects_more_answers;
+        // Each answer that is ready or due soon can use an exchange, and one more waits while any question is open.
+        let due_soon_count = if self.reserved > 0 { self.open } else { self.urgent };
+        let polls_min = self.open.min(1);
+        let polls_max = 2 * flow::CHUNKS_PER_WINDOW;
+        let needed_poll_count = due_soon_count.clamp(polls_min, polls_max) + self.ready.len();
+        let is_surplus = self.polls.len() > needed_poll_count;
         let has_timed_out = || self.polls.iter().any(|poll| poll.until <= now);
         is_full || is_complete || is_surplus || has_timed_out()
     }
 
-    fn take(&mut self, limit: usize) -> Vec<Tagged> {
+    /// Builds the reply to an exchange from as many ready answers as it has granted bytes for.
+    fn take_reply(&mut self, poll: &Poll) -> ExchangeReply {
         let mut answers = Vec::new();
         let mut bytes = 0;
-        while bytes < limit
+        while bytes < poll.bytes
             && answers.len() < questions_max()
             && let Some(tagged) = self.ready.pop_front()
         {
@@ -122,7 +140,7 @@ impl Mailbox {
             answers.push(tagged);
         }
         self.ready_bytes -= bytes;
-        answers
+        ExchangeReply { request_id: poll.request, mailbox: self.id, answers }
     }
 }
 
@@ -164,11 +182,13 @@ impl Mailboxes {
         if self.by_session.len() < limit {
             return true;
         }
+        // An idle mailbox has the latest deadline, because it lives longer than an exchange waits.
+        let Some((_, session)) = self.timers.last() else { return false };
         let is_empty =
             |mailbox: &Mailbox| mailbox.polls.is_empty() && mailbox.ready.is_empty() && mailbox.open == 0;
-        let idle =
-            self.timers.last().filter(|(_, session)| self.by_session.get(session).is_some_and(is_empty));
-        let Some((_, session)) = idle else { return false };
+        if !self.by_session.get(session).is_some_and(is_empty) {
+            return false;
+        }
         self.by_session.remove(session);
         self.timers.pop_last();
         true
@@ -192,9 +212,15 @@ impl Mailboxes {
         }
         self.last += 1;
         let id = RequestId::new(QUESTION_BIT | self.last);
-        let mailbox = mailbox.number();
-        let partition = *partition;
-        let origin = RequestOrigin { session, mailbox, tag, partition, expected: 0, is_urgent, carrier };
+        let origin = RequestOrigin {
+            session,
+            mailbox: mailbox.number(),
+            tag,
+            partition: *partition,
+            expected: 0,
+            is_urgent,
+            carrier,
+        };
         self.questions.insert(id, origin);
         id
     }
@@ -206,13 +232,15 @@ impl Mailboxes {
 
     /// Returns the mailbox of a question, unless it was dropped, and marks it as changed.
     fn mailbox_mut(&mut self, origin: RequestOrigin) -> Option<&mut Mailbox> {
-        let mailbox =
-            self.by_session.get_mut(&origin.session).filter(|mailbox| mailbox.number() == origin.mailbox)?;
+        let mailbox = self.by_session.get_mut(&origin.session)?;
+        if mailbox.number() != origin.mailbox {
+            return None;
+        }
         self.changed.insert(origin.session);
         Some(mailbox)
     }
 
-    /// Puts an answer into its mailbox. Returns it if the request is no question of an exchange.
+    /// Puts an answer into its mailbox. Hands the answer back if the request is not part of an exchange.
     pub(super) fn deliver(
         &mut self,
         request: RequestId,
@@ -246,8 +274,10 @@ impl Mailboxes {
     /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
     pub(super) fn queue(&mut self, request: RequestId, bytes: usize, has_backlog: bool) -> bool {
         let Some(origin) = self.origin(request) else { return false };
-        let must_wait = |mailbox: &&mut Mailbox| !mailbox.has_grant() || !mailbox.queued.is_empty();
-        let Some(mailbox) = self.mailbox_mut(origin).filter(must_wait) else { return false };
+        let Some(mailbox) = self.mailbox_mut(origin) else { return false };
+        if mailbox.has_grant() && mailbox.queued.is_empty() {
+            return false;
+        }
         let expected = bytes.min(mailbox.last_grant);
         mailbox.queued.push_as(origin.partition, expected, (origin.partition, request), !has_backlog);
         self.questions.insert(request, RequestOrigin { expected, ..origin });
@@ -284,10 +314,12 @@ impl Mailboxes {
                 {
                     return Some(next);
                 }
-                if let Some(poll) = mailbox.polls.front().copied().filter(|poll| mailbox.is_due(poll, now)) {
+                if let Some(poll) = mailbox.polls.front().copied()
+                    && mailbox.is_due(&poll, now)
+                {
                     effort::spend(10);
                     mailbox.polls.pop_front();
-                    self.replies.push_back((poll.request, mailbox.id, mailbox.take(poll.bytes)));
+                    self.replies.push_back(mailbox.take_reply(&poll));
                     continue;
                 }
                 let timer = mailbox.polls.iter().map(|poll| poll.until).min().unwrap_or(now + LIFETIME);
@@ -324,14 +356,14 @@ impl Mailboxes {
     pub(super) fn abandon(&mut self) {
         for mut mailbox in core::mem::take(&mut self.by_session).into_values() {
             while let Some(poll) = mailbox.polls.pop_front() {
-                self.replies.push_back((poll.request, mailbox.id, mailbox.take(poll.bytes)));
+                self.replies.push_back(mailbox.take_reply(&poll));
             }
         }
         self.timers.clear();
     }
 
     /// Takes the next reply.
-    pub(super) fn poll(&mut self) -> Option<(RequestId, MailboxId, Vec<Tagged>)> {
+    pub(super) fn poll(&mut self) -> Option<ExchangeReply> {
         self.replies.pop_front()
     }
 

@@ -8,11 +8,20 @@ use crate::partition::replica::Mark;
 /// The end offsets of the logs in a write batch that was submitted to the disk.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct Marks {
-    /// Each partition, with the incarnation and the mark of its replica.
-    pub(super) marks: Vec<(PartitionId, u64, Mark)>,
+    pub(super) marks: Vec<ReplicaMark>,
+    /// Bytes of records in the batch.
     pub(super) bytes: usize,
     /// The bytes that the process had accepted when the batch was closed.
     pub(super) accepted: u64,
+}
+
+/// The state of one log in a write batch.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) struct ReplicaMark {
+    pub(super) partition: PartitionId,
+    /// Incarnation of the replica, for which alone the mark is valid.
+    pub(super) incarnation: u64,
+    pub(super) mark: Mark,
 }
 
 impl Marks {

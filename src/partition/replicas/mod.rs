@@ -94,9 +94,9 @@ use serde::{Deserialize, Serialize};
 
 use self::due::Due as _;
 use self::exchange::Exchanged;
-use self::hosted::{Hosted, PendingRead};
+use self::hosted::{Hosted, PendingRead, Turn};
 use self::io::{Message, Output, PartitionRequestError};
-use self::mailboxes::{Mailboxes, Tagged};
+use self::mailboxes::{ExchangeReply, Mailboxes, Tagged};
 use self::tail::Tails;
 use self::tombstones::Tombstones;
 use self::traffic::{Action, Deliveries, Traffic};
@@ -123,6 +123,14 @@ const BYTES_PER_WORK_UNIT: usize = 4096;
 /// Maximum number of consumers whose waiting time ends in one step. The others are due at once.
 const EXPIRED_AT_ONCE: usize = 1000;
 
+/// One phase of [`Replicas::settle_some`]. Each serves queued followers and consumers.
+struct SettlePhase {
+    /// Total amount of work at which the phase ends.
+    work_limit: usize,
+    /// Whether touched replicas are processed, too, and first.
+    takes_touched: bool,
+}
+
 /// All partition replicas of one node. See the [module documentation](self).
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Replicas {
@@ -145,8 +153,9 @@ pub struct Replicas {
     last_settled: Option<PartitionId>,
     /// Partitions whose log or high watermark has changed since the last batch was closed.
     unwritten: BTreeSet<PartitionId>,
-    /// Bytes of records in the open batch. `in_flight_bytes` are those in the batch that is being written.
+    /// Bytes of records in the open batch.
     open_bytes: usize,
+    /// Bytes of records in the batch that is being written.
     in_flight_bytes: usize,
     usage: Usage,
     timers: BTreeSet<(Instant, PartitionId)>,
@@ -227,12 +236,22 @@ impl Replicas {
         self.session
     }
 
-    /// Enables what needs the feature level at which the cluster gets its ID.
+    /// Sets the ID of the cluster, which it has from feature level 5 on. This enables exchanges and opaque batches.
     pub fn note_cluster(&mut self, cluster: Option<ClusterId>) {
         self.cluster = cluster;
     }
 
-    /// Enables what needs this feature level.
+    /// Returns whether the cluster has reached feature level 5, at which it gets its ID.
+    fn supports_exchanges(&self) -> bool {
+        self.cluster.is_some()
+    }
+
+    /// Returns whether the cluster accepts opaque batches, which need the same feature level as exchanges.
+    fn supports_opaque_batches(&self) -> bool {
+        self.supports_exchanges()
+    }
+
+    /// Sets the feature level of the cluster.
     pub(crate) fn set_feature_level(&mut self, level: u16) {
         self.level = level;
     }
@@ -245,7 +264,8 @@ impl Replicas {
     /// If the process already had a session, its node must have been deregistered in the meantime. That is possible
     /// only for a node without replicas, so all its old logs are deleted.
     pub fn begin(&mut self, session: NodeEpoch, metadata: &Metadata) -> BTreeSet<PartitionId> {
-        if self.session.replace(session).is_some() {
+        let previous_session = self.session.replace(session);
+        if previous_session.is_some() {
             let all: Vec<PartitionId> = self.stored.keys().chain(self.hosted.keys()).copied().collect();
             for id in all {
                 self.remove(id);
@@ -287,8 +307,8 @@ impl Replicas {
         let mut stored = self.stored.remove(&id).unwrap_or_else(empty);
         let tombstones = Tombstones::start(&mut stored, self.stored.remove(&id.tombstones()));
         self.last_incarnation += 1;
-        let own = (self.own, session);
-        let replica = Replica::start(own, id, self.settings.replica, stored.replica(), view, now);
+        let replica =
+            Replica::start((self.own, session), id, self.settings.replica, stored.replica(), view, now);
         self.hosted.insert(id, Hosted::new(replica, self.last_incarnation, stored, tombstones));
         self.apply_effects(id);
     }
@@ -354,7 +374,8 @@ impl Replicas {
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += bytes;
-                    self.usage.accept(bytes, !hosted.replica.view().partition.in_sync.contains(&self.own));
+                    let is_catching_up = !hosted.replica.view().partition.in_sync.contains(&self.own);
+                    self.usage.accept(bytes, is_catching_up);
                     self.change(id, What::Append(batch));
                 }
                 Effect::Truncate(end) => {
@@ -413,10 +434,8 @@ impl Replicas {
     /// Handles the rejection of an ISR change that a replica proposed.
     pub fn refused(&mut self, now: Instant, alteration: &Alteration, refusal: &Refusal) {
         let id = alteration.partition;
-        let leader_epoch = alteration.leader_epoch;
-        let epoch = alteration.epoch;
         if let Some(hosted) = self.hosted.get_mut(&id) {
-            hosted.replica.refused(now, leader_epoch, epoch, refusal);
+            hosted.replica.refused(now, alteration.leader_epoch, alteration.epoch, refusal);
             self.apply_effects(id);
         }
     }
@@ -460,14 +479,19 @@ impl Replicas {
         let mut fetches = SortedMap::new();
         let mut count = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
-        for (until, takes_touched) in [(limit / 2, true), (limit, false), (limit, true)] {
-            while count < until {
+        let phases = [
+            SettlePhase { work_limit: limit / 2, takes_touched: true },
+            SettlePhase { work_limit: limit, takes_touched: false },
+            SettlePhase { work_limit: limit, takes_touched: true },
+        ];
+        for SettlePhase { work_limit, takes_touched } in phases {
+            while count < work_limit {
                 let bytes = if takes_touched && let Some(id) = self.next_touched() {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
                 } else if let Some((node, id)) = self.windows.next_admitted() {
-                    self.answer_follower(node, id, true, &mut deliveries)
+                    self.answer_follower(node, id, Turn::Granted, &mut deliveries)
                 } else if let Some((id, request)) = self.mailboxes.next_admitted(now) {
-                    self.answer_consumer(id, request, true)
+                    self.answer_consumer(id, request, Turn::Granted)
                 } else {
                     break;
                 };
@@ -513,8 +537,9 @@ impl Replicas {
         let after = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.touched.range((after, Bound::Unbounded)).next().or_else(|| self.touched.first());
         self.last_settled = next.copied();
-        self.touched.remove(&self.last_settled?);
-        self.last_settled
+        let id = self.last_settled?;
+        self.touched.remove(&id);
+        Some(id)
     }
 
     /// Returns whether [`settle`](Replicas::settle) has work.
@@ -541,7 +566,8 @@ impl Replicas {
     /// A new clock that was set back may have been corrected, or may be wrong now. The log would look the same in both cases,
     /// so batches get no timestamp until the clock is trusted.
     pub(super) fn append_timestamp(&self, now: Instant) -> Option<WallSeconds> {
-        self.wall.filter(|clock| !clock.is_behind(now, self.newest_timestamp)).map(|clock| clock.now(now))
+        let clock = self.wall?;
+        if clock.is_behind(now, self.newest_timestamp) { None } else { Some(clock.now(now)) }
     }
 
     /// Deletes the oldest records if this replica leads and the topic does not keep them. See
@@ -592,12 +618,12 @@ impl Replicas {
 
     /// Takes the next reply to an exchange.
     ///
-    /// Records that its caller may no longer read are withheld. It asks again, and is then told why.
+    /// Records that the client may no longer read are withheld. The client retries, and then learns that access is denied.
     pub(crate) fn poll_exchanged(
         &mut self,
         may_read: impl Fn(RequestId, PartitionId) -> bool,
     ) -> Option<(RequestId, Exchanged)> {
-        let (request, mailbox, answers) = self.mailboxes.poll()?;
+        let ExchangeReply { request_id: request, mailbox, answers } = self.mailboxes.poll()?;
         let answers = Vec::from_iter(answers.into_iter().map(|Tagged { tag, partition, answer }| {
             let has_batches =
                 matches!(&answer, Ok(io::Answer::Consumed { batches, .. }) if !batches.is_empty());

@@ -11,9 +11,9 @@ use crate::base::id::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 use crate::partition::records;
+use crate::partition::replica;
 use crate::partition::replica::io::{Acks, ProduceError, Stamp};
 use crate::partition::replica::producers::{Producers, Sequel};
-use crate::partition::replica::{self};
 
 /// Minimum and maximum time that a producer waits for an acknowledgment.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -36,7 +36,7 @@ impl Replicas {
     }
 
     /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
-    /// rejected instead, because too much waits or the feature level is too low. `check` may reject each question.
+    /// rejected instead, because too many requests wait or the feature level is too low. `check` may reject each request in it.
     pub(crate) fn handle_exchange(
         &mut self,
         now: Instant,
@@ -44,7 +44,7 @@ impl Replicas {
         exchange: Exchange,
         check: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
     ) -> bool {
-        if self.cluster.is_none() {
+        if !self.supports_exchanges() {
             return false;
         }
         let is_admitted =
@@ -52,18 +52,14 @@ impl Replicas {
         if !is_admitted {
             return false;
         }
-        for (tag, addressed) in exchange.questions {
-            let request = self.mailboxes.open(exchange.session, tag, &addressed);
-            match check(&addressed) {
-                Ok(()) => self.handle_question(
-                    now,
-                    request,
-                    addressed.partition,
-                    Some(addressed.epoch),
-                    addressed.question,
-                ),
-                Err(error) => self.reply(request, Err(error)),
+        for (tag, inner_request) in exchange.questions {
+            let inner_request_id = self.mailboxes.open(exchange.session, tag, &inner_request);
+            if let Err(error) = check(&inner_request) {
+                self.reply(inner_request_id, Err(error));
+                continue;
             }
+            let Addressed { partition, epoch, question } = inner_request;
+            self.handle_question(now, inner_request_id, partition, Some(epoch), question);
         }
         true
     }
@@ -76,35 +72,53 @@ impl Replicas {
         epoch: Option<LeaderEpoch>,
         question: Question,
     ) {
-        let accepted = self.check_leader_epoch(id, epoch).and_then(|()| match question {
-            Question::Plain(PartitionRequest::Produce(produce)) => {
-                self.produce(now, id, request, None, Producers::judge, produce)
-            }
-            Question::After(after, produce) => {
-                self.produce(now, id, request, Some(after), Producers::judge, produce)
-            }
-            Question::Fencing(after, produce) => {
-                self.produce(now, id, request, after, Producers::check_with_fencing, produce)
-            }
-            Question::Admits(acks, bytes) => self
-                .admits(id, acks, to_usize(bytes))
-                .map(|()| self.reply(request, Ok(Answer::Produced { first: None }))),
-            Question::Search(time) => self.search(id, time).map(|offsets| self.reply(request, Ok(offsets))),
-            Question::Plain(PartitionRequest::Consume(consume)) => {
-                self.consume(now, id, request, consume, WaitCondition::Records(None))
-            }
-            Question::Range(consume, until) => {
-                self.consume(now, id, request, consume, WaitCondition::Records(Some(until)))
-            }
-            Question::Epoch(consume) => self.consume(now, id, request, consume, WaitCondition::Epoch),
-            Question::Plain(PartitionRequest::Offsets) => {
-                self.offsets(id).map(|offsets| self.reply(request, Ok(offsets)))
-            }
-            Question::Delete(offset) => self.delete(now, id, request, offset),
-        });
-        if let Err(error) = accepted {
+        if let Err(error) = self.dispatch(now, request, id, epoch, question) {
             self.reply(request, Err(error));
         }
+    }
+
+    /// Responds to a request, or lets it wait at its partition. After an error, the caller must respond.
+    fn dispatch(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        id: PartitionId,
+        epoch: Option<LeaderEpoch>,
+        question: Question,
+    ) -> Result<(), PartitionRequestError> {
+        self.check_leader_epoch(id, epoch)?;
+        match question {
+            Question::Plain(PartitionRequest::Produce(produce)) => {
+                self.produce(now, id, request, None, Producers::judge, produce)?;
+            }
+            Question::After(preceding_batch, produce) => {
+                self.produce(now, id, request, Some(preceding_batch), Producers::judge, produce)?;
+            }
+            Question::Fencing(preceding_batch, produce) => {
+                self.produce(now, id, request, preceding_batch, Producers::check_with_fencing, produce)?;
+            }
+            Question::Admits(acks, bytes) => {
+                self.admits(id, acks, to_usize(bytes))?;
+                self.reply(request, Ok(Answer::Produced { first: None }));
+            }
+            Question::Search(timestamp) => {
+                let offsets = self.search(id, timestamp)?;
+                self.reply(request, Ok(offsets));
+            }
+            Question::Plain(PartitionRequest::Consume(consume)) => {
+                self.consume(now, id, request, consume, WaitCondition::Records(None))?;
+            }
+            Question::Range(consume, range_end) => {
+                self.consume(now, id, request, consume, WaitCondition::Records(Some(range_end)))?;
+            }
+            Question::Epoch(consume) => self.consume(now, id, request, consume, WaitCondition::Epoch)?,
+            Question::Plain(PartitionRequest::Offsets) => {
+                let offsets = self.offsets(id)?;
+                self.reply(request, Ok(offsets));
+            }
+            Question::Delete(offset) => self.delete(now, id, request, offset)?,
+        }
+        Ok(())
     }
 
     /// Returns an error unless the caller knows the same leader epoch as this node.
@@ -123,12 +137,13 @@ impl Replicas {
         }
     }
 
+    /// Appends a batch, unless it is a duplicate or out of sequence. If a `preceding_batch` is given, the log must contain it.
     fn produce(
         &mut self,
         now: Instant,
         id: PartitionId,
         request: RequestId,
-        after: Option<Stamp>,
+        preceding_batch: Option<Stamp>,
         check_sequence: fn(&Producers, Stamp, u32) -> Sequel,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {
@@ -138,27 +153,39 @@ impl Replicas {
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let time = hosted.chunks.stamp(wall);
         let until = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let sequel = stamp.map_or(Sequel::Next, |stamp| check_sequence(&hosted.producers, stamp, count));
-        match sequel {
+        let sequence_check = match stamp {
+            Some(stamp) => check_sequence(&hosted.producers, stamp, count),
+            // Without a producer ID there is no sequence to check.
+            None => Sequel::Next,
+        };
+        match sequence_check {
             // Only a leader knows which batch is missing.
             Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
                 return Err(PartitionRequestError::OutOfSequence { expected });
             }
             Sequel::Repeats(written) => hosted.replica.produced_before(request, acks, until, written),
-            Sequel::Next if after.is_some_and(|after| !hosted.producers.contains(after)) => {
+            Sequel::Next if preceding_batch.is_some_and(|batch| !hosted.producers.contains(batch)) => {
                 return Err(PartitionRequestError::NotAvailable);
             }
             Sequel::Next | Sequel::Gap { .. } => {
                 let log = hosted.replica.log();
                 // Followers reject a batch whose offsets overflow.
-                if hosted.replica.leads().is_some() && log.end.value().checked_add(count.into()).is_none() {
+                let would_overflow = log.end.value().checked_add(count.into()).is_none();
+                if hosted.replica.leads().is_some() && would_overflow {
                     return Err(PartitionRequestError::OutOfRange {
                         start: log.start,
                         end: hosted.replica.high_watermark(),
                     });
                 }
-                let produce = replica::Produce { request, acks, until, count, stamp, time, records };
-                hosted.replica.produce(produce);
+                hosted.replica.produce(replica::Produce {
+                    request,
+                    acks,
+                    until,
+                    count,
+                    stamp,
+                    time,
+                    records,
+                });
             }
         }
         if acks == Acks::None {
@@ -185,7 +212,7 @@ impl Replicas {
             return Err(PartitionRequestError::StampWithoutAll);
         }
         records::check_count(&produce.records, produce.count)?;
-        if self.cluster.is_none() && records::opaque_header(&produce.records).is_some() {
+        if !self.supports_opaque_batches() && records::opaque_header(&produce.records).is_some() {
             return Err(records::RecordsError::Count.into());
         }
         self.check_capacity(length)

@@ -28,8 +28,8 @@ impl Hosted {
             Some(batches) => RecordSource::InMemory(batches),
             None => {
                 // Only the part that is not in memory is read.
-                let until = until.min(self.tail.first().unwrap_or(until));
-                RecordSource::OnDisk(Read { partition, from, until, bytes })
+                let disk_until = self.tail.first().map_or(until, |tail_start| until.min(tail_start));
+                RecordSource::OnDisk(Read { partition, from, until: disk_until, bytes })
             }
         }
     }
@@ -76,7 +76,8 @@ impl Replicas {
 
     /// Starts the next waiting read, unless the maximum is in progress.
     fn read_next(&mut self) {
-        if self.reads.len() - self.queued_reads.len() < Knob::DiskReads.or(READS_MAX)
+        let in_progress_count = self.reads.len() - self.queued_reads.len();
+        if in_progress_count < Knob::DiskReads.or(READS_MAX)
             && let Some((id, read)) = self.queued_reads.pop_front()
         {
             self.outputs.push_back(Action::Other(Output::Read { id, read }));
@@ -93,10 +94,10 @@ impl Replicas {
         if let Some(origin) = reading.origin {
             self.mailboxes.release(origin, reading.reserved);
         }
-        let hosted = self
-            .hosted
-            .get_mut(&reading.partition)
-            .filter(|hosted| hosted.incarnation == reading.incarnation)?;
+        let hosted = self.hosted.get_mut(&reading.partition)?;
+        if hosted.incarnation != reading.incarnation {
+            return None;
+        }
         // The reader may have sent another request since, for which another read has begun.
         let slot = hosted.read_slot(reading.reader)?;
         if *slot != Some(id) {
@@ -112,14 +113,14 @@ impl Replicas {
             return;
         };
         self.touched.insert(partition);
-        if self.replica(partition).is_none_or(|replica| replica.truncations() != truncations)
-            || batches.is_empty()
-        {
+        let is_stale = self.replica(partition).is_none_or(|replica| replica.truncations() != truncations);
+        if is_stale || batches.is_empty() {
             return;
         }
         // The read may have overtaken the write of a truncation within this batch.
-        if let Some(last) =
-            batches.last_mut().filter(|last| (last.first.plus(1)..last.end()).contains(&disk_end))
+        if let Some(last) = batches.last_mut()
+            && last.first < disk_end
+            && disk_end < last.end()
         {
             last.count = u32::try_from(disk_end.value() - last.first.value()).unwrap_or(last.count);
         }
@@ -129,7 +130,7 @@ impl Replicas {
         }
     }
 
-    /// Handles that the disk cannot read some records. A consumer gets an error, and a follower repeats its fetch.
+    /// Handles a failed disk read. A consumer gets an error, and a follower repeats its fetch.
     ///
     /// Returns the position at which the read began.
     pub(crate) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {

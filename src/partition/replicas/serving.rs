@@ -6,7 +6,7 @@
 //! a sync for each short read would keep it from catching up.
 
 use super::Replicas;
-use super::hosted::{Hosted, Parked, Reader};
+use super::hosted::{Hosted, Parked, Reader, Turn};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
 use super::tail::length;
@@ -36,7 +36,10 @@ impl Replicas {
     pub(super) fn handle_fetches(&mut self, now: Instant, from: NodeId, fetches: Vec<(PartitionId, Fetch)>) {
         let mut needs_probe = false;
         for (id, fetch) in fetches {
-            needs_probe |= self.serve(now, from, id, fetch) == WindowProgress::Stalled;
+            let progress = self.serve(now, from, id, fetch);
+            if progress == WindowProgress::Stalled {
+                needs_probe = true;
+            }
         }
         if needs_probe {
             let session = self.session.expect("only a registered process has replicas");
@@ -83,15 +86,17 @@ impl Replicas {
             progress = self.windows.on_fetch(now, from, id, fetch, is_strict);
         }
         match fetched.answer {
+            // Records for this fetch are still in flight.
             _ if progress != WindowProgress::Ended => {}
             Answer::Matches { .. } => {
-                if self.windows.defer(from, id, fetch) {
+                let is_deferred = self.windows.defer(from, id, fetch);
+                if is_deferred {
                     progress = WindowProgress::Stalled;
                 } else {
                     hosted.park(from, fetch);
                 }
             }
-            // It may be a late one of an earlier epoch or session, and says nothing about the present ones.
+            // The fetch may be a delayed one from an earlier epoch or session, so the follower's state stays as it is.
             Answer::Refused(_) => self.send_deliveries(from, vec![without_records(id, fetched)]),
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
                 hosted.parked.remove(&from);
@@ -133,7 +138,7 @@ impl Replicas {
         let mut sent = 0;
         let mut after = None;
         while let Some(node) = self.hosted.get(&id).and_then(|hosted| hosted.next_parked(after)) {
-            sent += self.answer_follower(node, id, false, deliveries);
+            sent += self.answer_follower(node, id, Turn::NotGranted, deliveries);
             after = Some(node);
         }
         sent
@@ -144,12 +149,12 @@ impl Replicas {
         &mut self,
         node: NodeId,
         id: PartitionId,
-        is_admitted: bool,
+        turn: Turn,
         deliveries: &mut Deliveries,
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(parked) = hosted.parked.get_mut(&node) else { return 0 };
-        if is_admitted {
+        if turn == Turn::Granted {
             parked.is_queued = false;
         }
         let fetch = parked.fetch;
@@ -179,7 +184,8 @@ impl Replicas {
         let chunk_bytes = self.settings.answer_bytes.min(self.windows.chunk_bytes(node));
         let from = parked.gathered.last().map_or(fetch.at, Batch::end);
         let remaining = chunk_bytes.saturating_sub(length(&parked.gathered));
-        if !is_admitted && from == fetch.at {
+        let is_first_read = from == fetch.at;
+        if turn == Turn::NotGranted && is_first_read {
             let must_wait = self.windows.queue(node, id, hosted.estimate(from..end, chunk_bytes));
             if must_wait {
                 hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
@@ -189,7 +195,10 @@ impl Replicas {
         match hosted.find(id, from..end, remaining) {
             RecordSource::InMemory(records) => {
                 let bytes = length(&records);
-                deliveries.entry(node).or_default().extend(self.respond(node, id, fetched, records));
+                let follower_deliveries = deliveries.entry(node).or_default();
+                if let Some(delivery) = self.respond(node, id, fetched, records) {
+                    follower_deliveries.push(delivery);
+                }
                 bytes
             }
             RecordSource::OnDisk(read) => {
@@ -228,7 +237,8 @@ impl Replicas {
         if fits {
             records.extend(read);
         }
-        if records.first()?.first != fetch.at {
+        let first_batch = records.first()?;
+        if first_batch.first != fetch.at {
             return None;
         }
         let last = records.last()?;
@@ -243,9 +253,8 @@ impl Replicas {
         }
         self.windows.record_sent(node, id, fetch, last.end(), length(&records));
         if has_more && !is_strict {
-            hosted
-                .parked
-                .insert(node, Parked::new(Fetch { at: last.end(), last_epoch: Some(last.epoch), ..fetch }));
+            let predicted_fetch = Fetch { at: last.end(), last_epoch: Some(last.epoch), ..fetch };
+            hosted.parked.insert(node, Parked::new(predicted_fetch));
             self.touched.insert(id);
         }
         Some(Delivery { partition: id, fetched, records })
@@ -259,13 +268,13 @@ impl Replicas {
         let mut open = Vec::new();
         let mut bytes = 0;
         for delivery in deliveries {
-            let length = length(&delivery.records);
-            if bytes + length > bytes_max && !open.is_empty() {
+            let delivery_bytes = length(&delivery.records);
+            if bytes + delivery_bytes > bytes_max && !open.is_empty() {
                 let message = Message::Fetched(core::mem::take(&mut open));
                 self.send(to, Traffic::Replication(message));
                 bytes = 0;
             }
-            bytes += length;
+            bytes += delivery_bytes;
             open.push(delivery);
         }
         if !open.is_empty() {

@@ -98,7 +98,8 @@ impl Tail {
         while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > end) {
             if batch.first < end {
                 batch.count = u32::try_from(end.value() - batch.first.value()).unwrap_or(batch.count);
-                return self.batches.push_back((sequence, batch));
+                self.batches.push_back((sequence, batch));
+                return;
             }
             tails.remove(sequence, batch.records.len());
         }
@@ -137,17 +138,23 @@ impl Tail {
     /// into `bytes`. Returns `None` if the record at `from` is not in memory.
     pub(super) fn read(&self, from: Offset, until: Offset, bytes: usize) -> Option<Vec<Batch>> {
         let position = self.batches.partition_point(|(_, batch)| batch.end() <= from);
-        let (_, first) = self.batches.get(position).filter(|(_, batch)| batch.first <= from)?;
-        let mut remaining = bytes.saturating_sub(first.records.len());
-        let fits = |batch: &&Batch| {
-            let is_first = batch.first == first.first;
-            let length = if is_first { 0 } else { batch.records.len() };
-            let fits = length <= remaining && (is_first || batch.end() <= until);
-            remaining = remaining.saturating_sub(length);
-            fits
-        };
-        let later = self.batches.range(position..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ));
-        Some(later.map(|(_, batch)| batch).take_while(fits).cloned().collect())
+        let (_, first_batch) = self.batches.get(position)?;
+        if from < first_batch.first {
+            return None;
+        }
+        let mut remaining_bytes = bytes.saturating_sub(first_batch.records.len());
+        let mut batches = Vec::new();
+        for (_, batch) in self.batches.range(position..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ)) {
+            let is_first = batch.first == first_batch.first;
+            if !is_first {
+                if batch.records.len() > remaining_bytes || batch.end() > until {
+                    break;
+                }
+                remaining_bytes -= batch.records.len();
+            }
+            batches.push(batch.clone());
+        }
+        Some(batches)
     }
 }
 

@@ -37,14 +37,23 @@ pub(super) struct Tombstones {
     end: Option<Offset>,
     /// Start of the partition's log after the last deletion.
     start: Offset,
-    /// Whether the time of that deletion is still to be noted.
+    /// Whether the time of that deletion is still to be recorded in `starts`.
     is_new: bool,
-    /// Starts of the partition's log whose producers are still remembered, each with a time by which it was known.
-    starts: VecDeque<(Offset, Instant)>,
+    /// Deletions whose producers are still remembered, the oldest first.
+    starts: VecDeque<Deletion>,
+}
+
+/// A deletion of records from the partition's log.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Deletion {
+    /// Start of the log after it.
+    start: Offset,
+    /// Time from which its retry window counts. It is rounded up by one step.
+    window_start: Instant,
 }
 
 impl Tombstones {
-    /// Continues with the stored logs, and adds the tombstones to the producers of the partition's own.
+    /// Recovers the state from the stored logs, and adds the producers of the tombstones to those of the partition's `log`.
     pub(super) fn start(log: &mut Stored, tombstones: Option<Stored>) -> Tombstones {
         let Some(Stored { end, mut producers, .. }) = tombstones else {
             return Tombstones { start: log.start, ..Tombstones::default() };
@@ -84,21 +93,23 @@ impl Tombstones {
     fn append(&mut self, deleted: &[(ProducerId, Written)]) -> Vec<What> {
         let mut changes = Vec::new();
         for (producer, written) in deleted {
-            if let Some(end) = self.end
-                && let Some(gap) = written.first.value().checked_sub(end.value())
-                && let Ok(gap) = u32::try_from(gap)
-            {
-                if gap > 0 {
-                    changes.push(tombstone(end, gap, None));
-                }
-            } else {
-                changes.push(What::Restart(written.first));
+            match self.gap_before(written.first) {
+                Some(Gap { count: 0, .. }) => {}
+                Some(Gap { first, count }) => changes.push(tombstone(first, count, None)),
+                None => changes.push(What::Restart(written.first)),
             }
             let stamp = Stamp { producer: *producer, sequence: written.sequence };
             changes.push(tombstone(written.first, written.count, Some(stamp)));
             self.end = Some(written.end());
         }
         changes
+    }
+
+    /// Returns the offsets from the end of the tombstone log to `offset`, or `None` if no batch can fill them.
+    fn gap_before(&self, offset: Offset) -> Option<Gap> {
+        let end = self.end?;
+        let count = offset.value().checked_sub(end.value())?;
+        Some(Gap { first: end, count: u32::try_from(count).ok()? })
     }
 
     /// Forgets the producers whose last batches were deleted `retries_within` ago. Returns the change of the tombstone log.
@@ -111,15 +122,22 @@ impl Tombstones {
         if self.is_new {
             self.is_new = false;
             // Deletions in quick succession expire together.
-            let is_near = |(_, since): &mut (Offset, Instant)| now < *since;
-            let since =
-                self.starts.pop_back_if(is_near).map_or(now + retries_within / STEPS, |(_, since)| since);
-            self.starts.push_back((self.start, since));
+            match self.starts.back_mut() {
+                Some(last) if now < last.window_start => last.start = self.start,
+                Some(_) | None => {
+                    self.starts.push_back(Deletion {
+                        start: self.start,
+                        window_start: now + retries_within / STEPS,
+                    });
+                }
+            }
         }
-        let expired = self.starts.partition_point(|(_, since)| *since + retries_within <= now);
-        let (start, _) = self.starts.drain(..expired).next_back()?;
+        let expired_count =
+            self.starts.partition_point(|deletion| deletion.window_start + retries_within <= now);
+        let Deletion { start, .. } = self.starts.drain(..expired_count).next_back()?;
         producers.trim(start);
-        if start < self.end? {
+        let tombstone_log_end = self.end?;
+        if start < tombstone_log_end {
             return Some(What::Trim(start));
         }
         self.end = None;
@@ -127,6 +145,13 @@ impl Tombstones {
     }
 }
 
+/// Offsets of deleted batches that need no tombstone.
+struct Gap {
+    first: Offset,
+    count: u32,
+}
+
+/// Returns the change that appends a tombstone, or a filler for a [`Gap`] if there is no producer.
 fn tombstone(first: Offset, count: u32, stamp: Option<Stamp>) -> What {
     let epoch = LeaderEpoch::default();
     let time = WallSeconds::UNKNOWN;

@@ -13,7 +13,9 @@ use crate::partition::replica::io::{Answer, Fetch, Fetched};
 pub(crate) enum Traffic {
     /// Fetches, or their responses.
     Replication(Message),
+    /// Sent by a leader behind its records, to find out whether they were [lost](super::window).
     Probe(WindowProbe),
+    /// A follower's response to a probe.
     Echo(WindowProbe),
     Restart(Restart),
 }

@@ -1,6 +1,7 @@
 //! Retry timers for the leaders from which this node fetches.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::base::time::Instant;
 
 /// The leaders from which this node fetches, and when it next checks for missing answers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Upstreams(pub(super) SortedMap<NodeId, Upstream>);
+pub(super) struct Upstreams(SortedMap<NodeId, Upstream>);
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Upstream {
@@ -25,6 +26,17 @@ impl Upstreams {
         self.0.values().map(|upstream| upstream.next_check_at).min()
     }
 
+    /// Removes and returns the leaders whose check is due.
+    pub(super) fn take_due(&mut self, now: Instant) -> BTreeSet<NodeId> {
+        let due_entries = self.0.iter().filter(|(_, upstream)| upstream.next_check_at <= now);
+        let due_leaders: BTreeSet<NodeId> = due_entries.map(|(leader, _)| *leader).collect();
+        for leader in &due_leaders {
+            self.0.remove(leader);
+        }
+        due_leaders
+    }
+
+    /// Schedules a check of a leader after `wait`, unless one is scheduled already.
     pub(super) fn begin(&mut self, now: Instant, leader: NodeId, wait: Duration) {
         self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + wait });
     }

@@ -19,7 +19,7 @@ pub(super) struct WallClock {
     /// Start of the steady period.
     since: Instant,
     is_trusted: bool,
-    /// First reading after a step that is not accepted yet.
+    /// First reading after a jump that is not accepted yet.
     jump: Option<Reading>,
 }
 
@@ -47,17 +47,22 @@ impl WallClock {
         if agrees(self.last) {
             self.last = Reading { time, at: now };
             self.jump = None;
-            self.is_trusted |= self.since + trust_delay <= now;
+            if self.since + trust_delay <= now {
+                self.is_trusted = true;
+            }
         } else if !self.is_trusted {
             *self = WallClock::start(now, time);
-        } else {
-            match self.jump.filter(|jump| agrees(*jump)) {
-                None => self.jump = Some(Reading { time, at: now }),
-                Some(Reading { at: since, .. }) if since + trust_delay <= now => {
-                    *self = WallClock { last: Reading { time, at: now }, since, jump: None, ..*self };
-                }
-                Some(_) => {}
+        } else if let Some(jump) = self.jump
+            && agrees(jump)
+        {
+            // The new time is accepted once it has been steady for as long as the old one.
+            if jump.at + trust_delay <= now {
+                self.last = Reading { time, at: now };
+                self.since = jump.at;
+                self.jump = None;
             }
+        } else {
+            self.jump = Some(Reading { time, at: now });
         }
     }
 
@@ -74,7 +79,9 @@ impl WallClock {
     /// Returns whether the clock may be wrong: never set, or not trusted yet and far behind a written record.
     pub(super) fn is_behind(&self, now: Instant, written: WallSeconds) -> bool {
         let seconds = self.now(now).0;
-        seconds == 0 || (!self.is_trusted && seconds.saturating_add(CLOCK_SKEW_MAX) < written.0)
+        let was_never_set = seconds == 0;
+        let is_far_behind = seconds.saturating_add(CLOCK_SKEW_MAX) < written.0;
+        was_never_set || (!self.is_trusted && is_far_behind)
     }
 }
 

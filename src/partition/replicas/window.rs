@@ -107,11 +107,11 @@ struct Chunk {
 /// What a fetch says about the records in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum WindowProgress {
-    /// None is in flight any longer, so the fetch needs a response.
+    /// No records are in flight any longer, so the fetch needs a response.
     Ended,
     /// Some have arrived, and others follow.
     Advanced,
-    /// None has arrived since the last fetch. They may be slow or lost.
+    /// No records have arrived since the last fetch. They may be slow or lost.
     Stalled,
 }
 
@@ -194,7 +194,9 @@ impl Windows {
         follower.waiting.charge(partition, bytes.saturating_sub(follower.window.chunk_bytes()));
     }
 
-    /// Handles a fetch that records in flight may continue. A follower that `is_strict` ignores the responses to its earlier fetches.
+    /// Acknowledges the records before the offset of a fetch, and abandons the others if they cannot arrive or be used.
+    ///
+    /// A follower that `is_strict` does not support pipelining: it ignores the responses to its earlier fetches.
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
@@ -214,9 +216,12 @@ impl Windows {
         if follower.last_acknowledged > follower.last_abandoned {
             follower.abandoned.clear();
         }
-        let is_same_run = (before.session, before.leader_epoch) == (fetch.session, fetch.leader_epoch);
-        let is_wanted = is_same_run && (before == fetch || !is_strict);
-        let may_arrive = is_wanted && sent.chunks.front().is_some_and(|next| follower.echoed < next.probe);
+        let is_same_session_and_epoch =
+            before.session == fetch.session && before.leader_epoch == fetch.leader_epoch;
+        let is_wanted = is_same_session_and_epoch && (before == fetch || !is_strict);
+        // A chunk is lost if a probe that travelled behind it was echoed.
+        let may_be_on_link = sent.chunks.front().is_some_and(|chunk| follower.echoed < chunk.probe);
+        let may_arrive = is_wanted && may_be_on_link;
         if may_arrive {
             sent.fetch = fetch;
         }
@@ -240,7 +245,8 @@ impl Windows {
                 earlier.last.number > follower.last_acknowledged && earlier.last.probe > follower.echoed;
             is_earlier_epoch && has_same_records && may_be_on_link
         };
-        follower.abandoned.get(&partition).into_iter().flatten().filter(is_queued_copy).count() >= COPIES_MAX
+        let Some(abandoned) = follower.abandoned.get(&partition) else { return false };
+        abandoned.iter().filter(is_queued_copy).count() >= COPIES_MAX
     }
 
     /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns `false` if it need not wait.
@@ -273,7 +279,7 @@ impl Windows {
         passed.map(|(partition, sent)| (*partition, sent.fetch)).chain(deferred).collect()
     }
 
-    /// Handles that nothing of this partition is in flight to a follower any longer.
+    /// Abandons the records of a partition that are in flight to a follower, which frees their part of the window.
     pub(super) fn forget(&mut self, node: NodeId, partition: PartitionId) {
         let Some(follower) = self.followers.get_mut(&node) else { return };
         let Some(sent) = follower.in_flight.remove(&partition) else { return };

@@ -2,7 +2,7 @@
 
 use super::Replicas;
 use super::hosted::Hosted;
-use super::marks::Marks;
+use super::marks::{Marks, ReplicaMark};
 use super::usage::BATCH_OVERHEAD;
 use crate::base::effort;
 use crate::base::id::{Offset, PartitionId};
@@ -66,7 +66,7 @@ impl Replicas {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             effort::spend(2);
             let (mark, high_watermark) = hosted.close_batch();
-            marks.marks.push((id, hosted.incarnation, mark));
+            marks.marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
             if let Some(high_watermark) = high_watermark {
                 committed.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
@@ -77,16 +77,16 @@ impl Replicas {
 
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
-        self.in_flight_bytes -= marks.bytes.min(self.in_flight_bytes);
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(marks.bytes);
         self.usage.written = self.usage.written.max(marks.accepted);
         self.touched.append(&mut self.postponed);
-        for (id, incarnation, mark) in marks.marks {
-            let Some(hosted) = self.hosted.get_mut(&id).filter(|hosted| hosted.incarnation == incarnation)
-            else {
-                continue;
-            };
-            hosted.replica.written(mark);
-            self.apply_effects(id);
+        for ReplicaMark { partition, incarnation, mark } in marks.marks {
+            if let Some(hosted) = self.hosted.get_mut(&partition)
+                && hosted.incarnation == incarnation
+            {
+                hosted.replica.written(mark);
+                self.apply_effects(partition);
+            }
         }
         self.evict_tails();
     }

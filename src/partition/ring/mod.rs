@@ -287,7 +287,8 @@ impl HashRing {
         // The walk ends when each rack has a replica, and enough other nodes were passed for the remaining ones.
         let chosen_max = if is_spread { count.min(self.rack_count) } else { count };
         let mut chosen: Vec<u32> = Vec::with_capacity(count);
-        let mut skipped: Vec<u32> = Vec::with_capacity(count - chosen_max);
+        let skipped_max = count - chosen_max;
+        let mut skipped: Vec<u32> = Vec::with_capacity(skipped_max);
         let (before, after) = self.compact_ring.split_at(self.next(hash::place(key)));
         for (_, number) in after.iter().chain(before) {
             if chosen.len() + skipped.len() == count {
@@ -297,10 +298,7 @@ impl HashRing {
                 if is_spread { self.shares_rack(*number, &chosen) } else { chosen.contains(number) };
             if !is_taken {
                 chosen.push(*number);
-            } else if skipped.len() < count - chosen_max
-                && !chosen.contains(number)
-                && !skipped.contains(number)
-            {
+            } else if skipped.len() < skipped_max && !chosen.contains(number) && !skipped.contains(number) {
                 skipped.push(*number);
             }
         }
@@ -325,19 +323,19 @@ impl HashRing {
             if from == to {
                 continue;
             }
-            match moved.last_mut() {
-                Some(part)
-                    if part.last.wrapping_add(1) == first
-                        && (part.from.as_deref(), part.to.as_deref()) == (from, to) =>
-                {
-                    part.last = *end;
-                }
-                Some(_) | None => moved.push(Moved {
+            if let Some(previous) = moved.last_mut()
+                && previous.last.wrapping_add(1) == first
+                && previous.from.as_deref() == from
+                && previous.to.as_deref() == to
+            {
+                previous.last = *end;
+            } else {
+                moved.push(Moved {
                     first,
                     last: *end,
                     from: from.map(str::to_owned),
                     to: to.map(str::to_owned),
-                }),
+                });
             }
         }
         moved
@@ -479,6 +477,7 @@ impl HashRing {
         self.number_racks();
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.ids = self.nodes.iter().map(id).collect();
+        // At most a quarter as many cells as points.
         self.bits = self.ring.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
         self.compact_ring.clear();
         self.compact_ring.extend(self.ring.iter().map(|(position, number)| (upper_half(*position), *number)));
