@@ -74,6 +74,7 @@ pub(in crate::node) struct Export {
     unsent: Bytes,
     /// Number of the next fragment, once the data is pinned.
     next: Option<u64>,
+    /// The fragment before that one, in case the client repeats its request.
     last: Option<(ExportResult, Bytes)>,
 }
 
@@ -94,6 +95,7 @@ impl Export {
         (ExportResult::Opened, Bytes::new())
     }
 
+    /// Adds the snapshot and the entries that follow it. The export can be read from then on.
     pub(in crate::node) fn pin(&mut self, snapshot: Bytes, entries: CommittedEntries) {
         self.snapshot = snapshot;
         self.entries = Some(entries);
@@ -105,13 +107,15 @@ impl Export {
         if self.next == Some(number) {
             let fragment = self.next_fragment(bytes).unwrap_or_else(|error| {
                 let is_revoked = self.database.as_ref().is_some_and(Archive::is_dropped);
-                (if is_revoked { ExportResult::Revoked } else { ExportResult::Failed }, error.message.into())
+                let result = if is_revoked { ExportResult::Revoked } else { ExportResult::Failed };
+                (result, error.message.into())
             });
             self.next = Some(number + 1);
             self.last = Some(fragment);
         }
+        let is_last_fragment = self.next == number.checked_add(1);
         match &self.last {
-            Some(fragment) if self.next == number.checked_add(1) => fragment.clone(),
+            Some(fragment) if is_last_fragment => fragment.clone(),
             Some(_) | None => (ExportResult::Released, Bytes::new()),
         }
     }
@@ -123,7 +127,9 @@ impl Export {
             };
             self.unsent = codec::encode(&part).into();
         }
-        let fragment = self.unsent.split_to(self.unsent.len().min(2 * bytes));
+        // The encoding makes a part somewhat larger than its target size, which must not split it.
+        let fragment_bytes_max = 2 * bytes;
+        let fragment = self.unsent.split_to(self.unsent.len().min(fragment_bytes_max));
         Ok((ExportResult::Fragment { ends_part: self.unsent.is_empty() }, fragment))
     }
 
@@ -131,6 +137,7 @@ impl Export {
         if !self.snapshot.is_empty() {
             return Ok(Some(StatePart::Snapshot(self.snapshot.split_to(self.snapshot.len().min(bytes)))));
         }
+        // The empty rest would keep the whole buffer alive.
         self.snapshot = Bytes::new();
         if let Some(entries) = self.entries.as_mut().and_then(|entries| entries.take(bytes)) {
             return Ok(Some(StatePart::Entries(entries)));

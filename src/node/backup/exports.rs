@@ -37,8 +37,9 @@ const SESSIONS_MAX: usize = 4;
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Time without a request after which a new export may take its place.
 const IDLE_MIN: Duration = Duration::from_secs(10);
-/// Size of a part, in chunks of a snapshot, and its maximum in bytes.
+/// Size of a part, in chunks of a snapshot.
 const CHUNKS_PER_PART: u64 = 4;
+/// Maximum size of a part.
 const PART_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The exports in progress, by the random ID that each client has chosen.
@@ -73,9 +74,9 @@ impl Exports {
             (ExportRequest::Begin { includes }, _) => self.begin(cx, id, key, includes),
             (ExportRequest::Read(number), Some(session)) => {
                 session.waiting = Some(id);
-                let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
-                let bytes = to_usize(bytes.clamp(1, PART_BYTES_MAX));
-                run(cx, key, move |export| export.read(number, bytes));
+                let configured_bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
+                let part_bytes = to_usize(configured_bytes.clamp(1, PART_BYTES_MAX));
+                run(cx, key, move |export| export.read(number, part_bytes));
             }
             (ExportRequest::Read(_) | ExportRequest::End, _) => {
                 self.release(cx, key);
@@ -157,11 +158,16 @@ impl Exports {
 
 /// Adds the snapshot and the entries to an export. Fails if the node is behind, or if the view may be older than the snapshot.
 fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
-    let fits_view = |at| !cx.is_on_disk || (at == session.snapshot && !cx.lacks_state);
     let raft = cx.raft.as_ref()?;
-    let snapshot = cx.snapshot.as_ref().filter(|latest| fits_view(latest.at))?;
-    let entries =
-        raft.committed_after(snapshot.at.index).filter(|entries| entries.last() >= session.includes)?;
+    let snapshot = cx.snapshot.as_ref()?;
+    let is_view_outdated = snapshot.at != session.snapshot || cx.lacks_state;
+    if cx.is_on_disk && is_view_outdated {
+        return None;
+    }
+    let entries = raft.committed_after(snapshot.at.index)?;
+    if entries.last() < session.includes {
+        return None;
+    }
     let source = Source {
         node: cx.config.id,
         standing: cx.formation.standing().clone(),
@@ -197,8 +203,8 @@ impl Part for Exports {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        while let Some((_, key)) =
-            self.oldest().filter(|(last_used_at, _)| *last_used_at + IDLE_MAX <= cx.now)
+        while let Some((last_used_at, key)) = self.oldest()
+            && last_used_at + IDLE_MAX <= cx.now
         {
             self.release(cx, key);
         }

@@ -62,13 +62,13 @@ pub(in crate::node) struct Audits {
     last: Option<Audit>,
     /// Time at which the last audit was appended or applied.
     last_started_at: Option<Instant>,
-    /// Whether a mark since then has found the state too large.
+    /// Whether a mark since the last audit has found the state too large to hash.
     is_wanted: bool,
     /// Length of the state when it was last encoded.
     encoded_bytes: u64,
-    /// Bytes of the commands since then.
+    /// Bytes of the commands since the state was last encoded.
     command_bytes: u64,
-    /// Size of its rows on disk.
+    /// Size of the state's rows on disk.
     rows: u64,
 }
 
@@ -137,19 +137,24 @@ impl Audits {
         });
         let version = cx.cluster_state.version();
         let level = cx.metadata().feature_level();
-        let hash = move |rows: RowDigest| {
+        let digest_state = move |row_digest: RowDigest| {
             let (frozen, verifier) = copy?;
             let state = read_back::encode(|| frozen.write())?;
             let verified = read_back::verify(verifier, version, &state)?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::compute(&state, rows.hash, verified, level),
+                hash: state_hash::compute(&state, row_digest.hash, verified, level),
                 length: state.len(),
-                row_bytes: rows.bytes,
+                row_bytes: row_digest.bytes,
             })
         };
         let work = Work::on_copy(JobResult::Audited(None), move || {
-            match rows.map_or(Ok(Some(RowDigest::default())), |rows| rows()) {
-                Ok(rows) => JobResult::Audited(rows.and_then(|rows| hash(rows).ok())),
+            let row_digest = match rows {
+                Some(hash_rows) => hash_rows(),
+                None => Ok(Some(RowDigest::default())),
+            };
+            match row_digest {
+                Ok(Some(row_digest)) => JobResult::Audited(digest_state(row_digest).ok()),
+                Ok(None) => JobResult::Audited(None),
                 Err(error) => {
                     JobResult::DatabaseUnreadable { reader: DatabaseReader::Audit, reason: error.message }
                 }
@@ -164,7 +169,10 @@ impl Audits {
         cx: &mut Context,
         measured: Option<StateDigest>,
     ) -> Option<LogIndex> {
-        let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
+        let audit = self.last.as_mut()?;
+        if !audit.is_running {
+            return None;
+        }
         audit.is_running = false;
         audit.own_hash = measured.and_then(|digest| digest.hash);
         let at = audit.at;
@@ -178,14 +186,19 @@ impl Audits {
 
     /// Records the hash of a leader, if it is for the last audit.
     pub(in crate::node) fn record_claim(&mut self, at: LogIndex, claim: Claim) {
-        if let Some(audit) = self.last.as_mut().filter(|audit| audit.at == at) {
+        if let Some(audit) = &mut self.last
+            && audit.at == at
+        {
             audit.leader_claim = Some(claim);
         }
     }
 
-    /// Returns the last audit with the hash of this node, unless it has applied the hash of a leader for it.
+    /// Returns the index of the last audit and this node's hash there, unless the log has a leader's hash for that audit.
     pub(in crate::node) fn unpublished(&self) -> Option<(LogIndex, u64)> {
-        let audit = self.last.filter(|audit| audit.leader_claim.is_none() && !audit.is_outdated)?;
+        let audit = self.last?;
+        if audit.leader_claim.is_some() || audit.is_outdated {
+            return None;
+        }
         Some((audit.at, audit.own_hash?))
     }
 

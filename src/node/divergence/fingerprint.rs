@@ -15,7 +15,7 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Returns those at the recent marks, and those of the answers before the first one and since the last one.
+    /// Returns the fingerprints at the recent marks, and those of the answers before the first mark and since the last mark.
     pub(in crate::node) fn all(
         comparison: &Comparison,
         applied: LogIndex,
@@ -40,13 +40,16 @@ impl Fingerprint {
 
     /// Checks whether another node has had other answers in the same range.
     pub(crate) fn has_other_answers(&self, other: &Fingerprint) -> bool {
-        self.hashes.answers.zip(other.hashes.answers).is_some_and(|(own, other)| own != other)
+        let Some(own_hash) = self.hashes.answers else { return false };
+        let Some(other_hash) = other.hashes.answers else { return false };
+        own_hash != other_hash
     }
 
     /// Checks whether its state has differed in more than the order of its bytes.
     pub(crate) fn has_other_state(&self, other: &Fingerprint) -> bool {
         let level = self.feature_level.min(other.feature_level);
-        let states = self.hashes.state.zip(other.hashes.state);
-        states.and_then(|(own, other)| state_hash::same_content(own, other, level)) == Some(false)
+        let Some(own_hash) = self.hashes.state else { return false };
+        let Some(other_hash) = other.hashes.state else { return false };
+        state_hash::same_content(own_hash, other_hash, level) == Some(false)
     }
 }

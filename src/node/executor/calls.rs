@@ -45,7 +45,11 @@ pub(in crate::node) struct Progress {
 
 /// Asks for the next deadline, and for the keys that have changed after an index if there is one.
 pub(in crate::node) fn progress(machine: &dyn StateMachine, after: Option<LogIndex>) -> Progress {
-    let keys = after.and_then(|after| catch_panic(|| machine.changed_keys(after)).ok()?);
+    let keys = match after {
+        // After a panic, the keys are unknown.
+        Some(after) => catch_panic(|| machine.changed_keys(after)).unwrap_or(None),
+        None => None,
+    };
     Progress { deadline: catch_panic(|| machine.next_deadline()), keys }
 }
 
@@ -122,25 +126,28 @@ pub(in crate::node) struct HashOutcome {
 pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: HashOptions) -> HashOutcome {
     let HashOptions { version, feature_level, bytes_max, if_small, if_unknown } = hash_options;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
-    let mut length = None;
+
     let should_encode = match is_large {
         Some(true) => false,
         Some(false) => if_small,
         None => if_unknown,
     };
     if !should_encode {
+        return HashOutcome { length: None, hash: Ok(None) };
+    }
+    let state = match read_back::encode(|| machine.snapshot()) {
+        Ok(state) => state,
+        Err(error) => return HashOutcome { length: None, hash: Err(error) },
+    };
+    effort::spend(to_u64(state.len() / 1024));
+    let length = Some(state.len());
+    if state.len() > bytes_max {
         return HashOutcome { length, hash: Ok(None) };
     }
-    let hash = read_back::encode(|| machine.snapshot()).and_then(|state| {
-        effort::spend(to_u64(state.len() / 1024));
-        length = Some(state.len());
-        if state.len() > bytes_max {
-            return Ok(None);
-        }
-        // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
-        let verified = read_back::verify(verifier(machine), version, &state)?;
-        Ok(state_hash::compute(&state, 0, verified, feature_level))
-    });
+    // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
+    let verified = read_back::verify(verifier(machine), version, &state);
+    let hash_of_no_rows = 0;
+    let hash = verified.map(|verified| state_hash::compute(&state, hash_of_no_rows, verified, feature_level));
     HashOutcome { length, hash }
 }
 

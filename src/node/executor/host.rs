@@ -31,7 +31,7 @@ pub(in crate::node) enum ClientPayload<'a> {
 
 /// A state machine in its slot `T`, and the results of its last task.
 pub(in crate::node) struct Host<T: ?Sized> {
-    /// It stays here while the state machine is lent.
+    /// The state machine's authorizer, which stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
     /// The initial state, from before the state machine was first lent. The error is the message of a panic.
     initial_state: Option<Result<Bytes, CallError>>,
@@ -42,8 +42,9 @@ pub(in crate::node) struct Host<T: ?Sized> {
     local: Option<Local>,
     /// Whether the state has changed since its progress was last asked for.
     has_changed: bool,
-    /// Whether a snapshot has replaced it since then, so that any key may have changed.
+    /// Whether a snapshot has replaced the state since then, so that any key may have changed.
     is_replaced: bool,
+    /// Passes the results of the state machine to the flight recorder.
     pub(in crate::node) tap: Tap,
     /// Whether a call whose panic the node does not catch has not returned yet.
     pub(in crate::node) is_in_call: Cell<bool>,
@@ -87,7 +88,9 @@ impl Host<dyn Slot + '_> {
 
     /// Returns the work that drops the state machine, and `copies` of its state. Nothing may call it afterwards.
     pub(in crate::node) fn release(&mut self, copies: impl Send + 'static) -> Option<Work> {
-        self.slot.release(Box::new((copies, core::mem::take(&mut self.results), self.authorizer.take())))
+        let results = core::mem::take(&mut self.results);
+        let authorizer = self.authorizer.take();
+        self.slot.release(Box::new((copies, results, authorizer)))
     }
 
     pub(in crate::node) fn authorize(
@@ -109,7 +112,7 @@ impl Host<dyn Slot + '_> {
         verdict
     }
 
-    /// The first call needs the state machine, so it must come before that is lent.
+    /// Returns the authorizer. The first call needs the state machine, so it must come before the state machine is lent.
     pub(in crate::node) fn authorizer(&self) -> &Authorizer {
         self.authorizer.get_or_init(|| self.get().authorizer())
     }
@@ -123,7 +126,7 @@ impl Host<dyn Slot + '_> {
         self.initial_state = None;
     }
 
-    /// Makes jobs stand for tasks, which [`run_local`](Host::run_local) carries out.
+    /// Keeps the state machine on this thread. A job is then only a placeholder, and [`run_local`](Host::run_local) carries out its task.
     pub(in crate::node) fn keep_local(&mut self) {
         self.local = Some(Local::default());
     }
@@ -136,7 +139,7 @@ impl Host<dyn Slot + '_> {
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
         let work = if let Some(local) = &mut self.local {
             local.task = Some(task);
-            // If it runs elsewhere, there are no results, so the node makes the first call itself.
+            // If the placeholder runs on another thread, there are no results, so the node makes the first call itself.
             let done = JobResult::Executed { count: 1 };
             Work::with_state_machine(done.clone(), |_| done)
         } else {
@@ -149,7 +152,8 @@ impl Host<dyn Slot + '_> {
     /// Carries out the task of a local state machine. Returns the number of its entries or read-only calls that are done.
     pub(in crate::node) fn run_local(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<usize> {
         let local = self.local.as_mut()?;
-        Some(local.task.take()?.run(self.slot.get_mut(), &mut local.results, continues))
+        let task = local.task.take()?;
+        Some(task.run(self.slot.get_mut(), &mut local.results, continues))
     }
 
     /// Takes the results of a task that has ended, and the state machine.
@@ -177,8 +181,8 @@ impl Host<dyn Slot + '_> {
         effect: Effect<'_>,
     ) -> Result<Bytes, CallError> {
         self.has_changed = true;
-        let result = self.results.change_results.pop_front();
-        let result = result.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
+        let precomputed = self.results.change_results.pop_front();
+        let result = precomputed.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
         match &result {
             Ok(answer) => self.tap.answer(answer),
             Err(error) => self.tap.failure(&error.message),
@@ -214,8 +218,8 @@ impl Host<dyn Slot + '_> {
         context: &QueryContext,
         services: QueryServices,
     ) -> QueryOutcome {
-        let outcome = self.results.query_outcomes.pop_front();
-        let outcome = outcome.unwrap_or_else(|| calls::query(self.get(), context, query, services));
+        let precomputed = self.results.query_outcomes.pop_front();
+        let outcome = precomputed.unwrap_or_else(|| calls::query(self.get(), context, query, services));
         match &outcome {
             QueryOutcome::Answer(answer) => self.tap.answer(answer),
             QueryOutcome::Waits(_) => self.tap.waiting_query(),
@@ -278,28 +282,31 @@ impl Host<dyn Slot + '_> {
         snapshot: &[u8],
         is_initial: bool,
     ) -> Result<ClusterState, RestoreFailure> {
-        let restored = self.results.restored.take();
-        let restored = restored.unwrap_or_else(|| task::restore(self.get_mut(), snapshot, is_initial));
-        self.on_restored(restored.as_ref().map(drop));
+        let precomputed = self.results.restored.take();
+        let restored = precomputed.unwrap_or_else(|| task::restore(self.get_mut(), snapshot, is_initial));
+        self.on_restored(restored.as_ref().err());
         restored
     }
 
     /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
     pub(in crate::node) fn exchange(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
-        let is_taken = catch_panic(|| self.get_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
-        if !matches!(is_taken, Ok(false)) {
-            self.on_restored(is_taken.as_ref().map(drop));
+        let result = catch_panic(|| self.get_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
+        match &result {
+            Ok(true) => self.on_restored(None),
+            Ok(false) => {}
+            Err(failure) => self.on_restored(Some(failure)),
         }
-        is_taken
+        result
     }
 
-    fn on_restored(&mut self, restored: Result<(), &RestoreFailure>) {
-        self.has_changed = restored.is_ok();
-        self.is_replaced = restored.is_ok();
-        match restored {
-            Ok(()) => self.tap.restored(None),
-            Err(RestoreFailure::Error(error)) => self.tap.restored(Some(error)),
-            Err(RestoreFailure::Panic(panic)) => self.tap.restore_panicked(&panic.message),
+    /// Records an attempt to replace the state, which has succeeded unless there is a `failure`.
+    fn on_restored(&mut self, failure: Option<&RestoreFailure>) {
+        self.has_changed = failure.is_none();
+        self.is_replaced = failure.is_none();
+        match failure {
+            None => self.tap.restored(None),
+            Some(RestoreFailure::Error(error)) => self.tap.restored(Some(error)),
+            Some(RestoreFailure::Panic(panic)) => self.tap.restore_panicked(&panic.message),
         }
     }
 }

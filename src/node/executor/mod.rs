@@ -53,7 +53,6 @@ use crate::cluster_state::session::Lookahead;
 use crate::node::protocol::job::JobId;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
-use crate::raft::Raft;
 
 /// Maximum number of read-only calls in one task.
 const READ_ONLY_CALLS_MAX: usize = 1024;
@@ -130,6 +129,7 @@ pub(super) struct Executor {
     read_only_calls: VecDeque<QueuedCall>,
     /// Bytes of the queries in `read_only_calls`.
     query_bytes: usize,
+    /// Counts the queries in `read_only_calls` that have waited for a change before.
     pub(super) repeated: Repeated,
     /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
     read_time_debt: Duration,
@@ -174,8 +174,9 @@ impl Executor {
     /// Chooses between commands and read-only calls, so that each get half of the time if both wait. A task
     /// has at most `capacity` read-only calls.
     pub(super) fn choose(&mut self, has_entries: bool, capacity: usize) -> Option<TaskKind> {
-        if has_entries && (self.read_only_calls.is_empty() || capacity == 0 || !self.read_time_debt.is_zero())
-        {
+        let is_turn_of_reads =
+            !self.read_only_calls.is_empty() && capacity > 0 && self.read_time_debt.is_zero();
+        if has_entries && !is_turn_of_reads {
             return Some(TaskKind::Apply);
         }
         let queued: Vec<QueuedCall> =
@@ -253,12 +254,16 @@ impl Executor {
 
     /// Measures how long committed entries wait. Returns whether some do.
     pub(super) fn track_backlog(&mut self, cx: &Context) -> bool {
-        let applicable = cx.raft.as_ref().map(Raft::applicable).filter(|index| *index > cx.applied);
-        self.pending_index.take_if(|pending| pending.index <= cx.applied);
-        if let Some(index) = applicable {
+        if self.pending_index.is_some_and(|pending| pending.index <= cx.applied) {
+            self.pending_index = None;
+        }
+        let Some(raft) = &cx.raft else { return false };
+        let index = raft.applicable();
+        let has_backlog = index > cx.applied;
+        if has_backlog {
             self.pending_index.get_or_insert(PendingIndex { index, applicable_since: cx.now });
         }
-        applicable.is_some()
+        has_backlog
     }
 
     /// Returns for how long a committed entry has been waiting for the state machine.
@@ -307,7 +312,9 @@ impl Part for Executor {
     /// Reports a slow state machine to the operator and to the leader. The node abandons read-only calls after each timeout,
     /// because some of them belong to proposals.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if let Some(running) = self.running.as_mut().filter(|running| running.next_report_at <= cx.now) {
+        if let Some(running) = &mut self.running
+            && running.next_report_at <= cx.now
+        {
             running.next_report_at = cx.now + REPORT_INTERVAL;
             let applied = cx.applied;
             let duration = cx.now.saturating_since(running.since);

@@ -38,7 +38,9 @@ pub(in crate::node) struct TypedSlot<S> {
     /// Empty while the state machine is lent.
     machine: OnceCell<S>,
     return_slot: Arc<ReturnSlot<S>>,
+    /// `None` until lending is allowed.
     lend: Option<Lend<S>>,
+    /// `None` unless a job may drop the state machine.
     release: Option<Release<S>>,
 }
 
@@ -50,6 +52,11 @@ impl<S> TypedSlot<S> {
     /// Like [`Slot::get`], with the type.
     pub(in crate::node) fn machine(&self) -> &S {
         self.machine.get_or_init(|| self.return_slot.take_machine())
+    }
+
+    /// Takes the state machine back if it is lent, which waits for the end of the job.
+    fn wait_for_machine(&self) {
+        self.machine();
     }
 }
 
@@ -69,7 +76,7 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
     }
 
     fn get_mut(&mut self) -> &mut dyn StateMachine {
-        self.machine();
+        self.wait_for_machine();
         self.machine.get_mut().expect("it has just been taken back")
     }
 
@@ -87,7 +94,7 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
     }
 
     fn take_back(&mut self) -> Results {
-        self.machine();
+        self.wait_for_machine();
         self.return_slot.take_results()
     }
 
@@ -160,6 +167,7 @@ fn lend<S: StateMachine + Send + 'static>(
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
     Work::with_state_machine(JobResult::Executed { count: 1 }, move |continues| {
+        // This moves the whole loan into the closure, which would otherwise capture only two of its fields.
         let mut loan = loan;
         let count =
             loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, continues));

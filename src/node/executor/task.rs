@@ -55,7 +55,9 @@ pub(in crate::node) struct Results {
 }
 
 impl ExecutorTask {
-    /// Carries the task out. It asks `continues` before each entry or read-only call but the first, and returns their number.
+    /// Carries the task out. It asks `continues` before each entry or read-only call but the first.
+    ///
+    /// Returns the number of entries or read-only calls that are done, or 1 for any other task.
     pub(in crate::node) fn run(
         self,
         machine: &mut dyn StateMachine,
@@ -86,7 +88,8 @@ impl ExecutorTask {
                 results.rows = machine.stored().map(|stored| stored.handle().row_hasher());
             }
             ExecutorTask::Restore(snapshot) => {
-                let restored = results.restored.insert(restore(machine, &snapshot, false));
+                let is_initial = false;
+                let restored = results.restored.insert(restore(machine, &snapshot, is_initial));
                 results.progress = restored.is_ok().then(|| calls::progress(machine, None));
             }
         }
@@ -120,6 +123,7 @@ fn apply(
 ) -> usize {
     each_while(entries, continues, |entry| {
         let may_follow = dry_run.apply(entry, |context, effect| {
+            // After a failure the state is undefined, so the rest of the entry is skipped.
             if change_results.back().is_some_and(Result::is_err) {
                 return Bytes::new();
             }
@@ -127,7 +131,8 @@ fn apply(
             change_results.push_back(result.clone());
             result.unwrap_or_default()
         });
-        may_follow && change_results.len() < CALLS_MAX && change_results.back().is_none_or(Result::is_ok)
+        let has_failed = change_results.back().is_some_and(Result::is_err);
+        may_follow && change_results.len() < CALLS_MAX && !has_failed
     })
 }
 
@@ -147,9 +152,8 @@ fn call_read_only(
             length
         }
         ReadOnlyCall::Grows(submitted) => {
-            results.grows.push_back(
-                submitted.proposal.command().is_some_and(|command| calls::grows(machine, command)),
-            );
+            let grows = submitted.proposal.command().is_some_and(|command| calls::grows(machine, command));
+            results.grows.push_back(grows);
             0
         }
     }

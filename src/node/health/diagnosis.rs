@@ -61,6 +61,7 @@ pub(in crate::node) struct Diagnosis {
 /// Symptoms of one peer. The numbers are counts of consecutive reviews.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Symptoms {
+    /// Whether a message has arrived since the last review.
     is_heard: bool,
     silent_reviews: u32,
     connected_reviews: u32,
@@ -103,7 +104,8 @@ impl Diagnosis {
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn sync_time(&self, cx: &Context) -> Duration {
-        self.write_times.into_iter().min().max(cx.write_time()).unwrap_or_default()
+        let fastest_time = self.write_times.into_iter().min().unwrap_or_default();
+        fastest_time.max(cx.write_time().unwrap_or_default())
     }
 
     /// Records that the write in flight has completed.
@@ -140,16 +142,17 @@ impl Diagnosis {
     ) {
         self.next_review_at = cx.now.next_period(cx.election_timeout());
         if self.last_write_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
+            // Only the last write still counts.
             self.write_times[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);
         self.unready_reviews = if ready.is_ok() { 0 } else { self.unready_reviews.saturating_add(1) };
-        let suspended = cx.membership().into_iter().flat_map(|members| members.suspended().keys());
-        let count =
-            |node: &NodeId| (*node, self.suspended.get(node).map_or(0, |reviews| reviews.saturating_add(1)));
-        self.suspended = suspended.map(count).collect();
-        let mut problems =
-            Vec::from_iter(self.disk_problem(cx).into_iter().chain(others).chain(cx.database.problems()));
+        self.observe_suspended(cx);
+
+        let mut problems = Vec::new();
+        problems.extend(self.disk_problem(cx));
+        problems.extend(others);
+        problems.extend(cx.database.problems());
         let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PROBLEM_AFTER_REVIEWS);
         problems.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
@@ -173,6 +176,16 @@ impl Diagnosis {
         self.problems = problems;
     }
 
+    /// Counts the reviews for which each member has been suspended.
+    fn observe_suspended(&mut self, cx: &Context) {
+        let previous_reviews = core::mem::take(&mut self.suspended);
+        let Some(membership) = cx.membership() else { return };
+        for node in membership.suspended().keys() {
+            let reviews = previous_reviews.get(node).map_or(0, |reviews| reviews.saturating_add(1));
+            self.suspended.insert(*node, reviews);
+        }
+    }
+
     fn disk_problem(&self, cx: &Context) -> Option<Problem> {
         if cx.is_disk_stalled() {
             return cx.write_time().map(Problem::DiskHung);
@@ -183,15 +196,15 @@ impl Diagnosis {
 
     fn observe_peers(&mut self, cx: &mut Context) {
         let reached = cx.links.reached();
-        let members = cx.membership().into_iter().flat_map(|members| members.members());
         let mut peers: BTreeSet<NodeId> =
-            members.chain(cx.links.temporary()).chain(reached.iter().copied()).collect();
+            cx.other_members().chain(cx.links.temporary()).chain(reached.iter().copied()).collect();
         peers.retain(|node| *node != cx.config.id && !cx.was_removed(*node));
         self.peers.retain(|node, _| peers.contains(node));
         for node in peers {
             let symptoms = self.peers.entry(node).or_default();
             symptoms.observe(reached.contains(&node), cx.can_send());
             match cx.swim.as_deref().and_then(|swim| swim.member(node)) {
+                // The silence of a peer that stays disconnected is no fault of gossip.
                 _ if symptoms.disconnected_reviews > 1 => symptoms.gossip_silence = None,
                 Some(member) if member.state.is_live() => symptoms.gossip_silence = None,
                 Some(member) if member.state == State::Dead => {
@@ -255,7 +268,7 @@ impl Symptoms {
     }
 
     fn connection_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        if self.connected_reviews.min(self.silent_reviews) >= PROBLEM_AFTER_REVIEWS {
+        if self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
         let is_heard = self.one_way_reviews >= ONE_WAY_REVIEWS;
@@ -270,10 +283,10 @@ impl Symptoms {
     fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
         let GossipSilence { address, since } = self.gossip_silence?;
         let gossip = cx.config.gossip.as_ref()?;
-        let has_lasted = self.connected_reviews >= PROBLEM_AFTER_REVIEWS
-            && self.silent_reviews < PROBLEM_AFTER_REVIEWS
-            && since + gossip.timing.period.saturating_mul(GOSSIP_PERIODS) <= cx.now;
-        has_lasted.then_some(Problem::GossipBlocked { node, address })
+        let is_responsive =
+            self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews < PROBLEM_AFTER_REVIEWS;
+        let has_timed_out = || since + gossip.timing.period.saturating_mul(GOSSIP_PERIODS) <= cx.now;
+        (is_responsive && has_timed_out()).then_some(Problem::GossipBlocked { node, address })
     }
 
     fn lag(&self, cx: &Context, node: NodeId) -> Option<Problem> {

@@ -72,10 +72,12 @@ impl Core<'_> {
         full_disk::is_local_disk_full(&self.cx, &self.state.snapshots)
     }
 
+    /// Returns why the node has halted, once its final batch is written.
     pub(in crate::node) fn halted(&self) -> Option<&Halt> {
         if self.cx.gate.awaits_final_batch() { None } else { self.halted.as_ref() }
     }
 
+    /// Returns whether a graceful shutdown is complete.
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
         let State { forwards, leaving, proposals, tracker, .. } = &self.state;

@@ -11,7 +11,7 @@
 //! - itself, before it founds a cluster alone (see [`formation`](crate::formation));
 //! - the configured peers, until it is a member and has reached all others for 30 s, and again whenever one is missing.
 //!
-//! The configured peers are only *hints*: a host may have been retired since, and may now run a test system with the ID of a
+//! The configured peers are only *seeds*: a host may have been retired since, and may now run a test system with the ID of a
 //! member. If several links lead to one ID, the node therefore selects the link itself, and prefers the listed address. A link
 //! at which another [lineage](super::lineage) has answered reaches no member.
 //!
@@ -33,7 +33,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{LinkState, Output, PeerStatus};
 
-/// Time after which the link to a silent temporary peer is closed, or to a hint that is not needed.
+/// Time after which the link to a silent temporary peer is closed, or to a seed that is not needed.
 const TEMPORARY_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a link that leads to the wrong node is dialled again.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(4);
@@ -93,6 +93,7 @@ impl Links {
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
         let answered =
             self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(name, _)| name);
+        // Prefer a link within this cluster, and then one that is up.
         answered.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
     }
 
@@ -283,8 +284,8 @@ impl Links {
         now: Instant,
     ) -> bool {
         let is_known = self.temporary_peers.contains_key(&node);
-        let is_reached = self.is_reached(node) && !is_known;
-        if is_reached || (!is_known && self.temporary_peers.len() >= TEMPORARY_PEERS_MAX) {
+        let is_full = self.temporary_peers.len() >= TEMPORARY_PEERS_MAX;
+        if !is_known && (self.is_reached(node) || is_full) {
             return false;
         }
         self.temporary_peers.insert(
@@ -302,7 +303,7 @@ impl Links {
         }
     }
 
-    /// Returns whether a temporary peer or the hints have expired.
+    /// Removes the temporary peers and the seeds that have expired. Returns whether there were any.
     pub(in crate::node) fn expire(&mut self, now: Instant) -> bool {
         let peers = self.temporary_peers.len();
         let hints = self.hints;

@@ -73,13 +73,6 @@ struct Readers {
     single: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
 }
 
-impl Readers {
-    /// Forgets a single request that is answered. Returns whether its sender has lost its access while it waited.
-    fn has_lost_access(&mut self, cx: &Context, id: RequestId) -> bool {
-        self.single.remove(&id).is_some_and(|(sender, partition)| !may_still_read(cx, &sender, partition))
-    }
-}
-
 impl ReplicaHost {
     /// Starts the replicas with the logs that are on the disk.
     pub(in crate::node) fn start(config: &Config, logs: &Logs<()>) -> ReplicaHost {
@@ -119,11 +112,8 @@ impl ReplicaHost {
 
     /// Takes the changed partitions that are passed on in this turn.
     fn next_changed(&mut self) -> BTreeSet<PartitionId> {
-        let first_remaining = self
-            .changed
-            .iter()
-            .nth(Knob::PartitionsPerStep.or(CHANGES_PER_TURN) - self.changes_in_turn)
-            .copied();
+        let budget = Knob::PartitionsPerStep.or(CHANGES_PER_TURN) - self.changes_in_turn;
+        let first_remaining = self.changed.iter().nth(budget).copied();
         let remaining = first_remaining.map(|first| self.changed.split_off(&first)).unwrap_or_default();
         let next = core::mem::replace(&mut self.changed, remaining);
         self.changes_in_turn += next.len();
@@ -165,13 +155,13 @@ impl ReplicaHost {
         }
     }
 
-    /// Replicas -> gate, peers, controller, driver. Returns whether the Raft log may have new entries.
+    /// Carries out the outputs of the replicas. Returns whether the Raft log may have new entries.
     pub(in crate::node) fn drain(&mut self, cx: &mut Context, controller_host: &ControllerHost) -> bool {
         let ReplicaHost { replicas: Some(replicas), settled_in_turn, .. } = self else {
             return false;
         };
-        *settled_in_turn +=
-            replicas.settle_some(cx.now, Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled_in_turn);
+        let budget = Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled_in_turn;
+        *settled_in_turn += replicas.settle_some(cx.now, budget);
         let mut has_proposed = false;
         while let Some(action) = replicas.poll_action() {
             let output = match action {
@@ -187,12 +177,19 @@ impl ReplicaHost {
                     cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
                 Wanted::Propose(alterations) => {
-                    has_proposed |= propose_alterations(cx, controller_host, alterations)
+                    let has_leader = propose_alterations(cx, controller_host, alterations);
+                    has_proposed |= has_leader;
                 }
-                Wanted::Reply { request, .. } if self.readers.has_lost_access(cx, request) => {
-                    cx.reject_request(request, Rejection::Busy);
+                Wanted::Reply { request, answer } => {
+                    let reader = self.readers.single.remove(&request);
+                    let has_lost_access =
+                        reader.is_some_and(|(sender, partition)| !may_still_read(cx, &sender, partition));
+                    if has_lost_access {
+                        cx.reject_request(request, Rejection::Busy);
+                    } else {
+                        reply_to_partition_request(cx, request, answer);
+                    }
                 }
-                Wanted::Reply { request, answer } => reply_to_partition_request(cx, request, answer),
                 Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
@@ -211,7 +208,8 @@ impl ReplicaHost {
         let deleted = replicas.take_deleted();
         cx.applied_bytes = cx.applied_bytes.saturating_add(deleted);
         *missing_free_bytes = missing_free_bytes.map(|missing| missing.saturating_sub(deleted));
-        if *missing_free_bytes == Some(0) {
+        let has_deleted_enough = *missing_free_bytes == Some(0);
+        if has_deleted_enough {
             let until = *released_at.get_or_insert(cx.applied);
             let is_recorded = !matches!(snapshots.task, Some(SnapshotTask::Recording));
             if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| until <= snapshot.at.index) {
@@ -232,7 +230,9 @@ impl ReplicaHost {
         let metadata = cx.cluster_state.metadata();
         replicas.note_cluster(cx.cluster_state.id());
         replicas.set_feature_level(metadata.feature_level());
-        if let Some(session) = session.filter(|session| replicas.session() != Some(*session)) {
+        if let Some(session) = session
+            && replicas.session() != Some(session)
+        {
             changed.extend(replicas.begin(session, metadata));
         } else if *is_replaced {
             changed.extend(replicas.all(metadata));
@@ -301,21 +301,22 @@ impl ReplicaHost {
             let access = TopicAccess::of_question(&addressed.question);
             check_records(cx, &sender, access, addressed.partition)
         };
-        if replicas.handle_exchange(cx.now, id, exchange, check) {
+        let is_accepted = replicas.handle_exchange(cx.now, id, exchange, check);
+        if is_accepted {
             self.readers.exchanges.insert(id, sender);
         } else {
             cx.reject_request(id, Rejection::Busy);
         }
     }
 
-    /// Disk -> replicas: passes on the result of a read.
+    /// Passes the result of a disk read to the replicas.
     pub(in crate::node) fn handle_read(&mut self, id: ReadId, batches: Vec<Batch>) {
         if let Some(replicas) = &mut self.replicas {
             replicas.handle_read(id, batches);
         }
     }
 
-    /// Disk -> replicas: reports that a read has failed. Returns the position at which it began.
+    /// Tells the replicas that a disk read has failed. Returns the position at which it began.
     pub(in crate::node) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
         self.replicas.as_mut()?.handle_unreadable(id)
     }
@@ -401,6 +402,7 @@ impl Part for ReplicaHost {
 
 /// Returns whether this node leads a cluster that needs an ID.
 fn lacks_id(cx: &Context) -> bool {
+    // From the level `LINEAGE` on, the lineage supplies the ID.
     cx.cluster_state.id().is_none()
         && (CLUSTER_ID..LINEAGE).contains(&cx.metadata().feature_level())
         && cx.leads()
@@ -413,7 +415,7 @@ pub(super) fn own_session(cx: &Context) -> Option<NodeEpoch> {
     is_this_process.then_some(record.epoch)
 }
 
-/// Replicas -> controller: proposes ISR changes. Replicas propose a change again if it is lost.
+/// Proposes ISR changes to the controller. Returns `false` if there is no leader. Replicas propose a change again if it is lost.
 fn propose_alterations(
     cx: &mut Context,
     controller_host: &ControllerHost,
@@ -439,7 +441,7 @@ fn partition_leader_error(cx: &Context, id: PartitionId) -> PartitionRequestErro
     }
 }
 
-/// Replicas -> callers: adds the leader's address to an answer, and sends it.
+/// Adds the leader's address to an answer, and sends it.
 fn reply_to_partition_request(
     cx: &mut Context,
     id: RequestId,
@@ -450,13 +452,14 @@ fn reply_to_partition_request(
         *address = known.or_else(|| cx.address_of(*leader));
     }
     let reply = Reply::Told(answer);
-    if reply.bulk() > 0 {
+    let has_records = reply.bulk() > 0;
+    if has_records {
         return cx.replies.push(id, ReadRequest::Answered(Box::new(reply)));
     }
     cx.reply(id, reply);
 }
 
-/// Replicas -> callers: sends the replies to exchanges. The budget for settling has already limited their bytes.
+/// Sends the replies to exchanges. The budget for settling has already limited their bytes.
 fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Readers) {
     while let Some((id, exchanged)) = replicas.poll_exchanged(|id, partition| {
         readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))

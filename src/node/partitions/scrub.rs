@@ -20,6 +20,7 @@ const INITIAL_DELAY: Duration = Duration::from_secs(10);
 const PASS_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// Pause between steps that look at suspected damage. They ignore the rate.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// The schedule and the progress of the scrub.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -44,7 +45,11 @@ impl Scrub {
     /// Changes the rate, and ends the present delay. A step that is due already still runs, because it may be urgent.
     pub(super) fn set_rate(&mut self, now: Instant, rate: u64) {
         self.rate = rate;
-        self.due = if rate > 0 { Some(now) } else { self.due.filter(|due| *due <= now) };
+        if rate > 0 {
+            self.due = Some(now);
+        } else if self.due.is_some_and(|due_at| now < due_at) {
+            self.due = None;
+        }
     }
 
     /// Brings the next step forward, because the store suspects damage.
@@ -65,9 +70,12 @@ impl Scrub {
                 self.passes += 1;
             }
         }
-        // A read may have failed during the step.
-        let is_urgent = self.due.is_some() || step.is_some_and(|step| step.has_suspects);
-        let delay = charged.saturating_mul(1_000_000).checked_div(self.rate).map(Duration::from_micros);
+        // A read that has failed during the step has already scheduled the next one.
+        let was_expedited = self.due.is_some();
+        let is_urgent = was_expedited || step.is_some_and(|step| step.has_suspects);
+        // A rate of zero schedules no step.
+        let delay =
+            charged.saturating_mul(MICROS_PER_SECOND).checked_div(self.rate).map(Duration::from_micros);
         self.due = delay.map(|delay| now + delay);
         self.earliest_urgent_step_at = now + URGENT_INTERVAL;
         if is_urgent {

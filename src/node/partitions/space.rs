@@ -24,7 +24,7 @@ use crate::partition::upkeep::{Capacity, Space, Upkeep};
 /// Bytes of records after which a store that has declined a measurement is asked again.
 const RETRY_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The schedule of the measurements. Positions count as [`Replicas::written_total`] does.
+/// The schedule of the measurements. A position is a value of [`Replicas::written_total`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
@@ -85,7 +85,8 @@ impl DiskSpace {
             self.due_at = from;
             return Some(from);
         }
-        self.due_at = from.saturating_add(space.step_bytes.min(space.writable_bytes / 2).max(1));
+        let bytes_until_next = space.step_bytes.min(space.writable_bytes / 2).max(1);
+        self.due_at = from.saturating_add(bytes_until_next);
         Some(from.saturating_add(space.writable_bytes))
     }
 
@@ -125,7 +126,7 @@ impl DiskSpace {
             sent_at: query.sent_at,
             capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
             pending_bytes: missing.fold(0, u64::saturating_add),
-            logs: query.partitions().filter_map(|id| Some((id, log(id)?))).collect(),
+            logs: query.partitions().filter_map(|id| log(id).map(|report| (id, report))).collect(),
         };
         Some((to, report))
     }

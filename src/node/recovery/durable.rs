@@ -80,13 +80,16 @@ impl Durable {
 
     /// Returns the whole state of the cluster after all entries.
     pub(crate) fn cluster_state(&self) -> Result<ClusterState, StartError> {
-        Ok(replay(self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?, &self.entries)?)
+        let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
+        Ok(replay(snapshot, &self.entries)?)
     }
 
     /// Returns the address of a member after all entries, if the state is readable and has one.
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
-        Some(self.cluster_state().ok()?.directory().find(node)?.address.clone())
+        let cluster_state = self.cluster_state().ok()?;
+        let member_record = cluster_state.directory().find(node)?;
+        Some(member_record.address.clone())
     }
 
     /// Returns the addresses of all members that have one.
@@ -99,7 +102,8 @@ impl Durable {
         // An initial member that is still alone is not in the directory yet.
         let address_of = |node| {
             let listed = cluster_state.directory().find(node).map(|listing| &listing.address);
-            listed.or_else(|| Some(&cluster_state.metadata().node(node)?.address)).cloned()
+            let registered_address = || cluster_state.metadata().node(node).map(|record| &record.address);
+            listed.or_else(registered_address).cloned()
         };
         Ok(members.members().filter_map(address_of).collect())
     }
@@ -125,7 +129,7 @@ impl Durable {
     #[must_use]
     pub fn resume(&self) -> Option<WriteBatch> {
         self.superseded()?;
-        // A batch removes entries only by replacing what precedes them.
+        // The mark of the stop is the last entry. A batch removes it only by rewriting the entry or the snapshot before it.
         let previous = self.entries.iter().nth_back(1).cloned();
         let snapshot = if previous.is_none() { self.snapshot.clone() } else { None };
         Some(WriteBatch {
@@ -158,7 +162,8 @@ impl Durable {
     ///
     /// Returns the first inconsistency, which means that the disk has lost or changed synced data.
     pub fn check(&self, node: NodeId) -> Result<(), StartError> {
-        if self.standing.cluster().is_none() {
+        let is_member = self.standing.cluster().is_some();
+        if !is_member {
             return Ok(());
         }
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;

@@ -21,7 +21,8 @@ impl Durable {
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let recovered_log =
             Recovered { snapshot, hard_state: self.hard_state, entries: self.entries.clone() };
-        check_log_versions(&machine.rules(), &recovered_log, true)?;
+        let includes_uncommitted = true;
+        check_log_versions(&machine.rules(), &recovered_log, includes_uncommitted)?;
         let database = machine.stored().map(|stored| stored.handle().clone());
         if let Some(database) = &database {
             database.check_directory()?;
@@ -38,14 +39,17 @@ impl Durable {
         apply_all(&mut cluster_state, &recovered_log.entries, machine)?;
         let at = recovered_log.entries.last().map_or(recovered_log.snapshot.at, |last| last.at);
         database.assign_import_revision(at.index, cluster_state.version()).map_err(DatabaseError::from)?;
-        let state = verified_snapshot(&cluster_state, calls::freeze(machine))()?;
+        let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
+        let state = encode_snapshot()?;
         Ok(Some(Snapshot { at, state, ..recovered_log.snapshot }))
     }
 
     /// Returns the version of the state machine that is active after the entries up to an index.
     pub(crate) fn version_at(&self, index: LogIndex) -> Result<u16, StartError> {
-        let entries = &self.entries[..self.entries.partition_point(|entry| entry.at.index <= index)];
-        Ok(super::replay(self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?, entries)?.version())
+        let entry_count = self.entries.partition_point(|entry| entry.at.index <= index);
+        let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
+        let cluster_state = super::replay(snapshot, &self.entries[..entry_count])?;
+        Ok(cluster_state.version())
     }
 }
 

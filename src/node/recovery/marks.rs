@@ -14,9 +14,9 @@ use crate::raft::Entry;
 
 /// The last entry of a forced recovery, with the index at which the log continues.
 const RESUMPTION: &[u8] = b"goes on at";
-/// Precedes it, with the replicas that the metadata does not name.
+/// Precedes the resumption mark, with the replicas that the metadata does not name.
 pub(super) const COPIES: &[u8] = b"has copies";
-/// Precedes it, with a [`Succession`].
+/// Precedes the resumption mark, with a [`Succession`].
 pub(super) const SUCCESSION: &[u8] = b"succeeds";
 /// The last entry of a node that a later generation has stopped.
 const STOP: &[u8] = b"is superseded";
@@ -30,15 +30,18 @@ pub(super) fn decode_all<'a, T: DeserializeOwned>(
     entries: &'a [Entry],
     prefix: &'a [u8],
 ) -> impl Iterator<Item = T> {
-    entries.iter().filter_map(move |entry| codec::decode(payload_of(entry, prefix)?).ok())
+    let payloads = entries.iter().filter_map(move |entry| payload_of(entry, prefix));
+    payloads.filter_map(|payload| codec::decode(payload).ok())
 }
 
 pub(super) fn of_resumption(index: LogIndex) -> Bytes {
     [&[NO_RECORD], RESUMPTION, &index.value().to_le_bytes()].concat().into()
 }
 
+/// Returns the index at which the log continues, if it ends with the mark of a forced recovery.
 pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
-    let bytes = payload_of(entries.last()?, RESUMPTION)?.try_into().ok()?;
+    let payload = payload_of(entries.last()?, RESUMPTION)?;
+    let bytes = payload.try_into().ok()?;
     Some(LogIndex::new(u64::from_le_bytes(bytes)))
 }
 
@@ -54,10 +57,12 @@ pub(in crate::node) fn of_stop(stop: &Superseded) -> Bytes {
     encode(STOP, stop)
 }
 
+/// Returns the reason for the stop, if the log ends with such a mark.
 pub(super) fn stop(entries: &[Entry]) -> Option<Superseded> {
     codec::decode(payload_of(entries.last()?, STOP)?).ok()
 }
 
+/// Combines the successions of all recoveries that have been planned since the last start.
 pub(super) fn succession(entries: &[Entry]) -> Option<Succession> {
     decode_all(entries, SUCCESSION).reduce(Succession::followed_by)
 }

@@ -153,9 +153,11 @@ impl Durable {
         source: NodeId,
         node: NodeId,
         wall: WallSeconds,
-        (origin, new_id): (Origin, Option<ClusterId>),
+        origin_and_new_id: (Origin, Option<ClusterId>),
     ) -> Result<ForcedRecovery, StartError> {
-        if self.standing.cluster().is_none() {
+        let (origin, new_id) = origin_and_new_id;
+        let is_member = self.standing.cluster().is_some();
+        if !is_member {
             return Err(StartError::NoMember);
         }
         self.check(source)?;
@@ -172,7 +174,7 @@ impl Durable {
                 Content::Change(change) => {
                     members = members.after(&change, at.term).unwrap_or(members);
                     final_membership = final_membership.with_removed(&members.of_survivor(node));
-                    // The change concerns only members that are gone.
+                    // The change concerns only members that are gone, so an empty entry takes its place.
                     Content::Command(Bytes::new())
                 }
                 command @ Content::Command(_) => command,
@@ -247,14 +249,20 @@ impl ForcedRecovery {
     pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let entries = &self.batch.entries;
         let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
-        cluster_state.begin_generation(marks::resumption(entries)?, node, &marks::succession(entries)?, 0);
+        let resumes_at = marks::resumption(entries)?;
+        let succession = marks::succession(entries)?;
+        // The node draws the real nonce when it starts.
+        let nonce = 0;
+        cluster_state.begin_generation(resumes_at, node, &succession, nonce);
         cluster_state.lineage()
     }
 
     /// Returns the restrictions and revocations that the recovery keeps, or `None` if the state cannot be decoded.
     #[must_use]
     pub fn policy(&self) -> Option<Policy> {
-        Some(replay(self.batch.snapshot.as_ref()?, &self.batch.entries).ok()?.policy().clone())
+        let snapshot = self.batch.snapshot.as_ref()?;
+        let cluster_state = replay(snapshot, &self.batch.entries).ok()?;
+        Some(cluster_state.policy().clone())
     }
 
     /// Returns the partitions that the surviving `node` holds completely, partially or not at all.
@@ -340,11 +348,12 @@ pub(super) fn complete(
         cluster_state.begin_generation(index, own, &succession, nonce);
     }
     let recovered = catch_panic(|| cluster_state.keep_only(index, own, &cx.config.address, state_machine));
-    recovered.map_err(|panic| failure(index, cluster_state.version(), false, panic))?;
+    recovered.map_err(|panic| apply_failure(index, cluster_state.version(), panic))?;
     if let Some(database) = &database {
         database.sync().map_err(DatabaseError::from)?;
     }
-    let state = verified_snapshot(&cluster_state, calls::freeze(state_machine))()?;
+    let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(state_machine));
+    let state = encode_snapshot()?;
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: index, ..hard_state };
@@ -360,7 +369,8 @@ fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Resul
         Ok(()) => Ok(cluster_state),
         Err(RestoreFailure::Error(error)) => Err(StartError::Snapshot(error)),
         Err(RestoreFailure::Panic(panic)) => {
-            Err(failure(snapshot.at.index, cluster_state.version(), true, panic).into())
+            let failure = apply_failure(snapshot.at.index, cluster_state.version(), panic);
+            Err(StateMachineFailure { is_restoring: true, ..failure }.into())
         }
     }
 }
@@ -372,13 +382,13 @@ fn apply_all(
 ) -> Result<(), StateMachineFailure> {
     for (at, command) in commands(entries) {
         let applied = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
-        applied.map_err(|panic| failure(at.index, cluster_state.version(), false, panic))?;
+        applied.map_err(|panic| apply_failure(at.index, cluster_state.version(), panic))?;
     }
     Ok(())
 }
 
-fn failure(index: LogIndex, version: u16, is_restoring: bool, error: CallError) -> StateMachineFailure {
-    StateMachineFailure { index, version, is_restoring, message: error.message }
+fn apply_failure(index: LogIndex, version: u16, error: CallError) -> StateMachineFailure {
+    StateMachineFailure { index, version, is_restoring: false, message: error.message }
 }
 
 /// Returns a number that the cluster has not assigned before: see the [module](self).

@@ -26,5 +26,5 @@ pub(super) fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) 
 
 /// Returns the entries that hold a command. A new leader appends an empty one (Raft §8).
 pub(super) fn commands(entries: &[Entry]) -> impl Iterator<Item = (Position, &Bytes)> {
-    entries.iter().filter_map(|entry| Some((entry.at, entry.command()?)))
+    entries.iter().filter_map(|entry| entry.command().map(|command| (entry.at, command)))
 }

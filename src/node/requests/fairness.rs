@@ -47,12 +47,14 @@ impl Fairness {
         let starving =
             self.waiting.iter().filter(|(_, rejections)| rejections.first + STARVES_AFTER <= rejections.last);
         let next = starving.min_by_key(|(_, rejections)| rejections.first).map(|(key, _)| *key);
-        if free > 1 || (free == 1 && next.is_none_or(|next| next == key)) {
+        let may_take_last_slot = next.is_none_or(|next| next == key);
+        if free > 1 || (free == 1 && may_take_last_slot) {
             self.waiting.remove(&key);
             return true;
         }
         if self.waiting.len() < WAITING_MAX || self.waiting.contains_key(&key) {
-            self.waiting.entry(key).or_insert(Rejections { first: now, last: now }).last = now;
+            let rejections = self.waiting.entry(key).or_insert(Rejections { first: now, last: now });
+            rejections.last = now;
         }
         false
     }

@@ -88,7 +88,11 @@ impl Forwards {
         }
         let is_full = numbers.len() >= RECEIVED_MAX;
         let is_forgotten = is_full && numbers.first().is_some_and(|first| call.number < *first);
-        if is_forgotten || !numbers.insert(call.number) {
+        if is_forgotten {
+            return false;
+        }
+        let is_first_copy = numbers.insert(call.number);
+        if !is_first_copy {
             return false;
         }
         if is_full {
@@ -162,7 +166,8 @@ impl Forwards {
         call: CallId,
         reply: Reply,
     ) {
-        if call != cx.call_id(call.number) {
+        let is_of_this_process = call == cx.call_id(call.number);
+        if !is_of_this_process {
             return;
         }
         let Some(&PendingForward { id, leader, .. }) = self.sent.get(&call.number) else { return };

@@ -38,5 +38,9 @@ pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
     let is_full =
         |node: &NodeId| *node != cx.config.id && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull);
     let has_space = |node: &NodeId| !is_full(node) && !cx.is_fetching(*node) && !cx.links.has_lost(*node);
-    members.voters().iter().any(is_full) && !members.is_quorum(&members.members().filter(has_space).collect())
+    if !members.voters().iter().any(is_full) {
+        return false;
+    }
+    let members_with_space = members.members().filter(has_space).collect();
+    !members.is_quorum(&members_with_space)
 }

@@ -89,11 +89,13 @@ impl MetadataCache {
         let Some(mut running_job) = self.running_job.take_if(|running_job| running_job.id == id) else {
             return;
         };
-        let state = encoded.unwrap_or_else(|| {
+        let state = if let Some(state) = encoded {
+            state
+        } else {
             running_job.changed = watchers.last_change_index();
             running_job.applied = cx.applied;
             cx.cluster_state.metadata_snapshot()
-        });
+        };
         self.encoded = Some((running_job.changed, state.clone()));
         for reader in running_job.readers {
             let reply = Reply::Metadata { applied: running_job.applied, state: state.clone() };
@@ -118,8 +120,8 @@ impl Part for MetadataCache {
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        let running_job = self.running_job.take().map(|running_job| running_job.readers).unwrap_or_default();
-        for reader in core::mem::take(&mut self.readers).into_iter().chain(running_job) {
+        let job_readers = self.running_job.take().map(|running_job| running_job.readers).unwrap_or_default();
+        for reader in core::mem::take(&mut self.readers).into_iter().chain(job_readers) {
             cx.replies.push(reader, ReadRequest::Metadata);
         }
     }

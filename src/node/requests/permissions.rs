@@ -91,7 +91,7 @@ fn permissions_of<'a>(cx: &Context, policy: &'a Policy, sender: &'a Sender) -> O
     Some(Permissions { version: cx.cluster_state.version(), ..permissions })
 }
 
-/// Returns the grants of a sender. A node that is no member has those of a client without a name.
+/// Returns the grants of a sender, or `None` if it is unrestricted. A node that is no member has those of a client without a name.
 pub(in crate::node) fn grants_of<'a>(
     cx: &Context,
     policy: &'a Policy,
@@ -136,7 +136,8 @@ fn check_topic_command(cx: &Context, permissions: &Permissions<'_>, command: &Co
     } else {
         topic_of(command).and_then(|topic| cx.metadata().topic(topic)).map(|topic| &topic.spec)
     };
-    spec.map_or(Ok(()), |spec| permissions.require_name(Access::Write, Resource::Topic, &spec.name))
+    let Some(spec) = spec else { return Ok(()) };
+    permissions.require_name(Access::Write, Resource::Topic, &spec.name)
 }
 
 /// Checks a query that is about to run on the applied state.
@@ -147,7 +148,9 @@ pub(in crate::node) fn check_query(
     authorize: Authorize<'_>,
 ) -> Result<(), Rejection> {
     check_sender(cx, sender, Rank::Client)?;
-    let applied = (!cx.access.pending.is_empty()).then(|| cx.cluster_state.policy());
+    // While a change is pending, the query must pass both the logged and the applied policy.
+    let has_pending_changes = !cx.access.pending.is_empty();
+    let applied = has_pending_changes.then(|| cx.cluster_state.policy());
     for policy in [&cx.access.policy].into_iter().chain(applied) {
         policy.check_revocations(sender)?;
         if let Some(permissions) = permissions_of(cx, policy, sender) {

@@ -79,7 +79,7 @@ impl Proposals {
         }
     }
 
-    /// Throttle -> queue: passes on the commands that the state machines have time for, and rejects those that are late.
+    /// Queues the commands that the state machines have time for, and rejects those that are late.
     pub(in crate::node) fn release_held(
         &mut self,
         cx: &mut Context,
@@ -105,6 +105,7 @@ impl Proposals {
         }
     }
 
+    /// Rejects the throttled commands that have waited too long, or all of them.
     fn reject_held(&mut self, cx: &mut Context, rejection: &Rejection, is_final: bool) {
         while let Some(id) = self.throttle.take_abandoned(cx.now, is_final) {
             let reply = cx.reject(rejection.clone());
@@ -114,11 +115,17 @@ impl Proposals {
 
     /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
     fn abandon_uncertain(&mut self, cx: &mut Context) {
-        let last_certain = match cx.indexes() {
-            Some(indexes) if cx.driver.runs_executor => indexes.commit.min(indexes.persisted),
-            Some(_) | None => LogIndex::default(),
-        };
-        self.abandon_after(cx, last_certain);
+        match cx.indexes() {
+            Some(indexes) if cx.driver.runs_executor => {
+                self.abandon_after(cx, indexes.commit.min(indexes.persisted))
+            }
+            Some(_) | None => self.abandon_all(cx),
+        }
+    }
+
+    /// Answers the callers of all appended entries: their outcome is unknown.
+    fn abandon_all(&mut self, cx: &mut Context) {
+        self.abandon_after(cx, LogIndex::default());
     }
 
     /// Answers the callers of the entries after an index: their outcome is unknown.
@@ -129,7 +136,7 @@ impl Proposals {
         }
     }
 
-    /// Requests -> raft: proposes all commands that wait, if it is time to append them, in as few proposals as possible.
+    /// Proposes all commands that wait, if it is time to append them, in as few proposals as possible.
     ///
     /// Raft accepts or declines each proposal as a whole, by its limit on uncommitted bytes. So a proposal has at
     /// most [`PROPOSAL_BYTES_MAX`], unless a single command is larger.
@@ -228,18 +235,21 @@ impl Part for Proposals {
     /// The drain after the timeout proposes the commands that are due.
     fn handle_timeout(&mut self, cx: &mut Context) {
         cx.reports.expire_throttling(cx.now);
-        if self.successor_deadline.take_if(|until| *until <= cx.now).is_some() && !cx.leads() {
-            self.abandon_uncertain(cx);
+        if self.successor_deadline.is_some_and(|deadline| deadline <= cx.now) {
+            self.successor_deadline = None;
+            if !cx.leads() {
+                self.abandon_uncertain(cx);
+            }
         }
     }
 
     /// A snapshot has replaced the entries that callers still waited for.
     fn handle_restored(&mut self, cx: &mut Context) {
-        self.abandon_after(cx, LogIndex::default());
+        self.abandon_all(cx);
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        self.abandon_after(cx, LogIndex::default());
+        self.abandon_all(cx);
     }
 
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
@@ -250,7 +260,8 @@ impl Part for Proposals {
         } else {
             self.abandon_uncertain(cx);
         }
-        self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, true);
+        let rejects_all = true;
+        self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, rejects_all);
         for (id, _) in self.queued.take() {
             let reply = cx.reject(Rejection::NotLeader { leader: None, address: None });
             self.answer(cx, id, reply);

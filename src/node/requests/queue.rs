@@ -52,12 +52,13 @@ impl Queue {
         now: Instant,
         in_flight: usize,
     ) -> Option<(Vec<(RequestId, Submitted)>, usize)> {
-        let may_wait = in_flight >= IN_FLIGHT_MIN
-            && self.proposals.len() < in_flight
-            && self.bytes < BYTES_MAX
-            && self.due_at.is_some_and(|until| now < until);
+        let is_batch_small = self.proposals.len() < in_flight && self.bytes < BYTES_MAX;
+        let has_time_left = self.due_at.is_some_and(|due_at| now < due_at);
+        if in_flight >= IN_FLIGHT_MIN && is_batch_small && has_time_left {
+            return None;
+        }
         let bytes = self.bytes;
-        (!may_wait).then(|| (self.take(), bytes))
+        Some((self.take(), bytes))
     }
 
     /// Takes all proposals.

@@ -41,8 +41,9 @@ const COUNT_SCALE: u32 = 16;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Throttle {
     held: VecDeque<HeldCommand>,
-    /// Commands that were let through, and are not answered yet, with the disk space that each may take, and its sum.
+    /// Commands that were let through, and are not answered yet, with the disk space that each may take.
     released: SortedMap<RequestId, u64>,
+    /// Sum of that disk space.
     released_cost: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
     window: Option<usize>,
@@ -80,7 +81,10 @@ impl Throttle {
 
     /// Adapts the window after the state machine has applied some commands.
     pub(in crate::node) fn on_applied(&mut self, cx: &Context, commands: u64, elapsed: Duration) {
-        let Ok(count @ 1..) = u32::try_from(commands * u64::from(COUNT_SCALE)) else { return };
+        let Ok(count) = u32::try_from(commands * u64::from(COUNT_SCALE)) else { return };
+        if count == 0 {
+            return;
+        }
         self.recent_time = self.recent_time - self.recent_time / 4 + elapsed;
         self.recent_count = self.recent_count - self.recent_count / 4 + count;
         // A full window must take no longer than this to apply.
@@ -89,7 +93,8 @@ impl Throttle {
             usize::try_from(target.as_nanos() / self.cost().as_nanos().max(1)).unwrap_or(usize::MAX);
         let window = self.window.unwrap_or(FIRST_WINDOW);
         let wanted = (self.released.len() + self.held.len()).saturating_mul(2);
-        self.window = Some(wanted.clamp(window, window.saturating_mul(2)).min(window_max).max(WINDOW_MIN));
+        let grown_window = wanted.clamp(window, window.saturating_mul(2));
+        self.window = Some(grown_window.min(window_max).max(WINDOW_MIN));
     }
 
     /// Takes the next command, if it fits into the window beside the `timers` in flight.
@@ -103,7 +108,9 @@ impl Throttle {
         let HeldCommand { id, submitted, .. } = self.held.pop_front()?;
         let cost = cx.database.cost(submitted.proposal.length());
         self.released_cost += cost;
-        self.released_cost -= self.released.insert(id, cost).unwrap_or_default();
+        if let Some(replaced_cost) = self.released.insert(id, cost) {
+            self.released_cost -= replaced_cost;
+        }
         Some((id, submitted))
     }
 
@@ -115,7 +122,9 @@ impl Throttle {
 
     /// Returns whether a database has space for one more call after so many timers, beside the commands in flight.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timers: u32) -> bool {
-        cx.database.admits_after(self.released_cost + u64::from(timers) * cx.database.cost(0))
+        // A timer takes as much space as a command without bytes.
+        let timer_cost = cx.database.cost(0);
+        cx.database.admits_after(self.released_cost + u64::from(timers) * timer_cost)
     }
 
     /// Takes a command that has waited too long, or any command if `is_final`.
@@ -126,7 +135,9 @@ impl Throttle {
     }
 
     pub(super) fn on_answered(&mut self, id: RequestId) {
-        self.released_cost -= self.released.remove(&id).unwrap_or_default();
+        if let Some(cost) = self.released.remove(&id) {
+            self.released_cost -= cost;
+        }
     }
 
     /// Returns the time at which a command is rejected, or a report expires.
@@ -139,6 +150,7 @@ impl Throttle {
 /// Checks that a majority keeps up, so that the next leader need not be behind.
 fn majority_keeps_up(cx: &Context) -> bool {
     let Some(members) = cx.membership() else { return true };
+    // Without a database, only a voter that has reported it can be behind.
     if !cx.is_on_disk && cx.reports.next_throttling_expiry().is_none() {
         return true;
     }

@@ -19,8 +19,9 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::node::backup::data::Export;
 use crate::node::context::work::Work;
 
-/// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
+/// Bytes that are hashed in one unit of effort.
 const HASHED_PER_UNIT: usize = 500;
+/// Bytes that are decoded in one unit of effort.
 const DECODED_PER_UNIT: usize = 20;
 
 /// The state of the cluster, and that of the state machine.
@@ -29,6 +30,7 @@ pub(in crate::node) type Restored = (ClusterState, Decoded);
 /// The job that waits for the driver, and the by-products of earlier ones. No image contains them.
 #[derive(Default)]
 pub(in crate::node) struct Jobs {
+    /// The job of the snapshot in progress, until the driver takes it.
     pub(in crate::node) waiting: Option<Frozen>,
     /// Jobs on copies of the state that wait for the driver.
     pub(in crate::node) background: VecDeque<Work>,
@@ -36,10 +38,13 @@ pub(in crate::node) struct Jobs {
     pub(in crate::node) database: Option<DatabaseHandle>,
     /// The data of the [exports](crate::node::backup::exports) in progress.
     pub(in crate::node) exports: SortedMap<u64, Arc<Mutex<Export>>>,
-    /// Checksums of the snapshot in progress, and of the latest one.
+    /// Checksum of the snapshot in progress.
     next_checksum: Arc<OnceLock<u64>>,
+    /// Checksum of the latest snapshot.
     checksum: Option<u64>,
+    /// The state that the last job has decoded.
     restored: Arc<Mutex<Option<Restored>>>,
+    /// The reason why the last job could not build its snapshot.
     failure: Arc<OnceLock<String>>,
     /// Values that the next job drops.
     garbage: Vec<Box<dyn Send>>,
@@ -146,11 +151,12 @@ pub(in crate::node) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
 
 /// Decodes a snapshot. If that fails, the node tries it again, and reports the reason.
 fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> {
-    if ClusterState::rules_in(snapshot).ok()?.is_some_and(|in_force| rules.check(&in_force).is_err()) {
+    let rules_in_force = ClusterState::rules_in(snapshot).ok()?;
+    if rules_in_force.is_some_and(|in_force| rules.check(&in_force).is_err()) {
         return None;
     }
     let (cluster_state, state) = ClusterState::restore(snapshot).ok()?;
-    let decoded = catch_panic(|| decoder.decode(cluster_state.version(), state)).ok()?.ok()?;
+    let Ok(Ok(decoded)) = catch_panic(|| decoder.decode(cluster_state.version(), state)) else { return None };
     Some((cluster_state, decoded))
 }
 

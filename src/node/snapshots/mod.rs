@@ -86,7 +86,7 @@ pub(super) struct Snapshots {
     pub(super) unreadable: Option<LogIndex>,
     /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
     is_store_full: bool,
-    /// Last entry that the log still has from that time. A snapshot of less says nothing about the space for the state.
+    /// Last entry that the log still has from when the disk became full. An earlier snapshot says nothing about the space for the state.
     full_at: LogIndex,
     /// Whether the log itself had no space at that time. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
@@ -149,9 +149,12 @@ impl Snapshots {
 
     /// Records a write of Raft, which may replace entries that were in the log at the start.
     pub(super) fn on_persist(&mut self, persist: &raft::Persist) {
-        let before = persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
-        let kept = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(before);
-        self.full_at = self.full_at.min(kept.unwrap_or(self.full_at));
+        let before_first_entry =
+            persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
+        let snapshot_index = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index);
+        if let Some(last_kept_index) = snapshot_index.or(before_first_entry) {
+            self.full_at = self.full_at.min(last_kept_index);
+        }
     }
 
     /// Returns the length of the longest command for which a full log has space.
@@ -205,7 +208,8 @@ impl Snapshots {
 
     /// Records that the state at this index was read back.
     pub(super) fn record_readable(&mut self, at: LogIndex) {
-        if self.unreadable.take_if(|unreadable| *unreadable < at).is_some() {
+        if self.unreadable.is_some_and(|unreadable_index| unreadable_index < at) {
+            self.unreadable = None;
             self.retry_at = None;
             self.backoff = Duration::ZERO;
         }
@@ -236,7 +240,9 @@ impl Snapshots {
 
     /// Forgets that snapshot once the log has brought the node as far.
     pub(super) fn on_applied(&mut self, applied: LogIndex) {
-        self.refused.take_if(|refused| refused.index <= applied);
+        if self.refused.as_ref().is_some_and(|refused| refused.index <= applied) {
+            self.refused = None;
+        }
     }
 
     /// Returns whether enough was applied since the last snapshot, or a later one is needed at once.
@@ -249,8 +255,13 @@ impl Snapshots {
         let length = to_u64(snapshot.state.len());
         // Beside a full database, frequent snapshots let the log and the journal reuse their space.
         let database = cx.database.resources;
-        let bytes_max = if database.is_full { database.reserve / 16 } else { u64::MAX };
-        let bytes = limits.snapshot_bytes.min(bytes_max).max(length.saturating_mul(2));
+        let bytes_max = if database.is_full {
+            limits.snapshot_bytes.min(database.reserve / 16)
+        } else {
+            limits.snapshot_bytes
+        };
+        // A snapshot is only worth its cost when the log is much larger than the state.
+        let bytes = bytes_max.max(length.saturating_mul(2));
         let is_first = cx.stats.snapshots_built == 0;
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
         let is_log_long =
@@ -282,6 +293,7 @@ impl Snapshots {
 
     pub(super) fn free_garbage(&mut self, cx: &mut Context) {
         if cx.has_garbage && self.task.is_none() {
+            // Each job first drops the garbage, and this one does nothing else.
             cx.jobs.begin(Bytes::new);
             self.request_job(cx, SnapshotTask::Freeing);
         }
@@ -300,7 +312,8 @@ impl Snapshots {
         self.record_readable(snapshot.at.index);
         // While a snapshot is written that has no space, the log has none either. The last attempts only find out whether an
         // operator has freed some.
-        let is_as_large_as_failed = (1..=snapshot.state.len()).contains(&self.failed_state_bytes);
+        let has_failed_before = self.failed_state_bytes > 0;
+        let is_as_large_as_failed = has_failed_before && snapshot.state.len() >= self.failed_state_bytes;
         if self.is_store_full && is_as_large_as_failed && self.backoff < BACKOFF.max {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
@@ -358,7 +371,8 @@ impl Snapshots {
 
     /// Halts the node, because a snapshot could not be saved. If the disk was full before, tries again later.
     pub(super) fn handle_failed(&mut self, cx: &mut Context, reason: String) -> Result<(), Halt> {
-        if self.task.take_if(|task| matches!(task, SnapshotTask::Repairing(_))).is_some() {
+        if matches!(self.task, Some(SnapshotTask::Repairing(_))) {
+            self.task = None;
             // The memory has the only intact copy, which a halt would destroy.
             cx.event(Event::SnapshotUnrepaired { reason });
             return Ok(());
@@ -410,7 +424,9 @@ impl Part for Snapshots {
 
     /// Ends the delay. The node considers a snapshot after each timeout, because that needs the state machine.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        self.retry_at.take_if(|until| *until <= cx.now && self.task.is_none());
+        if self.task.is_none() && self.retry_at.is_some_and(|retry_at| retry_at <= cx.now) {
+            self.retry_at = None;
+        }
     }
 
     /// Records that the log has free space again. Only a snapshot shows whether the state has, too.

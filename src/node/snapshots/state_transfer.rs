@@ -52,12 +52,13 @@ use crate::node::protocol::message::{PeerMessage, StateMessage};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Size of a chunk, in parts of a snapshot.
 const PARTS_PER_CHUNK: u64 = 4;
+/// Maximum size of a chunk.
 const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
 const ATTEMPTS_MAX: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
 const TIMEOUT_FACTOR_MAX: u32 = 8;
-/// Number after which it tries another voter.
+/// Number of requests without progress after which the node tries a voter other than the leader.
 const ATTEMPTS_AT_LEADER: u32 = 12;
 /// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
 const STALLED_FACTOR: u32 = 4;
@@ -110,7 +111,11 @@ struct Transfer {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct StateChunk(NodeId, #[serde(serialize_with = "payload::part")] Bytes);
+struct StateChunk {
+    source: NodeId,
+    #[serde(serialize_with = "payload::part")]
+    bytes: Bytes,
+}
 
 /// Redacts a request as in the result of a round, because a replay compares the two.
 fn write_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
@@ -164,7 +169,7 @@ impl StateTransfer {
             checkpoint: self.checkpoint,
             has_written: cx.gate.is_open(),
             check_until: should_check.then(|| cx.last_index()),
-            chunk: chunk.map(|StateChunk(source, bytes)| (source, bytes)),
+            chunk: chunk.map(|StateChunk { source, bytes }| (source, bytes)),
         }
     }
 
@@ -238,9 +243,11 @@ impl StateTransfer {
 
     /// Sends the request of the transfer, if that is due.
     fn send_request(&mut self, cx: &mut Context) {
-        let is_due = |transfer: &&mut Transfer| transfer.next_send_at.is_some_and(|at| at <= cx.now);
-        let Some(transfer) = self.transfer.as_mut().filter(is_due) else { return };
-        let leader = cx.leader().filter(|leader| *leader != cx.config.id);
+        let Some(transfer) = &mut self.transfer else { return };
+        if transfer.next_send_at.is_none_or(|due_at| cx.now < due_at) {
+            return;
+        }
+        let leader = if cx.leader() == Some(cx.config.id) { None } else { cx.leader() };
         if transfer.source.is_none() || (transfer.attempts >= ATTEMPTS_MAX && leader.is_some()) {
             transfer.source = leader;
         }
@@ -271,12 +278,13 @@ impl StateTransfer {
         if !is_in_flight || transfer.source != Some(from) || number != self.request_number {
             return;
         }
+        // The source answers a repeated request with an empty chunk, so its first answer was lost.
         if chunk.is_empty() {
             self.request_number += 1;
             transfer.next_send_at = Some(cx.now);
             return;
         }
-        transfer.chunk = Some(StateChunk(from, chunk));
+        transfer.chunk = Some(StateChunk { source: from, bytes: chunk });
         transfer.next_send_at = None;
         self.next_round_at = cx.now;
     }
@@ -340,8 +348,11 @@ impl StateTransfer {
 fn other_source(cx: &Context) -> Option<NodeId> {
     let mut others = &cx.links.reached() & cx.membership()?.voters();
     others.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
-    let position =
-        cx.seed.stream("state source", cx.now.as_nanos()).draw().checked_rem(to_u64(others.len()))?;
+    let random_number = cx.seed.stream("state source", cx.now.as_nanos()).draw();
+    if others.is_empty() {
+        return None;
+    }
+    let position = random_number % to_u64(others.len());
     others.into_iter().nth(to_usize(position))
 }
 
@@ -375,10 +386,8 @@ fn run(
 
 impl Part for StateTransfer {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.next_round(cx)
-            .into_iter()
-            .chain(self.transfer.as_ref().and_then(|transfer| transfer.next_send_at))
-            .min()
+        let next_send_at = self.transfer.as_ref().and_then(|transfer| transfer.next_send_at);
+        [self.next_round(cx), next_send_at].into_iter().flatten().min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
@@ -386,7 +395,8 @@ impl Part for StateTransfer {
         if self.next_round(cx).is_some_and(|due| due <= cx.now) {
             let maintenance = self.begin_round(cx);
             run(cx, JobResult::DatabaseMaintained(None), move |database| {
-                Ok(JobResult::DatabaseMaintained(Some(Box::new(database.maintain(maintenance)?))))
+                let round = database.maintain(maintenance)?;
+                Ok(JobResult::DatabaseMaintained(Some(Box::new(round))))
             });
         }
     }

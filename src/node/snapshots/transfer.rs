@@ -137,10 +137,16 @@ impl Incoming {
                 self.state.push(chunk);
             }
         }
-        if u64::try_from(self.early.len()).is_ok_and(|early| early >= PARTS_IN_FLIGHT_MAX) {
+        if to_u64(self.early.len()) >= PARTS_IN_FLIGHT_MAX {
             self.early.pop_last();
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum TransferOutcome {
+    Arrived,
+    Failed,
 }
 
 /// A part of a snapshot that has arrived.
@@ -260,11 +266,12 @@ impl Transfers {
     ) {
         let timeout_at = cx.now + probe_timeout(cx);
         let Some(outgoing) = self.outgoing.get_mut(&from) else { return };
-        if (outgoing.meta.term, outgoing.meta.at) != (term, at) || until > outgoing.meta.length {
+        let is_same_transfer = outgoing.meta.term == term && outgoing.meta.at == at;
+        if !is_same_transfer || until > outgoing.meta.length {
             return;
         }
         if is_done {
-            return self.end_transfer(cx, from, true);
+            return self.end_transfer(cx, from, TransferOutcome::Arrived);
         }
         if until == 0 && outgoing.acknowledged > 0 {
             // The follower has restarted. If this answer is only late, its next one moves the transfer forward again.
@@ -277,10 +284,8 @@ impl Transfers {
         }
         if until > outgoing.acknowledged || until == outgoing.meta.length {
             // What an earlier leader has sent says nothing about this link.
-            outgoing.window.acknowledge(
-                cx.now,
-                to_usize(until.min(outgoing.sent).saturating_sub(outgoing.acknowledged)),
-            );
+            let delivered_bytes = until.min(outgoing.sent).saturating_sub(outgoing.acknowledged);
+            outgoing.window.acknowledge(cx.now, to_usize(delivered_bytes));
             outgoing.acknowledged = until;
             outgoing.sent = outgoing.sent.max(until);
             outgoing.timeout_at = timeout_at;
@@ -289,7 +294,8 @@ impl Transfers {
         outgoing.send_parts(cx, from);
     }
 
-    fn end_transfer(&mut self, cx: &mut Context, to: NodeId, arrived: bool) {
+    fn end_transfer(&mut self, cx: &mut Context, to: NodeId, outcome: TransferOutcome) {
+        let arrived = outcome == TransferOutcome::Arrived;
         let outgoing = self.outgoing.remove(&to).expect("the caller has found the transfer");
         discard_outgoing(cx, outgoing);
         cx.handle_raft(raft::Input::SnapshotSent { to, arrived });
@@ -312,7 +318,7 @@ impl Transfers {
         let Chunk { meta, offset, bytes } = chunk;
         match admit_snapshot(cx, join, snapshots, from, &meta) {
             Ok(()) => {}
-            Err(Refusal::SnapshotBehind) => return acknowledge(cx, from, &meta, 0, true),
+            Err(Refusal::SnapshotBehind) => return acknowledge_unneeded(cx, from, &meta, 0),
             Err(refusal) => return cx.count_refusal(from, refusal),
         }
         if meta.length > cx.config.limits.snapshot_state_bytes_max {
@@ -333,7 +339,7 @@ impl Transfers {
             | SnapshotTask::Recording => false,
         };
         if snapshots.task.as_ref().is_some_and(is_saved) {
-            return acknowledge(cx, from, &meta, meta.length, false);
+            return acknowledge(cx, from, &meta, meta.length);
         }
         let is_same_state = |incoming: &mut Incoming| incoming.meta.is_same_state(&meta);
         let mut incoming = self.incoming.take_if(is_same_state).unwrap_or_else(|| Incoming {
@@ -349,7 +355,7 @@ impl Transfers {
         incoming.add(offset, &bytes);
         let received_bytes = incoming.state.length;
         self.incoming = Some(incoming);
-        acknowledge(cx, from, &meta, received_bytes, false);
+        acknowledge(cx, from, &meta, received_bytes);
     }
 
     pub(in crate::node) fn bytes_received(&self) -> u64 {
@@ -384,22 +390,24 @@ impl Transfers {
         let meta = meta.clone();
         if let Err(refusal) = admit_snapshot(cx, join, snapshots, from, &meta) {
             if refusal == Refusal::SnapshotBehind {
-                acknowledge(cx, from, &meta, meta.length, true);
+                acknowledge_unneeded(cx, from, &meta, meta.length);
             }
             self.discard_incoming(cx);
             return None;
         }
-        Some((from, meta, self.incoming.take()?.state.into_parts()))
+        let incoming = self.incoming.take()?;
+        Some((from, meta, incoming.state.into_parts()))
     }
 }
 
 impl Part for Transfers {
     /// Returns the time of the next probe.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.outgoing
-            .values()
-            .flat_map(|outgoing| outgoing.reconnect_probe_at.into_iter().chain([outgoing.timeout_at]))
-            .min()
+        let next_probe_at = |outgoing: &Outgoing| match outgoing.reconnect_probe_at {
+            Some(reconnect_probe_at) => reconnect_probe_at.min(outgoing.timeout_at),
+            None => outgoing.timeout_at,
+        };
+        self.outgoing.values().map(next_probe_at).min()
     }
 
     /// Sends a probe to each silent follower, or gives its transfer up after too many.
@@ -407,7 +415,8 @@ impl Part for Transfers {
         let now = cx.now;
         let timeout_at = cx.now + probe_timeout(cx);
         for (node, outgoing) in &mut self.outgoing {
-            if outgoing.reconnect_probe_at.take_if(|at| *at <= now).is_some() {
+            if outgoing.reconnect_probe_at.is_some_and(|due_at| due_at <= now) {
+                outgoing.reconnect_probe_at = None;
                 outgoing.probe(cx, *node);
             }
         }
@@ -418,7 +427,7 @@ impl Part for Transfers {
         for node in timed_out {
             let outgoing = self.outgoing.get_mut(&node).expect("only its own turn ends a transfer");
             if outgoing.retries >= RETRIES_MAX {
-                self.end_transfer(cx, node, false);
+                self.end_transfer(cx, node, TransferOutcome::Failed);
                 continue;
             }
             outgoing.retries += 1;
@@ -506,7 +515,14 @@ pub(in crate::node) fn send_transfer_done(cx: &mut Context, to: NodeId, term: Te
     cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));
 }
 
-fn acknowledge(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, until: u64, is_done: bool) {
+/// Tells the leader how many bytes of its snapshot have arrived.
+fn acknowledge(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, until: u64) {
     let SnapshotMeta { term, at, .. } = *meta;
-    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done }));
+    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: false }));
+}
+
+/// Ends the transfer of a snapshot that this node does not need, after `until` bytes.
+fn acknowledge_unneeded(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, until: u64) {
+    let SnapshotMeta { term, at, .. } = *meta;
+    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));
 }

@@ -40,7 +40,7 @@ impl TimeKeeper {
         TimeKeeper { last_timestamp_at: now, leader_seen_at: now }
     }
 
-    /// Returns the time since the last entry in which there was a leader.
+    /// Returns for how long there has been a leader since the last entry with a time.
     fn time_since_timestamp(&self) -> Duration {
         self.leader_seen_at.saturating_since(self.last_timestamp_at)
     }
@@ -83,7 +83,9 @@ impl Part for TimeKeeper {
 
     /// Begins or ends this node's leadership.
     fn handle_soft_state_change(&mut self, cx: &mut Context, soft_state: SoftState) {
-        if cx.leadership_start.take().is_some() {
+        let was_leader = cx.leadership_start.is_some();
+        cx.leadership_start = None;
+        if was_leader {
             self.leader_seen_at = cx.now;
         }
         if soft_state.role == Role::Leader {

@@ -100,6 +100,13 @@ pub(super) struct FirstAnswers {
     pub(super) hash: u64,
 }
 
+/// What the state machine says about the size of its state, unless it says that it is large.
+#[derive(Clone, Copy, PartialEq)]
+enum ReportedSize {
+    Small,
+    Unknown,
+}
+
 impl Comparison {
     /// Adds the answer to the command at `index`.
     pub(in crate::node) fn add_answer(&mut self, index: LogIndex, answer: &[u8]) {
@@ -117,7 +124,7 @@ impl Comparison {
         }
     }
 
-    /// Plans the next comparison after a command, as the leader. A new leader does not know if the last one has made it.
+    /// Schedules the next mark after a command, as the leader. A new leader does not know if its predecessor has appended it.
     pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
         let is_needed = self.is_due && self.next_mark_at.is_none();
         if is_needed && cx.leads() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
@@ -133,8 +140,8 @@ impl Comparison {
 
     /// Returns the conditions under which the state is encoded at the next mark.
     pub(in crate::node) fn hash_options(&self, cx: &Context) -> HashOptions {
-        let if_small = self.may_encode(cx, true);
-        let if_unknown = self.may_encode(cx, false);
+        let if_small = self.may_encode(cx, ReportedSize::Small);
+        let if_unknown = self.may_encode(cx, ReportedSize::Unknown);
         HashOptions {
             version: cx.cluster_state.version(),
             feature_level: cx.metadata().feature_level(),
@@ -154,11 +161,11 @@ impl Comparison {
         }
     }
 
-    /// Decides whether the state may be small. The state machine says so, or does not know.
-    fn may_encode(&self, cx: &Context, is_reported_small: bool) -> bool {
+    /// Decides whether the state is likely to be small enough to be encoded at the next mark.
+    fn may_encode(&self, cx: &Context, reported_size: ReportedSize) -> bool {
         let later_snapshot = cx.snapshot.as_ref().filter(|latest| latest.at.index > self.measured_at);
         let length = match later_snapshot {
-            Some(_) if is_reported_small => return true,
+            Some(_) if reported_size == ReportedSize::Small => return true,
             Some(latest) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
             None => self.measured_bytes,
         };
@@ -198,11 +205,18 @@ impl Comparison {
     ) {
         let Some(own) = self.marks.iter().find(|own| own.index == mark).copied() else { return };
         let level = cx.metadata().feature_level();
-        let answers_differ =
-            own.hashes.answers.zip(theirs.answers).is_some_and(|(ours, theirs)| ours != theirs);
-        let states = own.hashes.state.zip(theirs.state);
-        if answers_differ || states.is_some_and(|(ours, theirs)| state_hash::differ(ours, theirs, level)) {
-            self.report(cx, binary_versions, leader, supported, answers_differ.then_some(own.previous), mark);
+        let answers_differ = match (own.hashes.answers, theirs.answers) {
+            (Some(own_hash), Some(leader_hash)) => own_hash != leader_hash,
+            (None, _) | (_, None) => false,
+        };
+        let states_differ = match (own.hashes.state, theirs.state) {
+            (Some(own_hash), Some(leader_hash)) => state_hash::differ(own_hash, leader_hash, level),
+            (None, _) | (_, None) => false,
+        };
+        if answers_differ || states_differ {
+            // Only the answers show in which range the divergence has begun.
+            let range_start = answers_differ.then_some(own.previous);
+            self.report(cx, binary_versions, leader, supported, range_start, mark);
         }
     }
 
@@ -221,7 +235,7 @@ impl Comparison {
         }
         let difference = Difference {
             node: cx.config.id,
-            supports: (*binary_versions.own.versions().start(), *binary_versions.own.versions().end()),
+            supports: binary_versions.own.versions().into_inner(),
             leader,
             leader_supports: supported,
             version: cx.cluster_state.version(),
@@ -241,8 +255,7 @@ pub(in crate::node) fn publish(
     hashes: Hashes,
 ) {
     if cx.leads() {
-        let versions = binary_versions.own.versions();
-        let versions = (*versions.start(), *versions.end());
+        let versions = binary_versions.own.versions().into_inner();
         let control = ControlEntry::Compare { node: cx.config.id, versions, mark, hashes };
         cx.handle_raft(raft::Input::Note(control.seal(cx.cluster_time())));
     }
@@ -254,9 +267,10 @@ impl Part for Comparison {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.next_mark_at.take_if(|due| *due <= cx.now).is_none() {
+        if self.next_mark_at.is_none_or(|due_at| cx.now < due_at) {
             return;
         }
+        self.next_mark_at = None;
         let control = ControlEntry::Mark {
             with_state: self.marks.back().is_some_and(|mark| mark.hashes.state.is_some()),
         };

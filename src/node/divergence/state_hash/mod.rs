@@ -24,6 +24,8 @@ use crate::base::features::{CONTENT_HASH, HASH_ENCODING};
 
 /// Number of bits that depend on the state from feature level [`HASH_ENCODING`] on.
 const STATE_BITS: u32 = 62;
+/// The bits below the encoding.
+const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
 /// The bits that ignore order, from feature level [`CONTENT_HASH`] on.
 const CONTENT: u64 = (1 << STATE_BITS) - (1 << 32);
 
@@ -47,23 +49,28 @@ pub(in crate::node) fn compute(
         Encoding::Cbor => 1,
         Encoding::Custom => 2,
     };
-    Some((encoding << STATE_BITS) | (hash & ((1 << STATE_BITS) - 1)))
+    Some((encoding << STATE_BITS) | (hash & STATE_MASK))
 }
 
-/// Returns whether two such values prove that the encoded states differ.
+/// Returns whether two results of [`compute`] prove that the encoded states differ.
 pub(in crate::node) fn differ(ours: u64, theirs: u64, feature_level: u16) -> bool {
-    // The content of a custom encoding includes the fields that `save` omits.
-    (ours ^ theirs) & !CONTENT != 0
-        && (feature_level < HASH_ENCODING || ours >> STATE_BITS == theirs >> STATE_BITS)
+    // The content bits are ignored: for a custom encoding, they include the fields that `save` omits.
+    let bytes_differ = (ours ^ theirs) & !CONTENT != 0;
+    let is_same_encoding = feature_level < HASH_ENCODING || ours >> STATE_BITS == theirs >> STATE_BITS;
+    bytes_differ && is_same_encoding
 }
 
 /// Returns whether two values of this feature level show the same state apart from order, or `None` if they cannot tell.
 pub(super) fn same_content(ours: u64, theirs: u64, feature_level: u16) -> Option<bool> {
-    if (ours ^ theirs) & !CONTENT == 0 {
+    let differing_bits = ours ^ theirs;
+    let has_same_bytes = differing_bits & !CONTENT == 0;
+    if has_same_bytes {
         return Some(true);
     }
-    (feature_level >= CONTENT_HASH && differ(ours, theirs, feature_level))
-        .then_some((ours ^ theirs) & CONTENT == 0)
+    if feature_level < CONTENT_HASH || !differ(ours, theirs, feature_level) {
+        return None;
+    }
+    Some(differing_bits & CONTENT == 0)
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ use crate::raft::Membership;
 
 /// Number of marks that are kept, besides the last audit.
 const MARKS_MAX: usize = 8;
+/// Number of rounds that are kept: the marks and the last audit.
+const ROUNDS_MAX: usize = MARKS_MAX + 1;
 /// Time for which a node in service waits for witnesses before it counts as suspect.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -63,6 +65,12 @@ struct Claim {
     was_in_service: bool,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum PollKind {
+    Request,
+    Reply,
+}
+
 impl Verdict {
     pub(in crate::node) fn start(rules: &Rules) -> Verdict {
         Verdict { versions: rules.versions().into_inner(), ..Verdict::default() }
@@ -70,17 +78,21 @@ impl Verdict {
 
     /// Returns whether this node is outvoted, and a quorum of the others can serve in its place.
     pub(in crate::node) fn is_outvoted(&self, cx: &Context) -> bool {
+        if !self.is_outvoted {
+            return false;
+        }
+        let Some(membership) = cx.membership() else { return false };
         let is_sound = |node: &NodeId| *node != cx.config.id && !self.outvoted_peers.contains(node);
-        self.is_outvoted
-            && cx
-                .membership()
-                .is_some_and(|members| members.is_quorum(&members.members().filter(is_sound).collect()))
+        let sound_members = membership.members().filter(is_sound).collect();
+        membership.is_quorum(&sound_members)
     }
 
     /// Returns the index at which this node is outvoted, if `node` contradicts it there.
     pub(in crate::node) fn outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
         let round = self.rounds.get(&self.decided_at)?;
-        let agrees = round.agree(round.hashes.get(&cx.config.id)?, round.hashes.get(&node)?)?;
+        let own_hashes = round.hashes.get(&cx.config.id)?;
+        let peer_hashes = round.hashes.get(&node)?;
+        let agrees = round.agree(own_hashes, peer_hashes)?;
         (self.is_outvoted && !agrees).then_some(self.decided_at)
     }
 
@@ -92,9 +104,10 @@ impl Verdict {
     pub(in crate::node) fn begin_mark(&mut self, cx: &Context) {
         let feature_level = cx.metadata().feature_level();
         self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), claim: None });
-        let oldest = self.rounds.keys().copied().filter(|at| *at != self.last_audit).nth_back(MARKS_MAX);
-        if let Some(oldest) = oldest {
-            self.rounds.remove(&oldest);
+        let mark_indexes = self.rounds.keys().copied().filter(|at| *at != self.last_audit);
+        let excess_mark = mark_indexes.rev().nth(MARKS_MAX);
+        if let Some(excess_mark) = excess_mark {
+            self.rounds.remove(&excess_mark);
         }
     }
 
@@ -137,7 +150,7 @@ impl Verdict {
     }
 
     pub(in crate::node) fn handle_poll(&mut self, cx: &mut Context, from: NodeId, poll: HashPoll) {
-        for (at, hashes) in poll.hashes.into_iter().take(MARKS_MAX + 1) {
+        for (at, hashes) in poll.hashes.into_iter().take(ROUNDS_MAX) {
             self.record_hashes(cx, from, at, hashes);
         }
         if poll.is_outvoted {
@@ -146,10 +159,11 @@ impl Verdict {
             self.outvoted_peers.remove(&from);
         }
         if !poll.is_reply {
-            self.send(cx, from, true);
+            self.send(cx, from, PollKind::Reply);
         }
     }
 
+    /// Decides from the round at this index whether this node is outvoted, if a quorum has reported enough.
     fn decide(&mut self, cx: &Context, at: LogIndex) {
         let round = &self.rounds[&at];
         if at < self.decided_at {
@@ -174,9 +188,11 @@ impl Verdict {
         }
     }
 
-    fn send(&self, cx: &mut Context, to: NodeId, is_reply: bool) {
-        let own = self.rounds.iter().filter_map(|(at, round)| Some((*at, *round.hashes.get(&cx.config.id)?)));
-        let hashes = own.collect();
+    fn send(&self, cx: &mut Context, to: NodeId, kind: PollKind) {
+        let own_hashes_in =
+            |(at, round): (&LogIndex, &Round)| round.hashes.get(&cx.config.id).map(|hashes| (*at, *hashes));
+        let hashes = self.rounds.iter().filter_map(own_hashes_in).collect();
+        let is_reply = kind == PollKind::Reply;
         if to != cx.config.id && cx.can_send() && !cx.links.has_lost(to) {
             cx.send_to(
                 to,
@@ -194,8 +210,15 @@ impl Verdict {
 impl Round {
     /// Returns whether two nodes agree in everything that can be compared, or `None` if nothing can.
     fn agree(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
-        let answers = first.answers.zip(second.answers).map(|(first, second)| first == second);
-        answers.into_iter().chain(self.same_state(first, second)).reduce(|answers, state| answers && state)
+        let same_answers = match (first.answers, second.answers) {
+            (Some(first_hash), Some(second_hash)) => Some(first_hash == second_hash),
+            (None, _) | (_, None) => None,
+        };
+        match (same_answers, self.same_state(first, second)) {
+            (Some(same_answers), Some(same_state)) => Some(same_answers && same_state),
+            (Some(is_same), None) | (None, Some(is_same)) => Some(is_same),
+            (None, None) => None,
+        }
     }
 
     fn same_state(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
@@ -206,19 +229,22 @@ impl Round {
         self.hashes.iter().filter(|(_, hashes)| matches(hashes)).map(|(node, _)| *node).collect()
     }
 
+    /// Returns whether a quorum agrees on hashes that contradict those of this node.
     fn outvotes(&self, own: &Hashes, members: &Membership) -> bool {
         let contradicts = |other: &Hashes| self.agree(own, other) == Some(false);
         self.hashes.values().filter(|rival| contradicts(rival)).any(|rival| {
-            members
-                .is_quorum(&self.nodes(|other| contradicts(other) && self.agree(rival, other) == Some(true)))
+            let supporters = self.nodes(|other| contradicts(other) && self.agree(rival, other) == Some(true));
+            members.is_quorum(&supporters)
         })
     }
 
     fn is_disputed(&self, cx: &Context) -> bool {
         let Some(own) = self.hashes.get(&cx.config.id) else { return false };
-        let is_member = |node: &NodeId| cx.is_member(*node);
-        self.unsupported_claim(cx).is_some()
-            || self.nodes(|other| self.agree(own, other) == Some(false)).iter().any(is_member)
+        if self.unsupported_claim(cx).is_some() {
+            return true;
+        }
+        let opponents = self.nodes(|other| self.agree(own, other) == Some(false));
+        opponents.iter().any(|node| cx.is_member(*node))
     }
 
     /// Returns the leader's hashes if they contradict this node, but none of the other voters.
@@ -226,18 +252,25 @@ impl Round {
         let claim = self.claim?;
         let members = cx.membership()?;
         let mut opponents = self.nodes(|other| self.agree(&claim.hashes, other) == Some(false));
-        let is_opponent = opponents.remove(&cx.config.id);
-        let is_alone = is_opponent && !opponents.iter().any(|node| members.is_voter(*node));
+        let contradicts_this_node = opponents.remove(&cx.config.id);
+        if !contradicts_this_node || opponents.iter().any(|node| members.is_voter(*node)) {
+            return None;
+        }
         // The only voter can differ from its own earlier process.
-        (is_alone && !members.is_quorum(&[cx.config.id].into())).then_some(claim)
+        let is_only_voter = members.is_quorum(&[cx.config.id].into());
+        (!is_only_voter).then_some(claim)
     }
 
     fn is_suspect(&self, cx: &Context) -> bool {
         let Some(claim) = self.unsupported_claim(cx) else { return false };
         // A voter that is down might side with this node, and stops a rollout by itself.
-        let lacks_witness =
-            cx.membership().into_iter().flat_map(Membership::voters).any(|node| cx.links.has_lost(*node));
-        !claim.was_in_service || (claim.applied_at + GRACE_PERIOD <= cx.now && !lacks_witness)
+        let is_voter_down = cx
+            .membership()
+            .is_some_and(|members| members.voters().iter().any(|node| cx.links.has_lost(*node)));
+        if !claim.was_in_service {
+            return true;
+        }
+        claim.applied_at + GRACE_PERIOD <= cx.now && !is_voter_down
     }
 }
 
@@ -248,14 +281,16 @@ impl Part for Verdict {
 
     /// Polls for as long as the dispute lasts, because a member may be behind, or be restarted with another binary.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.next_poll_at.take_if(|due| *due <= cx.now).is_none() {
+        if self.next_poll_at.is_none_or(|due_at| cx.now < due_at) {
             return;
         }
+        self.next_poll_at = None;
         if self.is_outvoted || self.rounds.range(self.decided_at..).any(|(_, round)| round.is_disputed(cx)) {
             self.next_poll_at = Some(cx.now + cx.election_timeout());
-            let members: Vec<NodeId> = cx.membership().into_iter().flat_map(Membership::members).collect();
+            let members: Vec<NodeId> =
+                cx.membership().map(|membership| membership.members().collect()).unwrap_or_default();
             for node in members {
-                self.send(cx, node, false);
+                self.send(cx, node, PollKind::Request);
             }
         }
     }

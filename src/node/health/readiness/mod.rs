@@ -164,7 +164,9 @@ impl Readiness {
         let is_copied = |partition: &Partition| {
             partition.adding().any(|node| metadata.is_active(node) && !partition.in_sync.contains(&node))
         };
-        match self.check_conditions(cx, false) {
+        // A full store would hide the copies behind another reason.
+        let is_store_full = false;
+        match self.check_conditions(cx, is_store_full) {
             Err(NotReady::OutOfSync(count)) => Some(to_usize(count)),
             Err(NotReady::TakingOver(former))
                 if !metadata.moving().any(|(_, partition)| is_copied(partition)) =>
@@ -207,10 +209,8 @@ impl Readiness {
             return Ok(());
         }
         check_replicas(cx, is_store_full)?;
-        match predecessors()
-            .chain(removed_members_to_replace(cx))
-            .find(|former| has_replicas_for(cx, *former, own))
-        {
+        let mut former_members = predecessors().chain(removed_members_to_replace(cx));
+        match former_members.find(|former| has_replicas_for(cx, *former, own)) {
             Some(former) => Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former))),
             None => Ok(()),
         }
@@ -298,15 +298,22 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
 /// Nothing records which node replaces a member that an operator has removed. One unready node is enough to show that
 /// replicas are missing, and the others remain available to a load balancer.
 fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
-    let own = cx.config.id;
-    let nodes = || cx.metadata().nodes();
-    let is_newest = |membership: &&Membership| {
-        let mut eligible = nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
-        eligible.all(|(node, _)| node <= own)
-            && cx.metadata().node(own).is_none_or(|record| !record.is_draining)
+    let removed_members = match cx.membership() {
+        Some(membership) if has_highest_eligible_id(cx, membership) => Some(membership.removed()),
+        Some(_) | None => None,
     };
-    let removed = cx.membership().filter(is_newest).map(Membership::removed);
-    nodes().map(|(node, _)| node).filter(move |node| removed.is_some_and(|removed| removed.contains(node)))
+    let registered_nodes = cx.metadata().nodes().map(|(node, _)| node);
+    registered_nodes.filter(move |node| removed_members.is_some_and(|removed| removed.contains(node)))
+}
+
+/// Returns whether this node takes replicas, and no member with a higher ID does.
+fn has_highest_eligible_id(cx: &Context, membership: &Membership) -> bool {
+    let own_id = cx.config.id;
+    let metadata = cx.metadata();
+    let mut eligible_nodes =
+        metadata.nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
+    eligible_nodes.all(|(node, _)| node <= own_id)
+        && metadata.node(own_id).is_none_or(|record| !record.is_draining)
 }
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
@@ -324,7 +331,8 @@ fn blocking_reason(cx: &Context, is_store_full: bool) -> Option<NotReady> {
 
 /// Returns the commit index if this node leads, and has committed an entry in its term (Raft §8).
 fn commit_index(cx: &Context) -> Option<LogIndex> {
-    cx.raft.as_ref().filter(|raft| raft.has_committed_in_its_term()).map(|raft| raft.indexes().commit)
+    let raft = cx.raft.as_ref()?;
+    raft.has_committed_in_its_term().then(|| raft.indexes().commit)
 }
 
 fn interval(cx: &Context) -> Duration {

@@ -95,6 +95,13 @@ struct CatchUpRound {
     started_at: Instant,
 }
 
+/// The role that the directory intends for a member.
+#[derive(Clone, Copy, PartialEq)]
+enum ListedRole {
+    Voter,
+    Standby,
+}
+
 impl MemberTracker {
     /// Records that a member has sent a message.
     pub(in crate::node) fn record_message(&mut self, cx: &Context, from: NodeId) {
@@ -186,21 +193,21 @@ impl MemberTracker {
     }
 
     /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
-    fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
+    fn ready_learner(&self, cx: &Context, role: ListedRole) -> Option<NodeId> {
         if !cx.has_applied_decisions() {
             return None;
         }
         let membership = cx.membership()?;
         let is_promotable = |node: &NodeId| {
             let mut predecessors = cx.cluster_state.enrollment().predecessors(*node);
-            is_listed_as(cx, *node, votes) && !predecessors.any(|former| membership.is_voter(former))
+            is_listed_as(cx, *node, role) && !predecessors.any(|former| membership.is_voter(former))
         };
         self.ready_learners(cx).into_iter().find(is_promotable)
     }
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
     fn promotion(&self, cx: &Context) -> Option<Change> {
-        let change = Change::one(Step::Promote(self.ready_learner(cx, true)?));
+        let change = Change::one(Step::Promote(self.ready_learner(cx, ListedRole::Voter)?));
         self.preserves_quorum(cx, &change).then_some(change)
     }
 
@@ -218,11 +225,11 @@ impl MemberTracker {
         let long_suspended_voter = || {
             self.progress.iter().find_map(|(node, progress)| {
                 let has_timed_out = cx.now.saturating_since(progress.suspended_since?) >= timeout;
-                (has_timed_out && is_listed_as(cx, *node, true)).then_some(*node)
+                (has_timed_out && is_listed_as(cx, *node, ListedRole::Voter)).then_some(*node)
             })
         };
         let dead = membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
-        let standby = self.ready_learner(cx, false)?;
+        let standby = self.ready_learner(cx, ListedRole::Standby)?;
         let stays = membership.is_voter(dead) && has_last_copy(cx, dead);
         let step = if stays { Step::Demote(dead) } else { Step::Remove(dead) };
         let change = Change::Steps(vec![Step::Promote(standby), step]);
@@ -297,10 +304,10 @@ impl MemberTracker {
             return cx.reject_request(id, Rejection::Forbidden);
         }
         let change = Change::Steps(steps);
-        if let Err(rejection) = self
+        let prepared = self
             .check_change(cx, proposals, &change)
-            .and_then(|()| append_vote_decisions(cx, change.demoted(), false))
-        {
+            .and_then(|()| append_vote_decisions(cx, change.demoted(), ListedRole::Standby));
+        if let Err(rejection) = prepared {
             if rejection == Rejection::HandingOver {
                 self.hand_over_before(cx, &change);
             }
@@ -309,9 +316,10 @@ impl MemberTracker {
         let promoted: Vec<NodeId> = change.promoted().collect();
         let before = cx.last_index();
         cx.handle_raft(raft::Input::Change { id: Some(id), change });
-        if cx.last_index() > before {
+        let is_appended = cx.last_index() > before;
+        if is_appended {
             // This write may be lost: a voter keeps its vote whatever the directory says.
-            let _ = append_vote_decisions(cx, promoted.into_iter(), true);
+            let _ = append_vote_decisions(cx, promoted.into_iter(), ListedRole::Voter);
         }
     }
 
@@ -388,8 +396,11 @@ impl MemberTracker {
         let voters = cx.membership()?;
         match wanted {
             Some(node) if !may_take_over(cx, node) => None,
-            Some(node) => (voters.voters().contains(&node) && self.acknowledging_members(cx).contains(&node))
-                .then_some(node),
+            Some(node) => {
+                let is_active_voter =
+                    voters.voters().contains(&node) && self.acknowledging_members(cx).contains(&node);
+                is_active_voter.then_some(node)
+            }
             None => self.best_successor(cx, voters),
         }
     }
@@ -420,7 +431,10 @@ impl MemberTracker {
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
             let is_behind = *matched < cx.reports.caught_up_at;
-            let delay_if_unfit = fitness.unfitness(&cx.config.timing, 0).is_some().then(|| fitness.delay(0));
+            let queued_commands = 0;
+            let is_unfit = fitness.unfitness(&cx.config.timing, queued_commands).is_some();
+            let delay_if_unfit = is_unfit.then(|| fitness.delay(queued_commands));
+            // First the voters that are caught up, and among them the fit ones. Then the highest priority, log and ID.
             (is_behind, delay_if_unfit, Reverse((fitness.priority, *matched, *node)))
         });
         successors
@@ -534,7 +548,7 @@ impl MemberTracker {
         };
         let inherits_vote = membership.is_voter(former)
             && !membership.is_voter(successor)
-            && is_listed_as(cx, successor, true);
+            && is_listed_as(cx, successor, ListedRole::Voter);
         let steps = if inherits_vote { vec![Step::Promote(successor), step] } else { vec![step] };
         let change = Change::Steps(steps);
         self.preserves_quorum(cx, &change).then_some(change)
@@ -597,7 +611,8 @@ fn activity_timeout(cx: &Context) -> Duration {
 }
 
 /// Checks that a node has announced itself, and is listed as voting or as a standby.
-fn is_listed_as(cx: &Context, node: NodeId, votes: bool) -> bool {
+fn is_listed_as(cx: &Context, node: NodeId, role: ListedRole) -> bool {
+    let votes = role == ListedRole::Voter;
     cx.member_record(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
 }
 
@@ -613,6 +628,7 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
         let is_voter = cx.is_voter(node);
         let listing = match cx.member_record(node) {
             Some(known) => Listing { votes: known.votes || is_voter, ..known.clone() },
+            // The disk of an initial member has the default token.
             None => Listing { address, token: Token::default(), votes: is_voter },
         };
         if append_decision(cx, node, listing).is_err() {
@@ -637,8 +653,9 @@ fn invite_joiners(cx: &mut Context) {
 fn append_vote_decisions(
     cx: &mut Context,
     nodes: impl Iterator<Item = NodeId>,
-    votes: bool,
+    role: ListedRole,
 ) -> Result<(), Rejection> {
+    let votes = role == ListedRole::Voter;
     for node in nodes {
         if let Some(known) = cx.member_record(node) {
             let listing = Listing { votes, ..known.clone() };
@@ -672,7 +689,7 @@ pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Lis
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
         Some(known) if cx.is_member(node) || is_suspended(cx, node) => known.votes,
-        // A initial member that was demoted before it was ever listed.
+        // An initial member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
         Some(_) | None => announced.votes,
     };

@@ -34,6 +34,7 @@ use crate::swim::{self, Lifecycle, Start, Swim};
 
 /// Maximum number of members in a status.
 const STATUS_MEMBERS_MAX: usize = 1024;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// State of gossip in a node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -85,7 +86,7 @@ impl GossipState {
         self.next_introduction_at = Some(cx.now);
     }
 
-    /// Input -> swim, if the node gossips.
+    /// Passes an input to SWIM, if the node gossips.
     pub(in crate::node) fn handle(&mut self, cx: &mut Context, input: swim::Input) {
         if let swim::Input::Resolved { name, addresses } = &input
             && let Some(address) = self.own_address.on_resolved(cx, name, addresses)
@@ -147,7 +148,7 @@ impl Part for GossipState {
     }
 }
 
-/// Returns whether the members know that this node leaves, or none is left.
+/// Returns whether the members know that this node leaves, or no member remains to be told.
 pub(in crate::node) fn has_left_gossip(cx: &Context) -> bool {
     let is_done = |swim: &Swim| matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced);
     cx.swim.as_deref().is_none_or(is_done)
@@ -155,7 +156,7 @@ pub(in crate::node) fn has_left_gossip(cx: &Context) -> bool {
 
 pub(in crate::node) fn gossip_status(cx: &Context) -> Option<GossipStatus> {
     let swim = cx.swim.as_deref()?;
-    let now = cx.now.as_nanos() / 1_000_000_000;
+    let now = cx.now.as_nanos() / NANOS_PER_SECOND;
     let show = |member: swim::Member| GossipMember {
         node: member.record.id,
         address: member.record.address,

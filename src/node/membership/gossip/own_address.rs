@@ -83,7 +83,10 @@ impl OwnAddress {
         name: &PeerName,
         addresses: &[SocketAddr],
     ) -> Option<SocketAddr> {
-        let gossip = cx.config.gossip.as_ref().filter(|gossip| gossip.address.ip().is_unspecified())?;
+        let gossip = cx.config.gossip.as_ref()?;
+        if !gossip.address.ip().is_unspecified() {
+            return None;
+        }
         let wildcard = gossip.wildcard();
         let current = self.current;
         let is_wildcard = wildcard.as_ref() == Some(name);

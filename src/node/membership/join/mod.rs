@@ -92,6 +92,13 @@ pub(in crate::node) enum JoinStep {
 /// Whether the binary of a joining node is compatible with the cluster's state machine, or `None` if that is unknown.
 type Compatibility = Option<Result<(), OtherRules>>;
 
+/// The address of `node`, which is to be sent to the member `to`.
+struct NewAddress {
+    to: NodeId,
+    node: NodeId,
+    address: PeerName,
+}
+
 impl JoinState {
     /// Checks that this node accepts a first snapshot at `index` from `node`.
     pub(in crate::node) fn is_snapshot_source(&self, node: NodeId, index: LogIndex) -> bool {
@@ -111,7 +118,10 @@ impl JoinState {
             | FormationState::Damaged
             | FormationState::Removed => None,
         };
-        self.next_announcement_at = wanted.map(|wanted| self.next_announcement_at.unwrap_or(wanted));
+        // An announcement that is already scheduled keeps its time.
+        if wanted.is_none() || self.next_announcement_at.is_none() {
+            self.next_announcement_at = wanted;
+        }
     }
 
     /// Stops the announcements if a new connection has ended the need for them.
@@ -170,6 +180,7 @@ impl JoinState {
         cx.notify(node, token, Notice::Prove(call));
     }
 
+    /// Returns whether an announcement repeats the ID of this node's challenge.
     pub(in crate::node) fn has_proved(&self, node: NodeId, proves: Option<CallId>) -> bool {
         proves.is_some() && self.challenges.get(&node).copied() == proves
     }
@@ -233,8 +244,8 @@ impl JoinState {
     /// Dials some live members to ask them for the leader. Called when this node has no connections.
     fn dial_gossip_members(&mut self, cx: &mut Context) {
         let Some(swim) = cx.swim.as_deref() else { return };
-        let live = |member: &swim::Member| member.state.is_live() && member.record.id != cx.config.id;
-        let live: Vec<NodeId> = swim.members().filter(live).map(|member| member.record.id).collect();
+        let is_live_peer = |member: &swim::Member| member.state.is_live() && member.record.id != cx.config.id;
+        let live: Vec<NodeId> = swim.members().filter(is_live_peer).map(|member| member.record.id).collect();
         for turn in 0..live.len().min(DIALS_AT_ONCE) {
             let node = live[(self.dialled + turn) % live.len()];
             if let Some(address) = cx.gossiped_address(node) {
@@ -284,7 +295,7 @@ fn reached_leader(cx: &Context) -> Option<NodeId> {
     cx.leader().filter(|leader| *leader == cx.config.id || cx.links.reached_at(*leader).is_some())
 }
 
-/// Answers the announcement of a node, unless this node leads and has to take a step for it. Returns whether it has to.
+/// Answers the announcement of a node. Returns `true` instead if this node leads, and so has to take the [next step](next_join_step).
 pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_removed = cx.was_removed(from);
@@ -319,13 +330,13 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     for node in others {
         let Some(reached_at) = cx.links.reached_at(node) else { continue };
         if has_moved(node, reached_at) {
-            introductions.push((from, node, reached_at.clone()));
+            introductions.push(NewAddress { to: from, node, address: reached_at.clone() });
         }
         if is_new {
-            introductions.push((node, from, address.clone()));
+            introductions.push(NewAddress { to: node, node: from, address: address.clone() });
         }
     }
-    for (to, node, address) in introductions {
+    for NewAddress { to, node, address } in introductions {
         cx.send_address(to, node, address);
     }
 }
@@ -335,6 +346,7 @@ pub(in crate::node) fn is_addressed_to_this_node(cx: &Context, to: NodeId, token
     to == cx.config.id && token.is_none_or(|token| token == cx.own_member_record().token)
 }
 
+/// Selects the step that this leader takes for a node that announces itself.
 pub(in crate::node) fn next_join_step(
     cx: &Context,
     tracker: &MemberTracker,
@@ -378,7 +390,11 @@ pub(in crate::node) fn next_join_step(
             Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
         };
     }
-    let expected = known.map_or(Some(Token::default()), Listing::claimed_by);
+    let expected = match known {
+        Some(member_record) => member_record.claimed_by(),
+        // An initial member that is not listed yet has the default token.
+        None => Some(Token::default()),
+    };
     if expected.is_some_and(|expected| expected != listing.token) {
         return join_step_for_other_disk(cx, raft, tracker, from, life);
     }
@@ -407,7 +423,8 @@ fn join_step_for_other_disk(
         let reason = "without this node, the live voters do not form a quorum".to_owned();
         return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
     }
-    if !raft.membership().is_quorum(&(&active & &tracker.acknowledging_members(cx))) {
+    let acknowledging_peers = &active & &tracker.acknowledging_members(cx);
+    if !raft.membership().is_quorum(&acknowledging_peers) {
         return JoinStep::Nothing;
     }
     match raft.check_change(&suspend) {

@@ -45,7 +45,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::reach::Reach;
+use self::reach::{Reach, other_voters};
 use super::changes::MemberTracker;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
@@ -57,10 +57,13 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{Event, Unfitness};
 use crate::raft::{self, BIRTH, Role, SoftState};
 
-/// Consecutive reviews in which a voter must outrank a leader that cannot serve, a slow one, one that misses a member, and a fit one.
+/// Consecutive reviews in which a voter must outrank a leader that cannot serve.
 const REVIEWS_IF_UNABLE: u32 = 2;
+/// Consecutive reviews in which a voter must outrank a slow leader.
 const REVIEWS_IF_SLOW: u32 = 4;
+/// Consecutive reviews in which a voter must outrank a leader that misses a member.
 const REVIEWS_IF_CUT_OFF: u32 = 6;
+/// Consecutive reviews in which a voter must outrank a fit leader.
 const REVIEWS_IF_FIT: u32 = 10;
 /// Shortest probation, in longest election timeouts.
 const PROBATION_FACTOR: u32 = 20;
@@ -86,9 +89,10 @@ pub(in crate::node) struct Leadership {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Probation {
-    /// Its end, and the time until which the next one is longer.
     until: Instant,
+    /// Time until which the next probation is twice as long.
     remembered_until: Instant,
+    /// Number of times that the length has doubled.
     doublings: u32,
     /// Delay for which the node has resigned.
     delay: Duration,
@@ -128,7 +132,8 @@ impl Leadership {
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.leads();
         let may_take_over = !(is_on_probation && self.probation.was_cut_off);
-        self.reach.review(cx, self.priority > 0, may_take_over);
+        let has_priority = self.priority > 0;
+        self.reach.review(cx, has_priority, may_take_over);
         let own = if is_on_probation {
             Fitness { last_delay: self.probation.delay, ..measured }
         } else if self.reach.is_below_leader(cx) {
@@ -147,13 +152,15 @@ impl Leadership {
 
     /// Tells the leader, and all voters if they have to know of this node's priority.
     fn report(&mut self, cx: &mut Context, own: Fitness) {
-        let voters = cx.membership().into_iter().flat_map(|members| members.voters().iter().copied());
-        let others: Vec<NodeId> = voters.filter(|node| *node != cx.config.id).collect();
+        let others = other_voters(cx);
         let leader = cx.leader();
         let timing = &cx.config.timing;
-        let goes_first =
-            |node: &NodeId| Some(*node) != leader && cx.fitness_of(*node).outranks(&own, timing, 0);
-        self.should_defer = own.unfitness(timing, 0).is_some() || others.iter().any(goes_first);
+        // Only a leader has commands that wait.
+        let queued_commands = 0;
+        let goes_first = |node: &NodeId| {
+            Some(*node) != leader && cx.fitness_of(*node).outranks(&own, timing, queued_commands)
+        };
+        self.should_defer = own.unfitness(timing, queued_commands).is_some() || others.iter().any(goes_first);
         for node in others {
             let is_concerned = self.priority > 0 || Some(node) == leader;
             if is_concerned && cx.can_send() && !cx.links.has_lost(node) {
@@ -181,7 +188,7 @@ impl Leadership {
         self.rivals = rivals.map(|node| (*node, count(node))).collect();
         let own_unfitness = own.unfitness(timing, queued);
         let unfitness = own_unfitness.or(is_cut_off.then_some(Unfitness::CutOff));
-        let needed = match unfitness {
+        let base_reviews = match unfitness {
             Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => REVIEWS_IF_UNABLE,
             Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
             Some(Unfitness::CutOff) => REVIEWS_IF_CUT_OFF,
@@ -189,7 +196,8 @@ impl Leadership {
             // The shutdown transfers the leadership at its own time.
             Some(Unfitness::ShuttingDown) => return,
         };
-        let needed = needed << self.attempts.min(DOUBLINGS_MAX);
+        // Each failed transfer doubles the wait.
+        let needed = base_reviews << self.attempts.min(DOUBLINGS_MAX);
         let has_lasted = |node: &NodeId| self.rivals.get(node).is_some_and(|reviews| *reviews >= needed);
         let Some(to) = successors.into_iter().find(has_lasted) else { return };
         // An older report may be that of an earlier process. A fit leader can wait for the next one.
@@ -220,7 +228,10 @@ impl Probation {
 
 impl Part for Leadership {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let members = cx.membership().filter(|members| members.contains(cx.config.id))?;
+        let members = cx.membership()?;
+        if !members.contains(cx.config.id) {
+            return None;
+        }
         // Counting the voters is much cheaper than merging all members, and this runs after each step.
         let has_others = members.voters().len() > 1 || members.members().nth(1).is_some();
         has_others.then_some(self.next_review_at)

@@ -54,8 +54,13 @@ impl Reach {
         self.reports.retain(|_, report| cx.now < report.received_at + validity(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
-        let requesting_leader =
-            cx.leader().filter(|leader| may_take_over && !cx.leads() && self.reports.contains_key(leader));
+        // A leader's report of the members that it misses is its request for this node's report.
+        let requesting_leader = match cx.leader() {
+            Some(leader) if may_take_over && !cx.leads() && self.reports.contains_key(&leader) => {
+                Some(leader)
+            }
+            Some(_) | None => None,
+        };
         // The first answers to a new leader are on their way.
         let has_led_for_long = cx.leadership_start.is_some_and(|start| start.at + validity(cx) <= cx.now);
         let should_measure =
@@ -65,8 +70,7 @@ impl Reach {
         }
         self.measure(cx);
         let recipients: Vec<NodeId> = if cx.leads() && !self.unreached.is_empty() {
-            let voters = cx.membership().into_iter().flat_map(|members| members.voters().iter().copied());
-            voters.filter(|voter| *voter != cx.config.id && !self.unreached.contains(voter)).collect()
+            other_voters(cx).into_iter().filter(|voter| !self.unreached.contains(voter)).collect()
         } else {
             requesting_leader.into_iter().collect()
         };
@@ -77,12 +81,14 @@ impl Reach {
 
     /// Returns whether this follower misses a member that its leader reaches.
     pub(super) fn is_below_leader(&self, cx: &Context) -> bool {
-        let of_leader = cx.leader().and_then(|leader| self.reports.get(&leader));
-        !cx.leads()
-            && self
-                .unreached
-                .iter()
-                .any(|node| of_leader.is_none_or(|report| !report.unreached.contains(node)))
+        if cx.leads() {
+            return false;
+        }
+        // A leader reports only if it misses a member.
+        match cx.leader().and_then(|leader| self.reports.get(&leader)) {
+            Some(leader_report) => !self.unreached.is_subset(&leader_report.unreached),
+            None => !self.unreached.is_empty(),
+        }
     }
 
     /// Returns whether a voter reaches all members that this leader does, and another one.
@@ -106,6 +112,13 @@ impl Reach {
     }
 }
 
+/// Returns the voters besides this node.
+pub(super) fn other_voters(cx: &Context) -> Vec<NodeId> {
+    let Some(membership) = cx.membership() else { return Vec::new() };
+    membership.voters().iter().copied().filter(|voter| *voter != cx.config.id).collect()
+}
+
+/// Returns the time for which an answer or a report counts.
 fn validity(cx: &Context) -> Duration {
     cx.election_timeout() * VALID_FACTOR
 }

@@ -87,6 +87,13 @@ pub(in crate::node) enum GreetingOutcome {
     Claimed,
 }
 
+/// How another lineage relates to that of this node: see [`Lineage::is_independent_of`].
+#[derive(Clone, Copy, PartialEq)]
+enum Relation {
+    Related,
+    Independent,
+}
+
 impl Lineages {
     /// Greets the node at a link that has come up, as soon as this node can send.
     pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, name: &PeerName) {
@@ -109,17 +116,24 @@ impl Lineages {
     ) -> Source {
         let lineage_in_greeting =
             if let PeerMessage::Greeting(greeting) = message { Some(greeting.lineage) } else { None };
-        let is_doubtful = || {
-            (cx.is_joining_lineage() || self.is_known_as_foreign(cx, from))
-                && cx.links.reaching(from).all(|name| self.unconfirmed.contains(name))
-        };
+
         let senders_lineage = lineage_in_greeting.or(lineage).or(self.announced_lineage);
         if let Some(peer_lineage) = senders_lineage
             && let Some(own) = cx.lineage()
         {
             return if peer_lineage == own { Source::Own } else { Source::Foreign };
         }
-        if is_doubtful() { Source::Foreign } else { Source::Unknown }
+        let needs_confirmation = cx.is_joining_lineage() || self.is_known_as_foreign(cx, from);
+        if needs_confirmation && !self.has_confirmed_link(cx, from) {
+            Source::Foreign
+        } else {
+            Source::Unknown
+        }
+    }
+
+    /// Checks whether a link to a node has shown the lineage of this node.
+    fn has_confirmed_link(&self, cx: &Context, node: NodeId) -> bool {
+        cx.links.reaching(node).any(|name| !self.unconfirmed.contains(name))
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
@@ -194,19 +208,21 @@ impl Lineages {
 
     /// Returns a node of another lineage, or a former member that still runs. A test system hides neither.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
-        let foreign = |is_independent: bool| {
-            let mut current = self.foreign.iter().filter(|(_, foreign)| cx.now < foreign.expires_at);
-            let (node, foreign) = current.find(|(_, foreign)| {
-                cx.lineage().is_some_and(|own| foreign.lineage.is_independent_of(&own)) == is_independent
-            })?;
-            Some(Problem::OtherCluster { node: *node, lineage: Some(foreign.lineage) })
+        self.foreign_node_problem(cx, Relation::Related)
+            .or_else(|| former_member_problem(cx))
+            .or_else(|| self.foreign_node_problem(cx, Relation::Independent))
+    }
+
+    /// Returns the problem about the first foreign node whose lineage has this relation to that of this node.
+    fn foreign_node_problem(&self, cx: &Context, relation: Relation) -> Option<Problem> {
+        let relation_of = |lineage: &Lineage| {
+            let is_independent = cx.lineage().is_some_and(|own| lineage.is_independent_of(&own));
+            if is_independent { Relation::Independent } else { Relation::Related }
         };
-        let former = || {
-            let mut former = cx.cluster_state.loss()?.former.iter();
-            let (node, _) = former.find(|(node, address)| cx.links.node_at(address) == Some(**node))?;
-            Some(Problem::OtherCluster { node: *node, lineage: None })
-        };
-        foreign(false).or_else(former).or_else(|| foreign(true))
+        let mut unexpired_nodes = self.foreign.iter().filter(|(_, foreign)| cx.now < foreign.expires_at);
+        let (node, foreign) =
+            unexpired_nodes.find(|(_, foreign)| relation_of(&foreign.lineage) == relation)?;
+        Some(Problem::OtherCluster { node: *node, lineage: Some(foreign.lineage) })
     }
 }
 
@@ -236,6 +252,13 @@ impl Part for Lineages {
     }
 }
 
+/// Returns the problem about a member from before the recovery that still answers at its address.
+fn former_member_problem(cx: &Context) -> Option<Problem> {
+    let mut former_members = cx.cluster_state.loss()?.former.iter();
+    let (node, _) = former_members.find(|(node, address)| cx.links.node_at(address) == Some(**node))?;
+    Some(Problem::OtherCluster { node: *node, lineage: None })
+}
+
 /// Checks whether this node handles a message from another lineage.
 pub(in crate::node) fn may_cross(cx: &Context, message: &PeerMessage) -> bool {
     // A joining node would take the initial voters of the other cluster for those of its own.
@@ -259,7 +282,7 @@ fn send(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Gree
     let Some(lineage) = cx.lineage() else { return };
     let greeting = Greeting {
         lineage,
-        // A joining node does not know it, and claims the least.
+        // A joining node does not know the origin. It names a restore, whose ID alone displaces no member.
         origin: cx.cluster_state.descent().map_or(Origin::Restore, |descent| descent.origin),
         initial_voters: cx.formation.standing().cluster().cloned(),
         address: cx.config.address.clone(),

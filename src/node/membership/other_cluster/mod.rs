@@ -192,7 +192,9 @@ impl OtherClusters {
                 Some(their_voters) => {
                     self.record_foreign_node(cx, from, ForeignNode::Uncompared(their_voters.clone()))
                 }
-                None => _ = self.foreign_nodes.remove(&from),
+                None => {
+                    self.foreign_nodes.remove(&from);
+                }
             }
             return;
         };
@@ -218,7 +220,9 @@ impl OtherClusters {
             // The rest of the older cluster may still run although this node of it was reset.
             _ if self.is_of_older_cluster(from) => {}
             Some(_) if matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Younger { .. })) => {}
-            Some(_) | None => _ = self.foreign_nodes.remove(&from),
+            Some(_) | None => {
+                self.foreign_nodes.remove(&from);
+            }
         }
     }
 
@@ -260,7 +264,8 @@ impl OtherClusters {
         self.is_foreign(from, cx.now) || self.is_unknown_member(cx, from, message)
     }
 
-    /// Checks whether the sender acts as a member of this cluster but has never been one.
+    /// Returns whether the sender acts as a member of this cluster but has never been one. If it acts as the leader, this
+    /// begins or continues its observation.
     ///
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
     fn is_unknown_member(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
@@ -305,7 +310,10 @@ impl OtherClusters {
     ///
     /// That cluster is the older one if this one has never known the sender.
     pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
-        let Some(raft) = cx.raft.as_ref().filter(|raft| !raft.membership().has_known(from)) else { return };
+        let Some(raft) = &cx.raft else { return };
+        if raft.membership().has_known(from) {
+            return;
+        }
         if raft.has_committed_in_its_term() {
             self.record_foreign_node(cx, from, ForeignNode::Older);
             announce_verdict(cx, from);
@@ -358,8 +366,9 @@ impl OtherClusters {
         }
         let before = self.two_clusters(cx);
         self.foreign_nodes.insert(from, foreign_node);
-        let after = self.two_clusters(cx);
-        if let Some(refusal) = after.filter(|refusal| Some(refusal) != before.as_ref()) {
+        if let Some(refusal) = self.two_clusters(cx)
+            && before.as_ref() != Some(&refusal)
+        {
             cx.event(Event::FormationRefused(refusal));
         }
     }
@@ -449,7 +458,8 @@ impl OtherClusters {
 
 impl Part for OtherClusters {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.node_of_older_cluster(cx).is_some().then(|| self.next_report_at.max(cx.now))
+        let knows_older_cluster = self.node_of_older_cluster(cx).is_some();
+        knows_older_cluster.then(|| self.next_report_at.max(cx.now))
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
@@ -464,8 +474,8 @@ impl Part for OtherClusters {
     /// Compares the initial voters that nodes have named so far, because they do not greet this node again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
         let our_voters = cx.formation.standing().cluster();
-        self.foreign_nodes
-            .retain(|_, node| !matches!(node, ForeignNode::Uncompared(their_voters) if Some(&*their_voters) == our_voters));
+        let is_of_this_cluster = |node: &ForeignNode| matches!(node, ForeignNode::Uncompared(their_voters) if Some(their_voters) == our_voters);
+        self.foreign_nodes.retain(|_, node| !is_of_this_cluster(node));
         for node in self.foreign_nodes.values_mut() {
             if let ForeignNode::Uncompared(their_voters) = node {
                 *node = ForeignNode::OtherInitialVoters(their_voters.clone(), None);
@@ -509,8 +519,9 @@ fn announce_verdict(cx: &mut Context, older: NodeId) {
 }
 
 fn send_to_members(cx: &mut Context, verdict: &PeerMessage) {
-    let members = cx.membership().into_iter().flat_map(raft::Membership::members);
-    for member in members.filter(|member| *member != cx.config.id).collect::<Vec<NodeId>>() {
+    let Some(membership) = cx.membership() else { return };
+    let other_members: Vec<NodeId> = membership.members().filter(|member| *member != cx.config.id).collect();
+    for member in other_members {
         cx.send_to(member, verdict.clone());
     }
 }

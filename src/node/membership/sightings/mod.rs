@@ -92,6 +92,7 @@ struct ReportedDisplacement {
 /// A reason to halt, unless a member objects.
 #[derive(Clone, Copy)]
 struct Suspicion {
+    /// The node of the later generation that has greeted this one, or the member that has halted for it.
     witness: NodeId,
     /// The member whose place is taken. A release before 0.1.5 names none.
     displaced: Option<NodeId>,
@@ -152,13 +153,21 @@ impl Sightings {
         if let Some(member) = displaced {
             watch.reported = Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
         }
-        // The sender may have missed the removal.
+        // The sender may have missed the removal of the displaced member.
         let departed = displaced.filter(|member| was_removed_by_operator(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
         self.coexistence.note(generation, coexisting.iter().copied().chain(departed).filter(is_known));
         let known = self.coexisting_members(cx, generation);
         if !known.is_subset(&coexisting) && cx.can_send() {
-            send(cx, from, Sighting { generation, coexisting: &known | &coexisting, displaced: None });
+            send(
+                cx,
+                from,
+                Sighting {
+                    generation,
+                    coexisting: known.union(&coexisting).copied().collect(),
+                    displaced: None,
+                },
+            );
         }
         self.update_expects_halt(cx);
     }
@@ -237,8 +246,10 @@ impl Sightings {
         self.expects_halt = expects_halt;
     }
 
+    /// Checks whether a generation seems to have taken the place of a member, according to this node or another one.
     fn is_in_doubt(&self, cx: &Context, generation: Generation) -> bool {
-        self.displacement(cx, generation).or_else(|| self.unrefuted_halt(cx, generation)).is_some()
+        self.displacement(cx, generation).is_some()
+            || self.unrefuted_halt(cx, generation).is_some()
             || self.is_reported(cx, generation)
     }
 
@@ -272,8 +283,12 @@ impl Sightings {
 
     fn verdicts(&self, cx: &Context, generation: Generation) -> Vec<(NodeId, Verdict)> {
         let coexisting = self.coexisting_members(cx, generation);
-        let claims = self.running.get(&generation).into_iter().flat_map(|watch| watch.claims.iter());
-        claims.map(|(node, claim)| (*node, classify(claim.evidence(cx, *node), &coexisting))).collect()
+        let Some(watch) = self.running.get(&generation) else { return Vec::new() };
+        watch
+            .claims
+            .iter()
+            .map(|(node, claim)| (*node, classify(claim.evidence(cx, *node), &coexisting)))
+            .collect()
     }
 
     fn coexisting_members(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {

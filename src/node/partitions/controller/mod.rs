@@ -35,6 +35,7 @@ const ALTERATIONS_MAX: usize = 10_000;
 pub(in crate::node) struct ControllerHost {
     controller: Option<Controller>,
     next_review_at: Option<Instant>,
+    /// Whether the circuit breaker was open at the last review, because many nodes seemed to have failed at once.
     is_braking: bool,
     /// The search that the driver runs.
     search: Option<JobId>,
@@ -57,9 +58,9 @@ impl ControllerHost {
         {
             return None;
         }
-        if registration.weight > 0
-            && let Some(controller) = &mut self.controller
-        {
+        // A node without partitioning registers with a weight of zero.
+        let has_partitioning = registration.weight > 0;
+        if has_partitioning && let Some(controller) = &mut self.controller {
             controller.hear(cx.now, heartbeat, metadata);
             return None;
         }
@@ -127,7 +128,8 @@ impl ControllerHost {
 
     /// Passes the result of a search to the controller, unless it was requested in an earlier leadership.
     pub(in crate::node) fn handle_repairs(&mut self, job: JobId, repairs: Repairs) {
-        if self.search.take_if(|search| *search == job).is_some() {
+        if self.search == Some(job) {
+            self.search = None;
             self.controller.as_mut().expect("a search ends with its controller").handle_repairs(repairs);
         }
     }
@@ -138,18 +140,15 @@ impl Part for ControllerHost {
         self.next_review_at
     }
 
-    /// Controller -> raft: compares the cluster with the metadata, and proposes the commands that are missing.
+    /// Compares the cluster with the metadata, and proposes the commands that are missing.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(controller) = &mut self.controller else { return };
         if self.next_review_at.is_none_or(|at| at > cx.now) {
             return;
         }
         controller.postpone_retries(cx.now, cx.applied);
-        controller.record_indexes(
-            cx.now,
-            cx.applied,
-            cx.indexes().map_or(cx.applied, |indexes| indexes.commit),
-        );
+        let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
+        controller.record_indexes(cx.now, cx.applied, commit_index);
         controller.set_superseded(superseded(cx));
         controller.set_speeds(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();
@@ -207,10 +206,11 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
 
 fn speed(cx: &Context, node: NodeId) -> Speed {
     let fitness = cx.fitness_of(node);
+    let queued_commands = 0;
     Speed {
         lacks_state: cx.is_fetching(node),
-        delay: fitness.delay(0),
-        takeover_delay_max: fitness.takeover_delay_max(&cx.config.timing, 0),
+        delay: fitness.delay(queued_commands),
+        takeover_delay_max: fitness.takeover_delay_max(&cx.config.timing, queued_commands),
     }
 }
 

@@ -33,10 +33,11 @@ impl HeartbeatTimer {
     /// Requests a heartbeat with the next drain, because the leader or the record of this node has changed, or because
     /// the node is about to stop.
     fn send_soon(&mut self) {
-        self.is_urgent = self.next_heartbeat_at.is_some();
+        let has_started = self.next_heartbeat_at.is_some();
+        self.is_urgent = has_started;
     }
 
-    /// Node -> leader: sends a heartbeat if one is due or urgent. Returns it instead if this node is the leader.
+    /// Sends a heartbeat to the leader if one is due or urgent. Returns it instead if this node is the leader.
     pub(in crate::node) fn poll_heartbeat(&mut self, cx: &mut Context) -> Option<Heartbeat> {
         let is_urgent = core::mem::take(&mut self.is_urgent);
         if !is_urgent || cx.is_disk_stalled() {

@@ -91,8 +91,9 @@ struct PendingRead {
 struct Attempt {
     partition: PartitionId,
     offsets: Range<Offset>,
-    /// Node whose answer is awaited, and those that are left, the next one last.
+    /// Node whose answer is awaited.
     awaited: Option<NodeId>,
+    /// Nodes that are left to ask, the next one last.
     untried: Vec<NodeId>,
 }
 
@@ -178,14 +179,17 @@ impl Repair {
             if let Some((source, batches)) = self.fetched.take() {
                 self.task = Some(Upkeep::Repair { partition: source.partition, batches });
                 self.running = Some(Running::Repair(source));
-            } else if self.scrub.due.take_if(|due| *due <= cx.now).is_some() {
+            } else if self.scrub.due.is_some_and(|due_at| due_at <= cx.now) {
+                self.scrub.due = None;
                 self.task = Some(Upkeep::Scrub);
                 self.running = Some(Running::Scrub);
             }
         }
-        let is_request_due = self.due.take_if(|due| *due <= cx.now).is_some();
-        if is_request_due && let Some(replicas) = replicas {
-            self.request_next(cx, replicas);
+        if self.due.is_some_and(|due_at| due_at <= cx.now) {
+            self.due = None;
+            if let Some(replicas) = replicas {
+                self.request_next(cx, replicas);
+            }
         }
     }
 
@@ -210,9 +214,11 @@ impl Repair {
             RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
         attempt.awaited = attempt.untried.pop();
         self.due = Some(cx.now + TIMEOUT);
-        match attempt.awaited.filter(|node| *node != cx.config.id) {
-            Some(node) => cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request))),
-            None => self.serve(cx, replicas, cx.config.id, request),
+        match attempt.awaited {
+            Some(node) if node != cx.config.id => {
+                cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request)))
+            }
+            Some(_) | None => self.serve(cx, replicas, cx.config.id, request),
         }
     }
 
@@ -324,20 +330,21 @@ impl Repair {
             usable += 1;
         }
         batches.truncate(usable);
-        match span(&batches).filter(|offsets| self.damaged.overlaps(partition, offsets.clone())) {
-            Some(offsets) => {
+        match span(&batches) {
+            Some(offsets) if self.damaged.overlaps(partition, offsets.clone()) => {
                 self.fetched = Some((Source { partition, offsets, from }, batches));
                 self.due = None;
             }
-            None => self.on_source_failed(cx, from, request),
+            Some(_) | None => self.on_source_failed(cx, from, request),
         }
     }
 
     /// Stops waiting for a node that cannot supply the records at an offset.
     fn on_source_failed(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
-        let wanted = (request.partition, request.offsets.start);
         let is_awaited = |attempt: &Attempt| {
-            attempt.awaited == Some(node) && (attempt.partition, attempt.offsets.start) == wanted
+            attempt.awaited == Some(node)
+                && attempt.partition == request.partition
+                && attempt.offsets.start == request.offsets.start
         };
         if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
             self.due = Some(cx.now);
@@ -416,12 +423,14 @@ impl Part for Repair {
 
 /// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.
 fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
-    let Some(end) = batch.first.value().checked_add(batch.count.into()) else { return false };
+    let Some(end) = batch.first.value().checked_add(batch.count.into()).map(Offset::new) else {
+        return false;
+    };
     let log = replica.log();
     let first = batch.first.max(log.start);
-    let end = Offset::new(end);
-    let has_epoch = |after: Offset| replica.epochs().of_last_record(after) == Some(batch.epoch);
-    first < end && end <= log.durable && has_epoch(first.next()) && has_epoch(end)
+    let has_epoch_before = |offset: Offset| replica.epochs().of_last_record(offset) == Some(batch.epoch);
+    let is_in_log = first < end && end <= log.durable;
+    is_in_log && has_epoch_before(first.next()) && has_epoch_before(end)
 }
 
 fn span(batches: &[Batch]) -> Option<Range<Offset>> {

@@ -42,9 +42,13 @@ pub(in crate::node) struct LoggedPolicy {
 impl LoggedPolicy {
     /// Reads entries that were appended to the log.
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
-        for (index, entry) in entries.iter().filter_map(|entry| Some((entry.at.index, entry.command()?))) {
-            self.is_in_use |= CallerInfo::is_in(entry);
-            let control = ControlEntry::read(entry);
+        for entry in entries {
+            let Some(command) = entry.command() else { continue };
+            let index = entry.at.index;
+            if CallerInfo::is_in(command) {
+                self.is_in_use = true;
+            }
+            let control = ControlEntry::read(command);
             if let Some(ControlEntry::Access(change)) = control {
                 self.append(index, *change);
             } else if let Some(ControlEntry::InForce(_)) = control {
@@ -86,7 +90,9 @@ impl LoggedPolicy {
     pub(in crate::node) fn truncate(&mut self, applied: &Policy, from: LogIndex) {
         self.activation = self.activation.min(LogIndex::new(from.value().saturating_sub(1)));
         self.terminations.retain(|index| *index < from);
-        if !self.pending.split_off(&from).is_empty() {
+        let lost_changes = self.pending.split_off(&from);
+        if !lost_changes.is_empty() {
+            // The remaining changes are all later than the lowest index, so they are applied again.
             self.begin_with(applied, LogIndex::default());
         }
     }
@@ -104,8 +110,12 @@ impl LoggedPolicy {
 
     /// Returns the sender of a request that has arrived with this role.
     pub(in crate::node) fn sender_of(&self, role: Caller) -> Arc<Sender> {
-        let announced = self.sender.as_ref().filter(|sender| sender.principal.role() == role);
-        announced.map_or_else(|| Arc::new(role.into()), Arc::clone)
+        match &self.sender {
+            Some(announced_sender) if announced_sender.principal.role() == role => {
+                Arc::clone(announced_sender)
+            }
+            Some(_) | None => Arc::new(role.into()),
+        }
     }
 }
 

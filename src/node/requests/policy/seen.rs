@@ -60,7 +60,7 @@ impl<T: Clone + Ord> RecentSet<T> {
     }
 
     fn contains(&self, item: &T) -> bool {
-        self.newer.get(item).or_else(|| self.older.get(item)).is_some()
+        self.newer.get(item).is_some() || self.older.get(item).is_some()
     }
 }
 

@@ -235,15 +235,16 @@ impl Reads {
         let lease = self.lease?;
         let soft_state = cx.soft_state()?;
         let leads = soft_state.role == Role::Leader && soft_state.term == lease.term;
-        (leads && now < lease.expires_at && cx.transfer_term != Some(lease.term)).then_some(lease)
+        let has_begun_transfer = cx.transfer_term == Some(lease.term);
+        (leads && now < lease.expires_at && !has_begun_transfer).then_some(lease)
     }
 }
 
 impl Part for Reads {
     /// Returns the time at which the next read expires.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        let round = self.round.as_ref().map(|round| round.expires_at);
-        self.confirmed.iter().map(|confirmed| confirmed.expires_at).chain(round).min()
+        let round_expires_at = self.round.as_ref().map(|round| round.expires_at);
+        self.confirmed.iter().map(|confirmed| confirmed.expires_at).chain(round_expires_at).min()
     }
 
     /// Rejects the reads that have waited too long.
@@ -261,9 +262,9 @@ impl Part for Reads {
 
     /// Rejects all unconfirmed reads, because no leader can confirm them any more.
     fn handle_not_leading(&mut self, cx: &mut Context) {
-        let round = self.round.take().map(|round| round.readers).unwrap_or_default();
+        let round_readers = self.round.take().map(|round| round.readers).unwrap_or_default();
         let queued = core::mem::take(&mut self.queued);
-        self.reject_reads(cx, round.into_iter().chain(queued).collect());
+        self.reject_reads(cx, round_readers.into_iter().chain(queued).collect());
     }
 
     /// Ends the lease. The round in progress does not renew it.

@@ -126,7 +126,7 @@ impl WaitingQueries {
         if self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN) {
             return None;
         }
-        let first = *self.released.iter().next()?.0;
+        let (&first, _) = self.released.iter().next()?;
         let (id, query) = self.released.remove(&first)?;
         self.repeated_in_turn += 1;
         self.bytes -= query.bytes.len();
@@ -141,7 +141,8 @@ impl WaitingQueries {
     fn remove(&mut self, number: u64) -> Option<Waiting> {
         let waiting = self.waiting.remove(&number)?;
         self.by_prefix.remove(&(waiting.prefix.clone(), number));
-        let length = waiting.prefix.0.len();
+        let Prefix(prefix_bytes) = &waiting.prefix;
+        let length = prefix_bytes.len();
         let count = self.lengths.get_mut(&length).expect("the prefix of each waiting query is counted");
         *count -= 1;
         if *count == 0 {
@@ -167,8 +168,8 @@ impl Part for WaitingQueries {
 
     /// Releases the queries that have waited long enough.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let expired = self.waiting.iter().take_while(|(_, waiting)| waiting.expires_at <= cx.now);
-        let expired: Vec<u64> = expired.map(|(number, _)| *number).collect();
+        let expired_queries = self.waiting.iter().take_while(|(_, waiting)| waiting.expires_at <= cx.now);
+        let expired: Vec<u64> = expired_queries.map(|(number, _)| *number).collect();
         self.release(&expired, cx.applied);
     }
 
@@ -177,7 +178,8 @@ impl Part for WaitingQueries {
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        self.release(&self.affected_by(None), cx.applied);
+        let all_numbers = self.affected_by(None);
+        self.release(&all_numbers, cx.applied);
         self.bytes = 0;
         for (_, (id, _)) in core::mem::take(&mut self.released).iter() {
             cx.reject_request(*id, Rejection::Halted);

@@ -25,6 +25,7 @@ const DURATION_MAX: Duration = Duration::from_millis(20);
 /// Consecutive timer entries with the same time.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Burst {
+    /// Index of the first entry.
     first: LogIndex,
     pub(super) entries: u32,
     pub(super) time: ClusterTime,
@@ -61,6 +62,7 @@ impl Burst {
         self.entries.saturating_sub(saturating_u32(applied))
     }
 
+    /// Returns the number of entries for the next burst: at most twice as many, and no more than fit into [`DURATION_MAX`].
     fn next_length(&self, ended: Instant) -> u32 {
         let elapsed = self.applicable_since.map_or(Duration::MAX, |began| ended.saturating_since(began));
         let affordable = (DURATION_MAX * self.entries).as_nanos() / elapsed.as_nanos().max(1);

@@ -62,8 +62,8 @@ fn timer(cx: &Context) -> Option<ClusterTime> {
 fn next_checkpoint(cx: &Context) -> Option<ClusterTime> {
     let state = &cx.cluster_state;
     let has_token = || state.enrollment().expiries(state.time().elapsed()).next().is_some();
-    (state.next_expiry().is_some() || timer(cx).is_some() || has_token())
-        .then(|| state.time().after(CHECKPOINT_INTERVAL))
+    let has_deadline = state.next_expiry().is_some() || timer(cx).is_some() || has_token();
+    has_deadline.then(|| state.time().after(CHECKPOINT_INTERVAL))
 }
 
 fn is_timer_due(cx: &Context) -> bool {
@@ -91,23 +91,36 @@ impl LeaseTimer {
         self.burst.map_or(0, |burst| burst.unapplied(cx))
     }
 
-    /// Throttle -> raft: appends the entries of the timers that are due, when it is their turn.
+    /// Appends the entries of the timers that are due, when it is their turn.
     pub(in crate::node) fn fire_due_timers(&mut self, cx: &mut Context, throttle: &Throttle) {
         // A later command may set a deadline in the past, which does not mean that the burst was too short.
-        self.burst.take_if(|burst| timer(cx).is_none_or(|next| next > burst.time));
+        let is_finished = |burst: Burst| timer(cx).is_none_or(|next_deadline| next_deadline > burst.time);
+        if self.burst.is_some_and(is_finished) {
+            self.burst = None;
+        }
         if let Some(burst) = &mut self.burst {
             burst.start_timing_if_applicable(cx);
         }
-        if let Some(since) = self.due_since.take_if(|since| throttle.may_fire_timer(cx, *since))
-            && is_timer_due(cx)
-        {
+        let Some(since) = self.due_since else { return };
+        if !throttle.may_fire_timer(cx, since) {
+            return;
+        }
+        self.due_since = None;
+        if is_timer_due(cx) {
             let burst = Burst::after(self.burst, cx, throttle, since);
             let before = cx.last_index();
             self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entries);
-            self.burst = (cx.last_index() > before).then_some(burst);
+            let is_appended = cx.last_index() > before;
+            self.burst = is_appended.then_some(burst);
         }
     }
 
+    /// Appends one entry that has only the cluster time.
+    fn append_time(&mut self, cx: &mut Context) {
+        self.append(cx, seal_time(cx.cluster_time()), 1);
+    }
+
+    /// Appends `count` copies of an entry.
     fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) {
         let before = cx.last_index();
         let raft = cx.raft.as_mut().expect("only a leader appends");
@@ -148,7 +161,7 @@ impl Part for LeaseTimer {
     fn handle_leave(&mut self, cx: &mut Context) {
         let is_observed = self.has_queries && cx.metadata().feature_level() >= SHARED_TIME;
         if cx.leads() && (is_observed || next_checkpoint(cx).is_some()) {
-            self.append(cx, seal_time(cx.cluster_time()), 1);
+            self.append_time(cx);
         }
     }
 
@@ -160,7 +173,7 @@ impl Part for LeaseTimer {
         if self.due_since.is_none() && is_timer_due(cx) {
             self.due_since = Some(cx.now);
         } else {
-            self.append(cx, seal_time(cx.cluster_time()), 1);
+            self.append_time(cx);
         }
     }
 }

@@ -56,17 +56,17 @@ use crate::raft::{self, SoftState};
 
 /// Minimum time after the bootstrap in which the leader tries to raise the feature level.
 const BOOTSTRAP_WINDOW_MIN: Duration = Duration::from_secs(10);
-/// The same as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
+/// That window as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
 const BOOTSTRAP_WINDOW_FACTOR: u32 = 6;
 /// Factor of the longest election timeout for which a leader waits for the registrations of its members.
 const REGISTRATION_TIMEOUT_FACTOR: u32 = 2;
-/// Factor of the same time after which a leader begins to wait again.
+/// Factor of the registration timeout after which a leader begins to wait again.
 const REGISTRATION_RETRY_FACTOR: u32 = 3;
 
 /// Registration of the members of a cluster without partitioning, and a leader's attempts to raise the level.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Registrations {
-    /// Time at which this leader began to wait for them.
+    /// Time at which this leader began to wait for the registrations.
     collecting_since: Option<Instant>,
     /// Time at which it last asked for them.
     last_request_at: Option<Instant>,
@@ -134,6 +134,7 @@ impl Registrations {
     pub(in crate::node) fn on_registration(&mut self, cx: &mut Context, registration: &Registration) {
         let is_wanted = cx.config.partitioning.is_none() && self.collecting_since.is_some();
         if is_wanted && !is_registered(cx, registration) {
+            // A weight of zero only marks the message as a registration without partitioning.
             self.register(cx, Registration { weight: 1, ..registration.clone() });
         }
     }
@@ -163,7 +164,8 @@ impl Part for Registrations {
         let Some(level) = initial_feature_level(cx) else { return };
         let raised = try_to_raise(cx, level);
         let timing = &cx.config.timing;
-        let delay = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
+        let is_proposed = raised == Ok(true);
+        let delay = if is_proposed { timing.election_timeout.end } else { timing.heartbeat_interval };
         self.next_raise_at = cx.now + delay;
         if let Err(rejection) = raised {
             self.collect_registrations(cx, rejection);
@@ -241,9 +243,10 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
     let Command::SetFeatureLevel { to, .. } = &**command else { return Ok(()) };
     let Some(membership) = cx.membership() else { return Ok(()) };
     // Without partitioning, a node that was upgraded registers again only when it is asked to.
-    let level = if cx.config.partitioning.is_none() { *to } else { 0 };
-    let is_unregistered =
-        |node: &NodeId| cx.metadata().node(*node).is_none_or(|record| record.features < level);
+    let may_be_outdated = cx.config.partitioning.is_none();
+    let is_unregistered = |node: &NodeId| {
+        cx.metadata().node(*node).is_none_or(|record| may_be_outdated && record.features < *to)
+    };
     let mut members = membership.members().chain(membership.learners().iter().copied());
     match members.find(is_unregistered) {
         Some(node) => Err(Rejection::Unregistered(node)),
@@ -279,11 +282,14 @@ fn all_understand(cx: &Context, level: u16) -> bool {
         && metadata.nodes().all(|(_, record)| record.features >= level)
 }
 
-/// Node -> leader: registers this node if it has no partitioning, because another node was registered. A weight of
+/// Registers this node with the leader if it has no partitioning, because another node was registered. A weight of
 /// zero means that it can have no replicas.
 fn report_features(cx: &mut Context) {
     let registration = Registration { weight: 0, ..own_features(cx) };
-    let Some(leader) = cx.leader().filter(|leader| *leader != cx.config.id) else { return };
+    let Some(leader) = cx.leader() else { return };
+    if leader == cx.config.id {
+        return;
+    }
     if cx.config.partitioning.is_none() && !is_registered(cx, &registration) {
         let heartbeat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
         cx.send_to(leader, PeerMessage::Beat(Box::new(heartbeat)));
@@ -302,7 +308,7 @@ fn own_features(cx: &Context) -> Registration {
 fn is_registered(cx: &Context, registration: &Registration) -> bool {
     let record = cx.metadata().node(registration.node);
     record
-        .is_some_and(|record| (record.token, record.features) == (registration.token, registration.features))
+        .is_some_and(|record| record.token == registration.token && record.features == registration.features)
 }
 
 /// Deregisters former members, so that their feature levels do not block an upgrade.

@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::features::is_raising_first_level;
 use crate::application::rules::Next;
-use crate::application::state_machine::{OtherRules, Rules, RulesInForce, StateMachine};
+use crate::application::state_machine::{OtherRules, RestoreError, Rules, RulesInForce, StateMachine};
 use crate::base::features::MACHINE_VERSIONS;
 use crate::base::id::{BootId, NodeId};
 use crate::base::sorted_map::SortedMap;
@@ -52,6 +52,8 @@ const UNINTRODUCED_MAX: u32 = 8;
 const FIRST_VERSION_FACTOR: u32 = 4;
 /// Maximum number of versions that a new cluster activates in one step.
 const VERSIONS_AT_ONCE: usize = 256;
+/// The version of the state machine with which each cluster begins.
+const FIRST_VERSION: u16 = 1;
 
 /// The state machine versions that this node supports, and those that other nodes have reported.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -139,8 +141,9 @@ impl BinaryVersions {
         &mut self,
         machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
-        let state = calls::freeze(machine).and_then(|(frozen, _)| read_back::encode(|| frozen.write()));
-        self.initial_state_hash = Some(xxh3_64(&state.map_err(|error| StartError::InitialState(error.0))?));
+        let encoded = calls::freeze(machine).and_then(|(frozen, _)| read_back::encode(|| frozen.write()));
+        let state = encoded.map_err(|RestoreError(reason)| StartError::InitialState(reason))?;
+        self.initial_state_hash = Some(xxh3_64(&state));
         Ok(())
     }
 
@@ -152,18 +155,27 @@ impl BinaryVersions {
     /// Tells a node which versions this binary supports, if its state machine has a name or it may bootstrap a cluster.
     pub(in crate::node) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
         if self.own.name().is_some() || self.initial_state_hash(cx).is_some() {
-            self.send_introduction(cx, to, false);
+            self.send_introduction(cx, to);
         }
     }
 
-    fn send_introduction(&self, cx: &mut Context, to: NodeId, wants_reply: bool) {
-        let introduction = Introduction {
+    fn send_introduction(&self, cx: &mut Context, to: NodeId) {
+        cx.send_to(to, PeerMessage::Introduction(self.own_introduction(cx)));
+    }
+
+    /// Sends this node's introduction, and asks for that of the recipient.
+    fn request_introduction(&self, cx: &mut Context, to: NodeId) {
+        let introduction = Introduction { wants_reply: true, ..self.own_introduction(cx) };
+        cx.send_to(to, PeerMessage::Introduction(introduction));
+    }
+
+    fn own_introduction(&self, cx: &Context) -> Introduction {
+        Introduction {
             boot: cx.boot,
             rules: self.own.clone(),
             initial_state: self.initial_state_hash(cx),
-            wants_reply,
-        };
-        cx.send_to(to, PeerMessage::Introduction(introduction));
+            wants_reply: false,
+        }
     }
 
     /// Handles the introduction of another node.
@@ -175,7 +187,7 @@ impl BinaryVersions {
     ) {
         let Introduction { boot, rules, initial_state: initial, wants_reply } = introduction;
         if wants_reply {
-            self.send_introduction(cx, from, false);
+            self.send_introduction(cx, from);
         }
         if self.known.len() >= NODES_MAX && !self.known.contains_key(&from) {
             return;
@@ -192,7 +204,7 @@ impl BinaryVersions {
             // A lower boot number is that of a late message, or of a node with a new disk. Only the node can tell.
             if binary.boot > boot && !binary.is_doubted {
                 binary.is_doubted = true;
-                return self.send_introduction(cx, from, true);
+                return self.request_introduction(cx, from);
             }
         }
         let binary = PeerBinary {
@@ -241,7 +253,7 @@ impl BinaryVersions {
         if binary.next_request_at <= cx.now {
             // The node may have been restarted with another binary, whose introduction was lost.
             binary.next_request_at = cx.now + cx.election_timeout();
-            self.send_introduction(cx, from, true);
+            self.request_introduction(cx, from);
         }
         if is_first_in_a_while && cx.raft.is_some() {
             self.report_other_machine(cx);
@@ -258,20 +270,20 @@ impl BinaryVersions {
         let awaits = *ignored < UNINTRODUCED_MAX;
         if awaits {
             *ignored += 1;
-            self.send_introduction(cx, from, true);
+            self.request_introduction(cx, from);
         }
         awaits
     }
 
     /// Returns whether another initial member has another initial state. Binaries that lack version 1 may encode it differently.
     fn has_other_initial_state(&self, cx: &Context, binary: &PeerBinary) -> bool {
-        let has_first = |rules: &Rules| rules.versions().contains(&1);
+        let has_first = |rules: &Rules| rules.versions().contains(&FIRST_VERSION);
         let is_comparable = binary.rules == self.own || (has_first(&binary.rules) && has_first(&self.own));
-        is_comparable
-            && self
-                .initial_state_hash(cx)
-                .zip(binary.initial_state_hash)
-                .is_some_and(|(ours, theirs)| ours != theirs)
+        if !is_comparable {
+            return false;
+        }
+        let Some(own_hash) = self.initial_state_hash(cx) else { return false };
+        binary.initial_state_hash.is_some_and(|peer_hash| peer_hash != own_hash)
     }
 
     fn report_other_machine(&self, cx: &mut Context) {
@@ -308,7 +320,7 @@ impl BinaryVersions {
             return Some(Ok(()));
         }
         let Some(binary) = self.trusted(node) else {
-            self.send_introduction(cx, node, true);
+            self.request_introduction(cx, node);
             return None;
         };
         let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.last_appended);
@@ -319,7 +331,7 @@ impl BinaryVersions {
         };
         if verdict.is_err() {
             // The node may have been restarted with another binary, whose introduction was lost.
-            self.send_introduction(cx, node, true);
+            self.request_introduction(cx, node);
         }
         Some(verdict)
     }
@@ -362,13 +374,15 @@ impl BinaryVersions {
     }
 
     fn trusted(&self, node: NodeId) -> Option<&PeerBinary> {
-        self.known.get(&node).filter(|binary| !binary.is_doubted)
+        let binary = self.known.get(&node)?;
+        if binary.is_doubted { None } else { Some(binary) }
     }
 
     /// Returns the members that are not known to support these rules.
     fn lacking(&self, cx: &Context, next: &RulesInForce) -> Vec<NodeId> {
         let lacks = |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.leads_to(next));
-        cx.membership().into_iter().flat_map(raft::Membership::members).filter(lacks).collect()
+        let Some(membership) = cx.membership() else { return Vec::new() };
+        membership.members().filter(lacks).collect()
     }
 
     /// Returns the members for which this leader waits before it raises the version.
@@ -389,7 +403,7 @@ impl BinaryVersions {
     }
 
     fn is_choosing_first_version(&self, cx: &Context) -> bool {
-        if !awaits_first_command(cx) || *self.own.versions().end() == 1 {
+        if !awaits_first_command(cx) || *self.own.versions().end() == FIRST_VERSION {
             return false;
         }
         let last = self.last_appended.as_ref().or(cx.cluster_state.rules());
@@ -437,7 +451,7 @@ impl Part for BinaryVersions {
             Next::Ready(next) => self.append_versions(cx, next),
             Next::Waits(next) => {
                 for node in self.lacking(cx, &next) {
-                    self.send_introduction(cx, node, true);
+                    self.request_introduction(cx, node);
                 }
             }
         }

@@ -54,13 +54,12 @@ pub(in crate::node) fn answer_enrollment(
             return cx.reject(Rejection::Forbidden);
         }
         EnrollmentRequest::Uncertified => {
-            let open = cx
-                .cluster_state
-                .enrollment()
-                .admissions
-                .iter()
+            let admissions = cx.cluster_state.enrollment().admissions.iter();
+            let uncertified = admissions
                 .filter(|(node, open)| open.certificate.is_none() && !cx.is_revoked_outsider(**node));
-            Ok(EnrollmentResponse::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
+            Ok(EnrollmentResponse::Uncertified(
+                uncertified.map(|(node, open)| (*node, open.clone())).collect(),
+            ))
         }
         EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
         EnrollmentRequest::Preview(_) => return cx.reject(cx.not_leader()),
@@ -97,31 +96,35 @@ fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<Option<NodeId>, Jo
 /// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
 fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
-    let members = || {
-        let all = cx.membership().into_iter();
-        all.flat_map(|members| members.members().chain(members.suspended().keys().copied()))
+    let with_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
+    let earlier_id = enrollment.admission_of(joiner).map(|(node, _)| *node);
+    let named_members: BTreeSet<NodeId> = match joiner.replaces {
+        Some(named_id) if Some(named_id) != earlier_id => with_predecessors(named_id).collect(),
+        Some(_) | None => BTreeSet::new(),
     };
-    let chain = |named: NodeId| enrollment.predecessors(named).chain([named]);
-    let earlier = enrollment.admission_of(joiner).map(|(node, _)| *node);
-    let named: BTreeSet<NodeId> =
-        joiner.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
-    let earlier_here = enrollment.admissions.iter().filter(|(_, open)| open.joiner.address == joiner.address);
-    let inherited: BTreeSet<NodeId> =
-        earlier_here.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
-    let is_former = |member: &NodeId| match cx.address_of(*member) {
-        Some(address) => named.contains(member) || address == joiner.address,
+    let admissions_at_address =
+        enrollment.admissions.iter().filter(|(_, open)| open.joiner.address == joiner.address);
+    let inherited_members: BTreeSet<NodeId> =
+        admissions_at_address.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
+    let is_replaced = |member: &NodeId| match cx.address_of(*member) {
+        Some(address) => named_members.contains(member) || address == joiner.address,
         // A member that is not listed loses its address when a joining node answers there, and that node may be lost, too.
-        None if named.is_empty() => inherited.contains(member),
-        None => named.contains(member),
+        None if named_members.is_empty() => inherited_members.contains(member),
+        None => named_members.contains(member),
     };
+    let Some(membership) = cx.membership() else { return BTreeSet::new() };
+    let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
     // The predecessors of a node have lower IDs.
-    let found: BTreeSet<NodeId> =
-        members().filter(|member| is_former(member) && earlier.is_none_or(|own| *member < own)).collect();
-    match earlier {
-        Some(own) if found.is_empty() || cx.metadata().feature_level() < ADMISSION_UPDATES => {
-            members().filter(|member| chain(own).any(|former| former == *member)).collect()
+    let precedes_joiner = |member: NodeId| earlier_id.is_none_or(|joiner_id| member < joiner_id);
+    let replaced_ids: BTreeSet<NodeId> =
+        members_and_suspended().filter(|member| is_replaced(member) && precedes_joiner(*member)).collect();
+    match earlier_id {
+        Some(joiner_id) if replaced_ids.is_empty() || cx.metadata().feature_level() < ADMISSION_UPDATES => {
+            members_and_suspended()
+                .filter(|member| with_predecessors(joiner_id).any(|former| former == *member))
+                .collect()
         }
-        Some(_) | None => found,
+        Some(_) | None => replaced_ids,
     }
 }
 
@@ -129,16 +132,19 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
     let earlier = check_joiner(cx, joiner)?;
     let enrollment = cx.cluster_state.enrollment();
     let replaced_members = replaced_members(cx, joiner);
-    let named = joiner.replaces.filter(|named| Some(*named) != earlier);
-    if let Some(unknown) = named.filter(|named| !cx.was_ever_member(*named) && Some(*named) > enrollment.last)
+    // A node that applies again may name its own ID.
+    let named_id = if joiner.replaces == earlier { None } else { joiner.replaces };
+    if let Some(named_id) = named_id
+        && !cx.was_ever_member(named_id)
+        && Some(named_id) > enrollment.last
     {
-        return Err(JoinRefusal::NoSuchNode(unknown));
+        return Err(JoinRefusal::NoSuchNode(named_id));
     }
     if let Some((node, open)) = enrollment.admission_of(joiner)
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
-        let is_added = |named| cx.is_member(named) && !replaced_members.contains(&named);
-        if open.joiner.address != joiner.address || named.is_some_and(is_added) {
+        let is_new_predecessor = |member| cx.is_member(member) && !replaced_members.contains(&member);
+        if open.joiner.address != joiner.address || named_id.is_some_and(is_new_predecessor) {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
@@ -159,10 +165,14 @@ fn admit_joiner(
     let enrollment = cx.cluster_state.enrollment();
     let directory = cx.cluster_state.directory();
     let membership = cx.membership().expect("only a leader admits a node");
-    let earlier = check_joiner(cx, &joiner)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
+    let earlier_admission = match check_joiner(cx, &joiner)? {
+        Some(node) => enrollment.admissions.get(&node).map(|open| (node, open)),
+        None => None,
+    };
     let replaced_members = replaced_members(cx, &joiner);
-    joiner.replaces = replaced_members.last().copied().or(earlier.and_then(|(_, open)| open.joiner.replaces));
-    if let Some((node, open)) = earlier {
+    let earlier_predecessor = earlier_admission.and_then(|(_, open)| open.joiner.replaces);
+    joiner.replaces = replaced_members.last().copied().or(earlier_predecessor);
+    if let Some((node, open)) = earlier_admission {
         joiner.token = open.joiner.token;
         if open.joiner == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
             let addresses = membership.members().filter_map(|member| cx.address_of(member));
@@ -172,7 +182,7 @@ fn admit_joiner(
     if let Some(running) = active.intersection(&replaced_members).next() {
         return Err(JoinRefusal::StillAnswers(*running));
     }
-    if let Some((node, _)) = earlier {
+    if let Some((node, _)) = earlier_admission {
         return enroll(cx, Change::Amend(node, joiner));
     }
     let departed = membership.removed().iter().chain(membership.suspended().keys()).copied();
@@ -181,12 +191,13 @@ fn admit_joiner(
         .chain(departed)
         .chain(directory.iter().map(|(node, _)| node))
         .chain(enrollment.last);
-    let last = known.max().max(last_id_before(cx.applied));
-    let later = core::iter::successors(last, |last| NodeId::new(last.value().checked_add(1)?));
+    let highest_used_id = known.max().max(last_id_before(cx.applied));
+    let next_id = |node: &NodeId| NodeId::new(node.value().checked_add(1)?);
+    let mut unused_ids = core::iter::successors(highest_used_id, next_id).skip(1);
     if membership.members().count() >= MEMBERS_MAX {
         return Err(JoinRefusal::Full);
     }
-    let node = later.skip(1).find(|node| !cx.is_revoked_outsider(*node)).ok_or(JoinRefusal::Full)?;
+    let node = unused_ids.find(|node| !cx.is_revoked_outsider(*node)).ok_or(JoinRefusal::Full)?;
     enroll(cx, Change::Admit(node, joiner))
 }
 
@@ -194,21 +205,24 @@ fn admit_joiner(
 pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
     let Some(membership) = cx.membership() else { return Vec::new() };
     let enrollment = cx.cluster_state.enrollment();
-    let open = enrollment.admissions.iter().filter(|(node, _)| !membership.removed().contains(node));
-    let pending = open.filter_map(|(node, open)| {
+    let mut joins = Vec::new();
+    for (node, open) in enrollment.admissions.iter() {
+        if membership.removed().contains(node) {
+            continue;
+        }
         let replaces: Vec<NodeId> = enrollment.predecessors(*node).collect();
-        let stage = match membership.has_known(*node) {
-            false if open.certificate.is_none() => JoinStage::Certificate,
-            false => JoinStage::Start,
-            true if replaces.is_empty() => return None,
-            true if replaces.iter().any(|former| membership.is_member_or_suspended(*former)) => {
-                JoinStage::Retirement
-            }
-            true => JoinStage::Replicas,
+        let stage = if !membership.has_known(*node) {
+            if open.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
+        } else if replaces.is_empty() {
+            continue;
+        } else if replaces.iter().any(|former| membership.is_member_or_suspended(*former)) {
+            JoinStage::Retirement
+        } else {
+            JoinStage::Replicas
         };
-        Some(PendingJoin { node: *node, address: open.joiner.address.clone(), replaces, stage })
-    });
-    pending.collect()
+        joins.push(PendingJoin { node: *node, address: open.joiner.address.clone(), replaces, stage });
+    }
+    joins
 }
 
 /// Appends a change, unless the applied log has its effect already.
@@ -222,8 +236,9 @@ fn enroll(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRe
     Ok(EnrollmentResponse::Pending)
 }
 
-/// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time. `steady` has the members that have answered throughout the last
-/// [`retirement_delay`].
+/// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time.
+///
+/// `steady` has the members that have answered throughout the last [`retirement_delay`].
 pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
         return;
@@ -243,7 +258,8 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         membership.has_known(**node)
             && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
     });
-    let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
+    // The time is logged at the first expiry, and at least once in each interval.
+    let next_tick_at = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min);
     let is_missing = |former: NodeId| membership.is_member_or_suspended(former) && !steady.contains(&former);
     // The admission of a removed node still links its successor to its predecessors.
     let joining = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
@@ -257,7 +273,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         Change::Close(*node)
     } else if let Some((node, open)) = expiring {
         Change::Amend(*node, open.joiner.clone())
-    } else if is_due {
+    } else if next_tick_at <= now {
         Change::Tick
     } else {
         return;
