@@ -42,23 +42,28 @@ pub(crate) fn derive<'a>(
 ) -> Result<SocketAddr, NoOwnAddress> {
     let listens_at = |ip: &IpAddr| bind.is_ipv6() || ip.is_ipv4();
     let sources_to = |peer: &PeerName| {
+        let mut found = resolve(peer);
         // Many systems map their own name to a loopback address.
-        let found =
-            Vec::from_iter(resolve(peer).filter(|address| peer.is_local() || !address.ip().is_loopback()));
+        found.retain(|address| peer.is_local() || !address.ip().is_loopback());
         if found.is_empty() {
             return None;
         }
         Some(found.into_iter().filter_map(source_to).filter(listens_at).collect())
     };
     let all_interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let interfaces_with_state = |is_up| {
-        let interfaces = all_interfaces.iter().filter(move |interface| interface.is_oper_up() == is_up);
-        interfaces.map(if_addrs::Interface::ip).filter(listens_at).collect()
-    };
+    let mut up_ips = BTreeSet::new();
+    let mut down_ips = BTreeSet::new();
+    for interface in all_interfaces.iter().filter(|interface| listens_at(&interface.ip())) {
+        if interface.is_oper_up() {
+            up_ips.insert(interface.ip());
+        } else {
+            down_ips.insert(interface.ip());
+        }
+    }
     let host = Host {
         routes: peers.into_iter().map(sources_to).collect(),
-        interfaces: interfaces_with_state(true),
-        down: interfaces_with_state(false),
+        interfaces: up_ips,
+        down: down_ips,
         members: members.iter().filter(|member| member.port() == bind.port()).map(SocketAddr::ip).collect(),
     };
     host.choose().map(|ip| SocketAddr::new(ip, bind.port()))
@@ -69,19 +74,20 @@ pub(crate) fn derive<'a>(
 pub(crate) fn is_own(name: &PeerName, bind: SocketAddr) -> bool {
     let is_here =
         |address: &SocketAddr| address.ip().is_loopback() || source_to(*address) == Some(address.ip());
-    let found = Vec::from_iter(resolve(name));
+    let found = resolve(name);
     !found.is_empty() && found.iter().all(|address| address.port() == bind.port() && is_here(address))
 }
 
-fn resolve(name: &PeerName) -> impl Iterator<Item = SocketAddr> {
-    name.as_str().to_socket_addrs().into_iter().flatten()
+/// Returns the addresses of a name, or none if it does not resolve.
+fn resolve(name: &PeerName) -> Vec<SocketAddr> {
+    name.as_str().to_socket_addrs().map(Iterator::collect).unwrap_or_default()
 }
 
-/// Asks the routing table. Connecting a UDP socket sends nothing.
+/// Returns the source address of the route to a peer. Connecting a UDP socket sends nothing.
 fn source_to(peer: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr =
+    let wildcard: IpAddr =
         if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { std::net::Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let socket = UdpSocket::bind((wildcard, 0)).ok()?;
     socket.connect(peer).ok()?;
     Some(socket.local_addr().ok()?.ip().to_canonical())
 }
@@ -90,62 +96,94 @@ fn source_to(peer: SocketAddr) -> Option<IpAddr> {
 struct Host {
     /// For each peer, the source addresses of the routes to it, or `None` if its name does not resolve.
     routes: Vec<Option<BTreeSet<IpAddr>>>,
-    /// The addresses of the interfaces that are up, and of the others.
+    /// The addresses of the interfaces that are up.
     interfaces: BTreeSet<IpAddr>,
+    /// The addresses of the interfaces that are down.
     down: BTreeSet<IpAddr>,
+    /// The addresses of the cluster's members that have the port of this node.
     members: BTreeSet<IpAddr>,
 }
 
 impl Host {
-    /// Prefers IPv4 if both versions would do.
+    /// Chooses the address to advertise. Prefers IPv4 if both versions would do.
     fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
-        let is_local = |sources: &Option<BTreeSet<IpAddr>>| sources.iter().flatten().any(IpAddr::is_loopback);
-        let is_on_one_host = !self.routes.is_empty() && self.routes.iter().all(is_local);
-        let is_usable = |ip: &&IpAddr| match ip {
-            _ if ip.is_loopback() => is_on_one_host,
+        let own_ips = self.usable(&self.interfaces);
+        let ip_known_to_cluster = sole_address(&own_ips.intersection(&self.members).copied().collect());
+        if ip_known_to_cluster.is_none()
+            && let Some(down_ip) = self.down.intersection(&self.members).next()
+        {
+            return Err(NoOwnAddress::Down(*down_ip));
+        }
+        let usable_routes: Vec<_> = self
+            .resolved_routes()
+            .map(|sources| self.usable(sources))
+            .filter(|sources| !sources.is_empty())
+            .collect();
+        let Some(common_sources) = usable_routes.iter().cloned().reduce(|common, sources| &common & &sources)
+        else {
+            return match ip_known_to_cluster {
+                Some(known_ip) => Ok(known_ip),
+                None => self.choose_without_routes(&own_ips),
+            };
+        };
+        let routed_ip = sole_address(&common_sources);
+        let Some(known_ip) = ip_known_to_cluster else {
+            return routed_ip
+                .ok_or_else(|| NoOwnAddress::SeveralRoutes(usable_routes.into_iter().flatten().collect()));
+        };
+        // The routes to all peers come first, so that a restart corrects an address that was derived while the network came up.
+        let has_all_routes = usable_routes.len() == self.routes.len();
+        if has_all_routes
+            && !common_sources.contains(&known_ip)
+            && let Some(routed_ip) = routed_ip
+        {
+            return Ok(routed_ip);
+        }
+        Ok(known_ip)
+    }
+
+    /// Chooses among the usable addresses of this host, when neither a route nor the cluster points to one.
+    fn choose_without_routes(&self, own_ips: &BTreeSet<IpAddr>) -> Result<IpAddr, NoOwnAddress> {
+        if self.resolved_routes().any(BTreeSet::is_empty) {
+            return Err(NoOwnAddress::NoRoute);
+        }
+        if self.members.len() > 1 {
+            return Err(NoOwnAddress::KnownAddressMissing);
+        }
+        if own_ips.is_empty() {
+            return Err(NoOwnAddress::NoInterface);
+        }
+        let mut candidates = own_ips.clone();
+        let has_peers = !self.routes.is_empty();
+        if has_peers {
+            // The names of the peers may fail to resolve because the link to them is down.
+            candidates.extend(self.usable(&self.down));
+        }
+        match sole_address(&candidates) {
+            Some(ip) if own_ips.contains(&ip) => Ok(ip),
+            Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
+        }
+    }
+
+    /// Iterates over the source addresses for each peer whose name resolves.
+    fn resolved_routes(&self) -> impl Iterator<Item = &BTreeSet<IpAddr>> {
+        self.routes.iter().flatten()
+    }
+
+    /// Returns those of `ips` that the peers could dial.
+    fn usable(&self, ips: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+        let is_usable = |ip: &IpAddr| match ip {
+            _ if ip.is_loopback() => self.are_all_peers_local(),
             IpAddr::V4(ip) => !ip.is_unspecified(),
             IpAddr::V6(ip) => !ip.is_unspecified() && !ip.is_unicast_link_local(),
         };
-        let usable =
-            |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
-        let own = usable(&self.interfaces);
-        let known = sole_address(&own.intersection(&self.members).copied().collect());
-        if known.is_none()
-            && let Some(down) = self.down.intersection(&self.members).next()
-        {
-            return Err(NoOwnAddress::Down(*down));
-        }
-        let routes =
-            Vec::from_iter(self.routes.iter().flatten().map(usable).filter(|sources| !sources.is_empty()));
-        let common = routes.iter().cloned().reduce(|common, sources| &common & &sources);
-        // The routes to all peers come first, so that a restart corrects an address that was derived while the network came up.
-        let has_all_routes = routes.len() == self.routes.len();
-        if let Some(common) = &common
-            && known.is_none_or(|known| has_all_routes && !common.contains(&known))
-            && let Some(routed) = sole_address(common)
-        {
-            return Ok(routed);
-        }
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        if common.is_some() {
-            return Err(NoOwnAddress::SeveralRoutes(routes.into_iter().flatten().collect()));
-        }
-        if self.routes.iter().flatten().any(BTreeSet::is_empty) {
-            Err(NoOwnAddress::NoRoute)
-        } else if self.members.len() > 1 {
-            Err(NoOwnAddress::KnownAddressMissing)
-        } else if own.is_empty() {
-            Err(NoOwnAddress::NoInterface)
-        } else {
-            // The names of the peers may fail to resolve because the link to them is down.
-            let candidates = if self.routes.is_empty() { own.clone() } else { &own | &usable(&self.down) };
-            match sole_address(&candidates) {
-                Some(ip) if own.contains(&ip) => Ok(ip),
-                Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
-            }
-        }
+        ips.iter().copied().filter(is_usable).collect()
+    }
+
+    /// Checks whether there are peers, and the loopback interface reaches each of them.
+    fn are_all_peers_local(&self) -> bool {
+        let is_local = |sources: &BTreeSet<IpAddr>| sources.iter().any(IpAddr::is_loopback);
+        !self.routes.is_empty() && self.routes.iter().all(|route| route.as_ref().is_some_and(is_local))
     }
 }
 

@@ -33,7 +33,7 @@ impl<T: Clone> Signal<T> {
         self.0.changed.notify_waiters();
     }
 
-    /// Waits until `find` returns something for the value.
+    /// Waits until `find` returns `Some` for the current value, and returns its content.
     pub(super) async fn wait_for<U>(&self, mut find: impl FnMut(T) -> Option<U>) -> U {
         loop {
             let changed = self.0.changed.notified();

@@ -50,7 +50,7 @@ pub enum CloseReason {
     /// A frame exceeds the maximum size for this sender.
     #[error("a frame has more than {0} bytes")]
     TooLong(usize),
-    /// The memory quota had no room for the peer's request within this time.
+    /// The memory quota stayed too full for the peer's request during this time.
     #[error("no memory for the request became available within {0:?}")]
     NoRoom(Duration),
     /// The peer did not read a response within this time.
@@ -65,6 +65,7 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
+    /// Returns the application error code of QUIC's `CONNECTION_CLOSE` frame.
     pub(super) fn code(&self) -> u32 {
         match self {
             CloseReason::Shutdown => 0,

@@ -44,7 +44,8 @@ const UNCOUNTED_BYTES: usize = 4 * 1024;
 /// ID of the reply with which a node announces that it reads no further request of a stream. No request has it.
 pub(super) const GOODBYE_ID: u64 = 0;
 
-/// Close codes of a node that rejects a connection before it reads a request.
+/// The [codes](CloseReason::code) with which a node rejects a connection before it reads a request: those of `Nameless` and
+/// `Untrusted`, `OtherCluster`, `OwnIdentity`, `NotANode` and `TooManyClients`.
 const REJECTED_BEFORE_REQUEST: [u32; 5] = [1, 2, 3, 4, 7];
 
 /// Checks whether the node rejected the connection before it read a request.
@@ -53,7 +54,7 @@ pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
     REJECTED_BEFORE_REQUEST.iter().any(|code| close.error_code == VarInt::from_u32(*code))
 }
 
-/// Checks whether the node did that because of the holder of our certificate, so that a retry is useless.
+/// Checks whether the node rejected the connection because of the holder of our certificate, so that a retry is useless.
 pub(super) fn was_rejected_for_certificate(error: &ConnectionError) -> bool {
     let code = CloseReason::Untrusted(String::new()).code();
     matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(code))
@@ -78,9 +79,11 @@ pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connec
 
 /// Returns the certificates of the peer, of which there is at least one.
 fn chain_of(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-    let chain =
-        connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
-    chain.map(|chain| *chain).filter(|chain| !chain.is_empty()).ok_or(IdentityError::Missing)
+    let peer_identity = connection.peer_identity().ok_or(IdentityError::Missing)?;
+    match peer_identity.downcast::<Vec<CertificateDer<'static>>>() {
+        Ok(chain) if !chain.is_empty() => Ok(*chain),
+        Ok(_) | Err(_) => Err(IdentityError::Missing),
+    }
 }
 
 /// Reads the identity from the peer's certificate, and checks that it belongs to `cluster`.
@@ -132,7 +135,7 @@ impl FrameReader {
         FrameReader { progressed_at: Some(progressed_at), ..self }
     }
 
-    /// Counts the memory of long frames in `reservation`, and waits for room before it reads them.
+    /// Counts the memory of long frames in `reservation`, and waits for that memory before it reads them.
     pub(super) fn with_reservation(self, reservation: Reservation) -> FrameReader {
         FrameReader { reservation: Some(reservation), ..self }
     }
@@ -199,21 +202,21 @@ impl FrameReader {
         } else {
             CHUNK_BYTES
         };
-        let read = self.stream.read_chunk(read_bytes_max, true);
-        let read = if self.buffer.is_empty() {
+        let is_ordered = true;
+        let read = self.stream.read_chunk(read_bytes_max, is_ordered);
+        let has_frame_begun = !self.buffer.is_empty();
+        let read_result = if !has_frame_begun {
             read.await
         } else {
             let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
             timeout_at(deadline, read).await.map_err(|_| CloseReason::Stalled(self.chunk_timeout))?
         };
-        let Ok(Some(chunk)) = read else { return Ok(false) };
+        let Ok(Some(chunk)) = read_result else { return Ok(false) };
         let completes_chunk = (self.buffer.len() % CHUNK_BYTES) + chunk.bytes.len() >= CHUNK_BYTES;
         if completes_chunk {
             self.deadline = None;
         }
-        if !self.buffer.is_empty()
-            && let Some(progressed_at) = &self.progressed_at
-        {
+        if has_frame_begun && let Some(progressed_at) = &self.progressed_at {
             *lock(progressed_at) = Some(Instant::now());
         }
         self.buffer.extend_from_slice(&chunk.bytes);

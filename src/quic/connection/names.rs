@@ -71,6 +71,7 @@ struct CacheEntry {
 
 /// A lookup in progress.
 struct Lookup {
+    /// `None` until the lookup has ended.
     result: Signal<Option<LookupResult>>,
     /// Addresses in the last answer that had any.
     cached: Vec<SocketAddr>,
@@ -79,7 +80,7 @@ struct Lookup {
 /// Addresses of a name.
 pub(in crate::quic) struct Resolved {
     pub(in crate::quic) addresses: Vec<SocketAddr>,
-    /// Reason why there are no newer ones, if these are from an earlier lookup.
+    /// Why the latest lookup gave no result, if `addresses` are from an earlier one.
     pub(in crate::quic) lookup_error: Option<Arc<io::Error>>,
 }
 
@@ -98,14 +99,16 @@ impl NameCache {
         name: &PeerName,
     ) -> Result<Resolved, Arc<io::Error>> {
         let Lookup { result, cached } = self.look_up(name);
-        let answer = result.wait_for(|answer| answer);
-        let answer = if cached.is_empty() {
-            answer.await
+        let completion = result.wait_for(|lookup_result| lookup_result);
+        let lookup_result = if cached.is_empty() {
+            completion.await
         } else {
-            let late = || Err(Arc::new(io::Error::other("no name server has answered yet")));
-            timeout(STALE_FALLBACK_DELAY, answer).await.unwrap_or_else(|_| late())
+            match timeout(STALE_FALLBACK_DELAY, completion).await {
+                Ok(lookup_result) => lookup_result,
+                Err(_elapsed) => Err(Arc::new(io::Error::other("no name server has answered yet"))),
+            }
         };
-        match answer {
+        match lookup_result {
             Ok(addresses) => Ok(Resolved { addresses, lookup_error: None }),
             Err(error) if cached.is_empty() || error.kind() == io::ErrorKind::NotFound => Err(error),
             Err(error) => Ok(Resolved { addresses: cached, lookup_error: Some(error) }),
@@ -117,23 +120,27 @@ impl NameCache {
         let mut cache = lock(&self.cache);
         let entry = cache.entry(name.clone()).or_default();
         // A lookup whose resolver has panicked has ended without being recorded.
-        if let Some(lookup) = entry.lookup.clone().filter(|lookup| lookup.get().is_none()) {
-            return Lookup { result: lookup, cached: entry.addresses.clone() };
+        if let Some(lookup) = &entry.lookup
+            && lookup.get().is_none()
+        {
+            return Lookup { result: lookup.clone(), cached: entry.addresses.clone() };
         }
         let lookup = Signal::new(None);
         let mut result_guard =
             lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
         entry.lookup = Some(lookup.clone());
         let names = Arc::clone(self);
-        let answer = self.resolver.resolve(name);
+        let query = self.resolver.resolve(name);
         let name = name.clone();
         let cached = entry.addresses.clone();
         drop(cache);
         spawn(async move {
-            let answer = timeout(LOOKUP_TIMEOUT, answer).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
-            let answer = answer.map_err(Arc::new);
-            names.record_result(name, &answer);
-            result_guard.value = Some(answer);
+            let lookup_result = timeout(LOOKUP_TIMEOUT, query)
+                .await
+                .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+                .map_err(Arc::new);
+            names.record_result(name, &lookup_result);
+            result_guard.value = Some(lookup_result);
             drop(result_guard);
         });
         Lookup { result: lookup, cached }

@@ -17,8 +17,10 @@ use crate::base::primitives::{lock, saturating_u32};
 use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
-/// Maximum amount that a smaller reservation keeps until all of it is released, because each release takes time.
+/// Maximum surplus that a reservation keeps when it shrinks, because each release takes time.
 const SLACK_MAX: usize = 1024;
+/// Selects the /64 network of an IPv6 address.
+const IPV6_NETWORK_MASK: u128 = u128::MAX << 64;
 
 /// Key of a holder: all callers with the same rights and the same address share one quota.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -31,7 +33,7 @@ pub(in crate::quic) struct QuotaKey {
 /// /64 network counts as one.
 pub(in crate::quic) fn holder(caller: Caller, address: IpAddr) -> QuotaKey {
     let address = match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
+        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & IPV6_NETWORK_MASK)),
         address @ IpAddr::V4(_) => address,
     };
     QuotaKey { caller, address }
@@ -93,6 +95,7 @@ impl QuotaUsage {
             return true;
         }
         let held = self.by_holder.get(&holder).copied().unwrap_or_default();
+        // A holder without a share gets whatever is free.
         held == 0 || held.saturating_add(amount) <= free
     }
 
@@ -119,9 +122,9 @@ impl QuotaUsage {
             if !self.has_capacity(size, holder, amount) {
                 continue;
             }
-            if let Some(waiter) = self.waiting.remove(&number)
-                && waiter.wake.send(()).is_ok()
-            {
+            let Some(waiter) = self.waiting.remove(&number) else { continue };
+            let is_still_waiting = waiter.wake.send(()).is_ok();
+            if is_still_waiting {
                 self.acquire(holder, amount);
             }
         }
@@ -144,7 +147,8 @@ impl Drop for PendingReservation<'_> {
             return;
         }
         let mut usage = lock(&self.quota.usage);
-        if usage.waiting.remove(&self.number).is_none() {
+        let was_granted = usage.waiting.remove(&self.number).is_none();
+        if was_granted {
             // The reservation was granted while the waiting task was being cancelled.
             usage.release(self.holder, self.amount);
             usage.grant_waiting(self.quota.size);
@@ -169,7 +173,10 @@ impl Reservation {
     /// Waits until at least `amount` is reserved. Cancelling the wait reserves nothing.
     pub(in crate::quic) async fn grow_to(&mut self, amount: usize) {
         let more = amount.saturating_sub(self.amount);
-        if more == 0 || self.try_grow(more) {
+        if more == 0 {
+            return;
+        }
+        if self.try_grow(more) {
             return;
         }
         let mut waiting = {
@@ -189,20 +196,19 @@ impl Reservation {
         self.amount += more;
     }
 
-    /// Changes the reservation to `amount`, or keeps up to [`SLACK_MAX`] more; returns `false` if there is no room.
+    /// Changes the reservation to `amount`, or keeps up to [`SLACK_MAX`] more; returns `false` if it cannot grow.
     pub(in crate::quic) fn try_resize(&mut self, amount: usize) -> bool {
-        match amount.checked_sub(self.amount) {
-            Some(0) => true,
-            Some(more) => self.try_grow(more),
-            None if self.amount - amount <= SLACK_MAX => true,
-            None => {
-                drop(self.split(self.amount - amount));
-                true
-            }
+        if amount > self.amount {
+            return self.try_grow(amount - self.amount);
         }
+        let surplus = self.amount - amount;
+        if surplus > SLACK_MAX {
+            drop(self.split(surplus));
+        }
+        true
     }
 
-    /// Takes over another reservation. One of another quota or holder is released instead.
+    /// Takes over `other`, or releases it if it belongs to another quota or holder.
     pub(in crate::quic) fn merge(&mut self, mut other: Reservation) {
         if Arc::ptr_eq(&self.quota, &other.quota) && self.holder == other.holder {
             self.amount += core::mem::take(&mut other.amount);

@@ -104,7 +104,8 @@ impl Reason {
             | ConnectionError::LocallyClosed
             | ConnectionError::CidsExhausted => return Reason::Handshake,
         };
-        match code.checked_sub(TLS_ALERTS) {
+        let tls_alert = code.checked_sub(TLS_ALERTS);
+        match tls_alert {
             Some(CERTIFICATE_REQUIRED) => Reason::NoCertificate,
             Some(CERTIFICATE_EXPIRED) => Reason::Expired,
             // If another authority has the same name, the certificate's signature does not match its key, which

@@ -30,7 +30,7 @@ pub struct CertificateReloader {
     included: Arc<OnceLock<Arc<Endpoints>>>,
     /// The files of [`follow`](Self::follow), while that runs.
     watched: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
-    /// Why the last attempt to load them has failed.
+    /// Why the last attempt to load those files has failed.
     last_error: Arc<Mutex<Option<String>>>,
 }
 
@@ -42,6 +42,7 @@ const REREAD_DELAY: Duration = Duration::from_millis(100);
 /// Files that are reloaded when they change.
 struct WatchedFiles {
     files: CredentialFiles,
+    /// The credentials that are in use.
     current: Credentials,
     /// Time at which the last complete reading began.
     read_at: Instant,
@@ -114,10 +115,10 @@ impl CredentialFiles {
 ///
 /// A runtime waits for its blocking tasks when it is dropped, and would never end if the files cannot be read.
 async fn read_on_thread(files: CredentialFiles) -> Option<Result<Credentials, CredentialsError>> {
-    let (sender, read) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let thread = std::thread::Builder::new().name("rivven certificates".to_owned());
-    thread.spawn(move || drop(sender.send(files.read()))).ok()?;
-    read.await.ok()
+    thread.spawn(move || _ = sender.send(files.read())).ok()?;
+    receiver.await.ok()
 }
 
 impl CertificateReloader {
@@ -129,10 +130,12 @@ impl CertificateReloader {
     /// then stay in use.
     #[doc(alias = "reload")]
     pub fn renew(&self, credentials: &Credentials) -> Result<(), RenewalError> {
-        let mut own = lock(&self.endpoints);
-        let mut included = self.included.get().map(|it| lock(it));
-        let mut endpoints: Vec<_> =
-            own.iter_mut().chain(included.iter_mut().flat_map(|it| it.iter_mut())).collect();
+        let mut own_endpoints = lock(&self.endpoints);
+        let mut included_endpoints = self.included.get().map(|endpoints| lock(endpoints));
+        let mut endpoints: Vec<_> = own_endpoints.iter_mut().collect();
+        if let Some(included_endpoints) = &mut included_endpoints {
+            endpoints.extend(included_endpoints.iter_mut());
+        }
         for endpoint in &endpoints {
             let found = credentials.identity();
             let expected = endpoint.identity().clone();
@@ -184,13 +187,15 @@ impl CertificateReloader {
         let began = Instant::now();
         let reload = async {
             let mut watched = watched.lock().await;
-            if watched.read_at <= began {
+            let was_read_meanwhile = watched.read_at > began;
+            if !was_read_meanwhile {
                 self.reload(&mut watched).await;
             }
         };
         let _ = timeout(REFRESH_TIMEOUT, reload).await;
     }
 
+    /// Loads the files, tries once more after a new failure, and reports the result.
     async fn reload(&self, watched: &mut WatchedFiles) {
         let began = Instant::now();
         let mut loaded = self.load(watched).await;
@@ -210,14 +215,14 @@ impl CertificateReloader {
         watched.read_at = began;
     }
 
+    /// Reads the files, and renews the endpoints if the credentials have changed.
     async fn load(&self, watched: &mut WatchedFiles) -> Result<(), RenewalError> {
-        let loaded = read_on_thread(watched.files.clone()).await.transpose()?;
-        if let Some(loaded) = loaded
-            && loaded != watched.current
-        {
-            self.renew(&loaded)?;
+        let Some(read_result) = read_on_thread(watched.files.clone()).await else { return Ok(()) };
+        let credentials = read_result?;
+        if credentials != watched.current {
+            self.renew(&credentials)?;
             tracing::info!("the certificates were renewed");
-            watched.current = loaded;
+            watched.current = credentials;
         }
         Ok(())
     }

@@ -27,6 +27,8 @@ async fn wait_for_renewal(endpoint: &Endpoint, generation: u64) {
 }
 
 /// Sends the notice on an accepted connection, when the endpoint has another certificate than that of `generation`.
+///
+/// This never returns, so it fits any branch of a `select!`.
 pub(in crate::quic) async fn announce<T>(endpoint: &Endpoint, generation: u64, connection: &Connection) -> T {
     wait_for_renewal(endpoint, generation).await;
     if let Ok(mut stream) = connection.open_uni().await {

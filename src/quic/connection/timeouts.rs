@@ -14,8 +14,9 @@ pub(in crate::quic) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between keep-alive packets on an idle connection.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_millis(500);
-/// Longest election timeout that leaves the defaults unchanged, and the one from which the timeouts grow no further.
+/// Longest election timeout that leaves the defaults unchanged.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Election timeout from which the timeouts grow no further.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -25,6 +25,10 @@ use crate::quic::tls::identity::holder_of;
 
 /// Maximum time between two readings of the wall clock, which may jump.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
+/// Expiry of a chain in which no date can be read.
+const NEVER_EXPIRES: u64 = u64::MAX;
+/// Revision of the authorities with which an endpoint was opened.
+const INITIAL_REVISION: u64 = 0;
 
 /// The current CAs and revocations of an endpoint.
 pub(in crate::quic) struct Trust {
@@ -47,7 +51,11 @@ impl Trust {
         wall: Arc<dyn TimeProvider>,
         authorities: &[CertificateDer<'static>],
     ) -> Arc<Trust> {
-        let state = TrustState { authorities: authorities.into(), revision: 0, policy: Policy::default() };
+        let state = TrustState {
+            authorities: authorities.into(),
+            revision: INITIAL_REVISION,
+            policy: Policy::default(),
+        };
         Arc::new(Trust { crypto, wall, state: Mutex::new(state), changed: Notify::new() })
     }
 
@@ -78,9 +86,10 @@ impl Trust {
         let chain = chain_of(connection)?;
         let (_, sender) = holder_of(&chain[0])?;
         let authorities = Arc::clone(&lock(&self.state).authorities);
-        let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(u64::MAX);
+        let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
         // After a change, the handshake may have used the earlier authorities.
-        let mut trusted = TrustedPeer { trust: Arc::clone(self), chain, sender, revision: 0, valid_until };
+        let mut trusted =
+            TrustedPeer { trust: Arc::clone(self), chain, sender, revision: INITIAL_REVISION, valid_until };
         trusted.check().map_err(CloseReason::Untrusted)?;
         Ok(trusted)
     }
@@ -100,14 +109,14 @@ pub(in crate::quic) struct TrustedPeer {
     pub(in crate::quic) sender: Sender,
     /// Revision of the authorities with which the chain was verified.
     revision: u64,
-    /// Last second for which that result holds.
+    /// Last second since the Unix epoch for which that verification holds.
     valid_until: u64,
 }
 
 impl TrustedPeer {
     /// Returns when the first certificate of the peer's chain expires, in seconds since the Unix epoch.
     pub(in crate::quic) fn expires(&self) -> u64 {
-        self.chain.iter().filter_map(expiry).min().unwrap_or(u64::MAX)
+        self.chain.iter().filter_map(expiry).min().unwrap_or(NEVER_EXPIRES)
     }
 
     /// Waits until the peer is no longer trusted. This is cancel safe.
@@ -127,7 +136,11 @@ impl TrustedPeer {
         let state = lock(&self.trust.state);
         // The node decides about the name of a node, because it knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
-        state.policy.check_certificate(&self.sender, !is_node).map_err(|denial| denial.to_string())?;
+        let should_check_name = !is_node;
+        state
+            .policy
+            .check_certificate(&self.sender, should_check_name)
+            .map_err(|denial| denial.to_string())?;
         let authorities = Arc::clone(&state.authorities);
         let revision = state.revision;
         drop(state);
@@ -137,7 +150,8 @@ impl TrustedPeer {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)
             })?;
             let expiries = self.chain.iter().chain(&*authorities).filter_map(expiry);
-            self.valid_until = expiries.filter(|expires| *expires >= now.as_secs()).min().unwrap_or(u64::MAX);
+            self.valid_until =
+                expiries.filter(|expires| *expires >= now.as_secs()).min().unwrap_or(NEVER_EXPIRES);
             self.revision = revision;
         }
         Ok(Duration::from_secs(self.valid_until.saturating_sub(now.as_secs()).saturating_add(1)))
@@ -152,15 +166,18 @@ pub(super) fn verify(
     now: UnixTime,
 ) -> Result<(), String> {
     let mut roots = RootCertStore::empty();
-    for authority in authorities.iter().filter(|it| expiry(it).is_none_or(|expires| expires >= now.as_secs()))
-    {
-        roots.add(authority.clone()).map_err(|error| error.to_string())?;
+    for authority in authorities {
+        let has_expired = expiry(authority).is_some_and(|expires| expires < now.as_secs());
+        if !has_expired {
+            roots.add(authority.clone()).map_err(|error| error.to_string())?;
+        }
     }
     if roots.is_empty() {
         return Err(Denial::expired_authorities_reason());
     }
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(crypto)).build();
-    let verified =
-        verifier.map_err(|error| error.to_string())?.verify_client_cert(&chain[0], &chain[1..], now);
-    verified.map(drop).map_err(|error| error.to_string())
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(crypto))
+        .build()
+        .map_err(|error| error.to_string())?;
+    verifier.verify_client_cert(&chain[0], &chain[1..], now).map_err(|error| error.to_string())?;
+    Ok(())
 }

@@ -77,7 +77,8 @@ impl AsyncUdpSocket for Udp {
             // Like quinn, this ignores errors, which an ICMP message from any host can cause.
             let received = readiness.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta));
             if let Ok(Ok(count)) = received {
-                if count < buffers.len().min(BATCH_SIZE) {
+                let is_drained = count < buffers.len().min(BATCH_SIZE);
+                if is_drained {
                     readiness.clear_ready();
                 }
                 return Poll::Ready(Ok(count));
@@ -105,6 +106,7 @@ impl AsyncUdpSocket for Udp {
 /// Lets one connection wait for room in the send buffer.
 struct Poller {
     udp: Arc<Udp>,
+    /// The wait in progress, while the send buffer is full.
     writable: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
@@ -115,7 +117,7 @@ impl UdpPoller for Poller {
             Some(waiting) => waiting,
             None => {
                 let Some(duplicate) = lock(&udp.congested).clone() else { return Poll::Ready(Ok(())) };
-                writable.insert(Box::pin(async move { duplicate.writable().await.map(drop) }))
+                writable.insert(Box::pin(async move { duplicate.writable().await.map(|_ready_guard| ()) }))
             }
         };
         let result = ready!(waiting.as_mut().poll(context));

@@ -51,7 +51,8 @@ impl FrameWriter {
         }
         // Without the copies, unacknowledged data would keep the whole frame in memory after its quota has stopped counting it.
         for chunk in frame.chunks(CHUNK_BYTES) {
-            if !self.write_chunk(Bytes::copy_from_slice(chunk)).await? {
+            let is_open = self.write_chunk(Bytes::copy_from_slice(chunk)).await?;
+            if !is_open {
                 return Ok(false);
             }
         }
@@ -66,6 +67,7 @@ impl FrameWriter {
         self.write(frames).await
     }
 
+    /// Waits for this writer's turn, and writes one chunk. Returns `false` if the stream is closed.
     async fn write_chunk(&mut self, chunk: Bytes) -> Result<bool, CloseReason> {
         let _guard = self.writer_queue.0.lock().await;
         let mut write = pin!(self.stream.write_chunk(chunk));
@@ -76,9 +78,9 @@ impl FrameWriter {
             written = &mut write => return Ok(written.is_ok()),
             () = core::future::ready(()) => {}
         }
-        timeout(chunk_timeout, write)
-            .await
-            .map(|written| written.is_ok())
-            .map_err(|_| CloseReason::Unread(chunk_timeout))
+        match timeout(chunk_timeout, write).await {
+            Ok(written) => Ok(written.is_ok()),
+            Err(_elapsed) => Err(CloseReason::Unread(chunk_timeout)),
+        }
     }
 }

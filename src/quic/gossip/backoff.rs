@@ -23,7 +23,7 @@ const MEMBERS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct DialBackoffs {
     backoffs: SortedMap<NodeId, MemberBackoff>,
-    /// Number of changes of this member's certificate and CAs when those dials failed.
+    /// How often this member's certificate and CAs had changed when the backoffs began.
     reloads: u64,
 }
 
@@ -54,6 +54,7 @@ impl DialBackoffs {
             return;
         }
         let previous = self.backoff_of(member, address).map_or(Duration::ZERO, |backoff| backoff.length);
+        // `after` doubles it once more.
         let length = BACKOFF.after(previous * 2);
         self.backoffs.insert(member, MemberBackoff { address, started_at: now, length });
         if self.backoffs.len() > MEMBERS_MAX {

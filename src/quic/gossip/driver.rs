@@ -27,7 +27,12 @@ const WALL_INTERVAL: Duration = Duration::from_secs(10);
 pub(in crate::quic) enum Command {
     Members(oneshot::Sender<Vec<Member>>),
     Stats(oneshot::Sender<Stats>),
-    Metadata(NodeId, oneshot::Sender<Vec<u8>>),
+    /// Reads the metadata of a member.
+    Metadata {
+        member: NodeId,
+        reply: oneshot::Sender<Vec<u8>>,
+    },
+    /// Replaces the metadata of this member.
     Describe(Vec<u8>),
     Leave,
 }
@@ -80,7 +85,10 @@ impl Driver {
                 | Lifecycle::Isolated
                 | Lifecycle::Leaving => {}
             }
-            let due = self.swim.deadline().map_or(next_wall_reading_at, |due| self.clock.wake_at(due));
+            let wake_at = match self.swim.deadline() {
+                Some(deadline) => self.clock.wake_at(deadline).min(next_wall_reading_at),
+                None => next_wall_reading_at,
+            };
             tokio::select! {
                 biased;
                 command = commands.recv() => match command {
@@ -99,7 +107,7 @@ impl Driver {
                         self.handle_incoming(next);
                     }
                 }
-                () = sleep_until(due.min(next_wall_reading_at)) => {}
+                () = sleep_until(wake_at) => {}
             }
             if TokioInstant::now() >= next_wall_reading_at {
                 next_wall_reading_at += WALL_INTERVAL;
@@ -125,12 +133,13 @@ impl Driver {
         match command {
             Command::Members(reply) => _ = reply.send(self.swim.members().collect()),
             Command::Stats(reply) => _ = reply.send(self.swim.stats().clone()),
-            Command::Metadata(member, reply) => _ = reply.send(self.swim.metadata(member).to_vec()),
+            Command::Metadata { member, reply } => _ = reply.send(self.swim.metadata(member).to_vec()),
             Command::Describe(metadata) => self.swim.handle(self.now(), Input::Describe(metadata)),
             Command::Leave => self.swim.handle(self.now(), Input::Leave),
         }
     }
 
+    /// Carries out all outputs of the state machine, and publishes its lifecycle.
     fn drain(&mut self) {
         while let Some(output) = self.swim.poll() {
             match output {

@@ -41,8 +41,8 @@ impl NodeGossip {
         own_id: NodeId,
         node: Handle,
     ) -> Result<(NodeGossip, ReloadableEndpoint), EndpointError> {
-        let (endpoint, reloadable) =
-            endpoint::open(environment, credentials, &EndpointRole::Gossip(Arc::default()))?;
+        let role = EndpointRole::Gossip { resumed_sessions: Arc::default() };
+        let (endpoint, reloadable) = endpoint::open(environment, credentials, &role)?;
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
         let gossip = Gossip::start(endpoint, cluster, own_id, incoming, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));

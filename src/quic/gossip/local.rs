@@ -29,19 +29,21 @@ impl LocalAddress {
 
     /// Checks whether the socket can send to the family of this address.
     pub(super) fn has_family_of(&self, address: SocketAddr) -> bool {
-        self.listening.is_none_or(|listening| {
-            let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
-            is_dual_stack || listening.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4()
-        })
+        let Some(listening) = self.listening else { return true };
+        let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
+        let has_same_family =
+            listening.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4();
+        is_dual_stack || has_same_family
     }
 
     /// Checks whether this address leads to the socket itself. A wildcard socket has all addresses of its host.
     pub(super) fn is_own(&self, address: SocketAddr) -> bool {
-        let is_local =
-            |ip: IpAddr| ip.is_loopback() || source_towards(address).is_ok_and(|source| source == ip);
-        let is_wildcard =
-            |listening: SocketAddr| listening.ip().is_unspecified() && listening.port() == address.port();
-        self.is_at(address) || (self.listening.is_some_and(is_wildcard) && is_local(address.ip()))
+        if self.is_at(address) {
+            return true;
+        }
+        let Some(listening) = self.listening else { return false };
+        let is_wildcard_on_same_port = listening.ip().is_unspecified() && listening.port() == address.port();
+        is_wildcard_on_same_port && is_on_this_host(address)
     }
 
     /// Records the address of a peer, or of a possible peer.
@@ -63,10 +65,15 @@ impl LocalAddress {
         if !listening.ip().is_unspecified() {
             return Some(listening);
         }
-        let peer = *lock(&self.peer);
-        let ip = source_towards(peer?).ok()?;
+        let peer = (*lock(&self.peer))?;
+        let ip = source_towards(peer).ok()?;
         Some(SocketAddr::new(ip, listening.port()))
     }
+}
+
+/// Checks whether the IP address belongs to this host, which then also selects it as the source.
+fn is_on_this_host(address: SocketAddr) -> bool {
+    address.ip().is_loopback() || source_towards(address).is_ok_and(|source| source == address.ip())
 }
 
 /// Returns the source address that the system selects for packets to `peer`.

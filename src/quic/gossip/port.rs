@@ -38,6 +38,7 @@ impl Drop for Port {
 #[derive(Debug)]
 struct Proxy {
     address: SocketAddr,
+    /// `None` once the port is closed.
     open: Mutex<Option<Open>>,
 }
 
@@ -64,7 +65,7 @@ impl AsyncUdpSocket for Proxy {
             open.pollers.insert(open.next_poller, Arc::clone(&open.socket).create_io_poller());
             open.next_poller
         });
-        Box::pin(Poller { proxy: self, number: number.unwrap_or_default() })
+        Box::pin(Poller { proxy: self, number })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -100,18 +101,27 @@ impl AsyncUdpSocket for Proxy {
 #[derive(Debug)]
 struct Poller {
     proxy: Arc<Proxy>,
-    number: u64,
+    /// Key of the socket's own poller. `None` if the port was already closed.
+    number: Option<u64>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let poll = |open: &mut Open| Some(open.pollers.get_mut(&self.number)?.as_mut().poll_writable(cx));
-        self.proxy.if_open(poll).flatten().unwrap_or(Poll::Ready(Ok(())))
+        if let Some(number) = self.number
+            && let Some(open) = &mut *lock(&self.proxy.open)
+            && let Some(poller) = open.pollers.get_mut(&number)
+        {
+            return poller.as_mut().poll_writable(cx);
+        }
+        // A closed port discards every datagram at once.
+        Poll::Ready(Ok(()))
     }
 }
 
 impl Drop for Poller {
     fn drop(&mut self) {
-        self.proxy.if_open(|open| open.pollers.remove(&self.number));
+        if let Some(number) = self.number {
+            self.proxy.if_open(|open| open.pollers.remove(&number));
+        }
     }
 }

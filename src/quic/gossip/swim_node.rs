@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::quic::own_address;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -19,7 +18,7 @@ use crate::node::Caller;
 use crate::quic::connection::endpoint::{self, EndpointRole};
 use crate::quic::{
     CertificateReloader, Credentials, CredentialsError, EndpointError, Environment, Identity,
-    development_authority,
+    development_authority, own_address,
 };
 use crate::swim::{Config, ConfigError, Event, Lifecycle, METADATA_MAX, Member, Start, Stats, Swim, Timing};
 
@@ -232,9 +231,9 @@ impl SwimNode {
     ///
     /// Fails if the configuration is invalid, or if the certificate or the address cannot be used.
     pub async fn new(mut config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
-        let address = config.bind_addr;
-        let bind = |reason| SwimNodeError::Bind { address, reason };
-        let environment = Environment::system(address).map_err(bind)?;
+        let bind_address = config.bind_addr;
+        let bind = |reason| SwimNodeError::Bind { address: bind_address, reason };
+        let environment = Environment::system(bind_address).map_err(bind)?;
         let listening = environment.socket.local_addr().map_err(bind)?;
         if config.advertise_addr.is_none() && listening.ip().is_unspecified() {
             let seeds = config.known_peers.clone();
@@ -274,17 +273,17 @@ impl SwimNode {
         }
         let (id, cluster, credentials) = identify(config, &environment)?;
         let resumed = Arc::default();
-        let (endpoint, reloadable) =
-            endpoint::open(&environment, &credentials, &EndpointRole::Gossip(Arc::clone(&resumed)))?;
+        let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed) };
+        let (endpoint, reloadable) = endpoint::open(&environment, &credentials, &role)?;
         let renewal = CertificateReloader::default();
         renewal.add(reloadable);
         let boot =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let swim = build_config(config, id, cluster.clone(), address, boot)?;
+        let swim_config = build_config(config, id, cluster.clone(), address, boot)?;
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
-        let swim = Swim::start(swim, start, clock.now())?;
+        let swim = Swim::start(swim_config, start, clock.now())?;
         let (events, _) = broadcast::channel(EVENTS_MAX);
         let gossip = Gossip::start(endpoint, cluster, id, incoming, Some(events.clone()));
         let controls = driver::start(swim, clock, gossip.clone(), received, events);
@@ -344,7 +343,7 @@ impl SwimNode {
     ///
     /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn metadata(&self, of: NodeId) -> Result<Vec<u8>, SwimNodeError> {
-        self.request(|reply| Command::Metadata(of, reply)).await
+        self.request(|reply| Command::Metadata { member: of, reply }).await
     }
 
     /// Replaces the metadata of this member, and publishes it to the others.
@@ -429,28 +428,27 @@ fn identify(
     environment: &Environment,
 ) -> Result<(NodeId, ClusterName, Credentials), SwimNodeError> {
     let cluster: ClusterName = config.cluster.parse()?;
+    let configured_id = NodeId::new(config.node_id);
     if let Some(credentials) = &config.credentials {
         let identity = credentials.identity();
-        return match identity.caller {
-            Caller::Node(id)
-                if identity.cluster == cluster && (config.node_id == 0 || config.node_id == id.value()) =>
-            {
-                Ok((id, cluster, credentials.clone()))
-            }
-            Caller::Node(_) | Caller::Client | Caller::Operator => {
-                Err(SwimNodeError::NotOurs(identity.clone()))
-            }
-        };
+        if let Caller::Node(id) = identity.caller
+            && identity.cluster == cluster
+            && configured_id.is_none_or(|configured_id| configured_id == id)
+        {
+            return Ok((id, cluster, credentials.clone()));
+        }
+        return Err(SwimNodeError::NotOurs(identity.clone()));
     }
-    let random_id = environment.entropy.stream("swim id", 0).draw() | 1;
-    let id = NodeId::new(config.node_id).or(NodeId::new(random_id)).expect("an odd number is not zero");
+    let random_odd_number = environment.entropy.stream("swim id", 0).draw() | 1;
+    let random_id = NodeId::new(random_odd_number).expect("an odd number is not zero");
+    let id = configured_id.unwrap_or(random_id);
     let credentials =
         development_authority().issue(Identity { caller: Caller::Node(id), cluster: cluster.clone() })?;
     Ok((id, cluster, credentials))
 }
 
 /// Returns the timing, with the two fields in milliseconds applied unless they have their defaults.
-fn timing(config: &SwimConfig) -> Timing {
+fn effective_timing(config: &SwimConfig) -> Timing {
     let suspicion_min = match config.suspect_timeout_ms {
         0 => config.timing.suspicion_min,
         millis => Some(Duration::from_millis(millis)),
@@ -460,6 +458,7 @@ fn timing(config: &SwimConfig) -> Timing {
         |period: Duration| Timing { period, probe_timeout: given.probe_timeout.min(period / 2), ..given };
     let period = Duration::from_millis(config.protocol_period_ms);
     let has_default_period = period == Timing::LAN.period;
+    // With the default of `protocol_period_ms`, the period of `config.timing` applies if that makes a valid timing.
     let timing = if has_default_period && given.validate().is_ok() {
         given
     } else if has_default_period && with_period(given.period).validate().is_ok() {
@@ -467,14 +466,16 @@ fn timing(config: &SwimConfig) -> Timing {
     } else {
         with_period(period)
     };
-    if given.period != timing.period && given.period != Timing::LAN.period {
+    let has_custom_period = given.period != Timing::LAN.period;
+    if has_custom_period && given.period != timing.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
             given.period,
             timing.period
         );
     }
-    if given.probe_timeout != timing.probe_timeout && given.probe_timeout != Timing::LAN.probe_timeout {
+    let has_custom_probe_timeout = given.probe_timeout != Timing::LAN.probe_timeout;
+    if has_custom_probe_timeout && given.probe_timeout != timing.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
             timing.probe_timeout
@@ -490,9 +491,9 @@ fn build_config(
     address: SocketAddr,
     boot: u32,
 ) -> Result<Config, SwimNodeError> {
-    let timing = timing(config);
+    let timing = effective_timing(config);
     let is_own = |peer: &PeerName| peer.as_str() == address.to_string();
-    let build_config = Config {
+    let swim_config = Config {
         zone: config.zone,
         metadata: config.metadata.clone(),
         seeds: config.known_peers.iter().filter(|peer| !is_own(peer)).cloned().collect(),
@@ -500,8 +501,8 @@ fn build_config(
         datagram_max: DATAGRAM_MAX,
         ..Config::new(id, cluster, address, boot)
     };
-    build_config.validate()?;
-    Ok(build_config)
+    swim_config.validate()?;
+    Ok(swim_config)
 }
 
 #[cfg(test)]
@@ -529,10 +530,10 @@ mod tests {
     #[test]
     fn preset_applies_unless_a_field_in_milliseconds_overrides_it() {
         let wan = SwimConfig { timing: Timing::WAN, ..SwimConfig::default() };
-        assert_eq!(timing(&wan), Timing::WAN);
-        let faster = timing(&SwimConfig { protocol_period_ms: 200, ..wan });
+        assert_eq!(effective_timing(&wan), Timing::WAN);
+        let faster = effective_timing(&SwimConfig { protocol_period_ms: 200, ..wan });
         assert_eq!((faster.period.as_millis(), faster.probe_timeout.as_millis()), (200, 100));
         let invalid = Timing { period: Duration::ZERO, ..Timing::LAN };
-        assert_eq!(timing(&SwimConfig { timing: invalid, ..SwimConfig::default() }), Timing::LAN);
+        assert_eq!(effective_timing(&SwimConfig { timing: invalid, ..SwimConfig::default() }), Timing::LAN);
     }
 }

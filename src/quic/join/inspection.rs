@@ -79,12 +79,16 @@ pub(super) async fn inspect(
         && let Ok(addresses) = &addresses
     {
         let alias = timeout(STEP_TIMEOUT, member_at(&joiner.address, addresses, &members, client));
-        joiner.replaces = alias.await.map_err(is_slow)?.or(joiner.replaces);
+        if let Some(member) = alias.await.map_err(is_slow)? {
+            joiner.replaces = Some(member);
+        }
         former = preview(&joiner).await?;
     }
     let voters = members.members.iter().filter(|member| member.part != Part::Learner);
-    let silent =
-        voters.filter(|member| member.silent >= Some(SILENCE_MAX)).map(|member| member.node).collect();
+    let silent = voters
+        .filter(|member| member.silent.is_some_and(|silent_for| silent_for >= SILENCE_MAX))
+        .map(|member| member.node)
+        .collect();
     let probed = addresses.and_then(|addresses| probe(addresses, &nonce));
     Ok(Inspection { probed, former, silent, settings })
 }
@@ -100,31 +104,43 @@ async fn member_at(
 ) -> Option<NodeId> {
     let mut lookups = JoinSet::new();
     for member in &members.members {
-        let extends =
-            |long: &PeerName, short: &PeerName| long.host().starts_with(&format!("{}.", short.host()));
-        let may_match = |other: &PeerName| {
-            let is_alias =
-                other.has_name() != address.has_name() || extends(other, address) || extends(address, other);
-            is_alias && other.port() == address.port()
-        };
-        if let Some(other) = member.address.clone().filter(may_match) {
+        if let Some(member_address) = member.address.clone()
+            && may_be_alias(&member_address, address)
+        {
             let client = client.clone();
             let node = member.node;
-            lookups.spawn(async move { (node, client.resolve(&other).await.unwrap_or_default()) });
+            lookups.spawn(async move { (node, client.resolve(&member_address).await.unwrap_or_default()) });
         }
     }
-    let found = lookups.join_all().await.into_iter();
-    found
-        .filter(|(_, addresses)| addresses.iter().any(|it| resolved.contains(it)))
-        .map(|(node, _)| node)
-        .max()
+    let mut matching_members = Vec::new();
+    for (node, member_addresses) in lookups.join_all().await {
+        if member_addresses.iter().any(|member_address| resolved.contains(member_address)) {
+            matching_members.push(node);
+        }
+    }
+    matching_members.into_iter().max()
 }
 
+/// Checks whether two addresses may be spellings of the same one: only one is an IP address, or one adds a domain to the other.
+fn may_be_alias(first: &PeerName, second: &PeerName) -> bool {
+    let adds_domain =
+        |long: &PeerName, short: &PeerName| long.host().starts_with(&format!("{}.", short.host()));
+    let is_one_an_ip_address = first.has_name() != second.has_name();
+    let may_be_same_host = is_one_an_ip_address || adds_domain(first, second) || adds_domain(second, first);
+    may_be_same_host && first.port() == second.port()
+}
+
+fn bind_nonblocking(address: SocketAddr) -> std::io::Result<UdpSocket> {
+    let socket = bind(address, Type::DGRAM)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+/// Sends the nonce to the addresses of a joining node, and returns those to which it was sent.
 fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr>, String> {
     addresses.truncate(ADDRESSES_MAX);
-    let socket = bind((Ipv6Addr::UNSPECIFIED, 0).into(), Type::DGRAM).map(UdpSocket::from);
-    let socket = socket.and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
-    let socket = socket.map_err(|error| format!("it has no socket: {error}"))?;
+    let socket = bind_nonblocking((Ipv6Addr::UNSPECIFIED, 0).into())
+        .map_err(|error| format!("it has no socket: {error}"))?;
     let is_ipv6 = socket.local_addr().is_ok_and(|local| local.is_ipv6());
     for address in &addresses {
         let to = match address {
@@ -150,9 +166,7 @@ impl Listener {
     const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
     pub(super) fn open(address: SocketAddr) -> Listener {
-        let socket =
-            bind(address, Type::DGRAM).and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
-        let socket = socket.and_then(|socket| tokio::net::UdpSocket::from_std(socket.into()));
+        let socket = bind_nonblocking(address).and_then(tokio::net::UdpSocket::from_std);
         Listener { address, socket }
     }
 
@@ -175,8 +189,13 @@ impl Listener {
             Some(_) | None => JoinError::Listen(self.address, error),
         })?;
         let arrives = async {
+            // The extra byte tells a longer datagram from the nonce.
             let mut datagram = [0; size_of::<Nonce>() + 1];
-            while socket.recv(&mut datagram).await.is_ok_and(|length| datagram[..length] != *nonce) {}
+            while let Ok(length) = socket.recv(&mut datagram).await {
+                if datagram[..length] == *nonce {
+                    break;
+                }
+            }
         };
         let reason = match &inspection.probed {
             Ok(addresses) => {

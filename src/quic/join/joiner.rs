@@ -25,6 +25,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time after which a delay is logged, and a possibly transient rejection becomes final. The cluster may be new, or the
 /// replaced member may have stopped only a moment ago.
 const GRACE: Duration = Duration::from_secs(5);
+/// Longest timeout, which can be added to an `Instant` without overflow.
+const TIMEOUT_MAX: Duration = Duration::from_secs((1 << 32) - 1);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A request to join a cluster with a token.
@@ -79,13 +81,13 @@ impl JoinConfig {
         let attempt = || async {
             let connection = self.connect(environment, &endpoint, &attempts).await?;
             let join_request = self.join_request(&connection, &key)?;
-            if has_proof(&connection) {
-                exchange::<Outcome>(&connection, &(&join_request, self.proof(&join_request.joiner)))
-                    .await?
-                    .into()
+            let outcome: Outcome = if has_proof(&connection) {
+                let proof = self.proof(&join_request.joiner);
+                exchange(&connection, &(&join_request, proof)).await?
             } else {
-                exchange::<Outcome>(&connection, &join_request).await?.into()
-            }
+                exchange(&connection, &join_request).await?
+            };
+            outcome.into()
         };
         let result = self.retry(attempt).await;
         wait_for_close(&endpoint).await;
@@ -118,7 +120,11 @@ impl JoinConfig {
             let request = InspectionRequest { join_request: self.join_request(&connection, &key)?, nonce };
             let inspection = match exchange::<Result<Inspection, Outcome>>(&connection, &request).await? {
                 Ok(inspection) => inspection,
-                Err(outcome) => return Result::<Welcome, JoinError>::from(outcome).map(|_| None),
+                Err(outcome) => {
+                    // An inspection fails with a refusal or a request to wait, and never with a welcome.
+                    Result::<Welcome, JoinError>::from(outcome)?;
+                    return Ok(None);
+                }
             };
             if let Some(listener) = listener {
                 listener.verify(&self.address, &inspection, &nonce).await?;
@@ -158,7 +164,7 @@ impl JoinConfig {
         let mut last_error = "no member answers".to_owned();
         let mut failing_since = Instant::now();
         let mut is_reported = false;
-        let deadline = failing_since + self.timeout.min(Duration::from_secs(u32::MAX.into()));
+        let deadline = failing_since + self.timeout.min(TIMEOUT_MAX);
         loop {
             let error = match timeout_at(deadline, attempt()).await {
                 Ok(Ok(response)) => break Ok(response),
@@ -177,6 +183,7 @@ impl JoinConfig {
                 )
             );
             let is_grace_over = failing_since.elapsed() >= GRACE;
+            // A single attempt reports `TooLate` if no member has answered, or the member has asked this node to wait.
             let is_retriable = matches!(error, JoinError::TooLate(_)) || (may_be_transient && !is_grace_over);
             if !is_retriable {
                 break Err(error);
@@ -215,6 +222,7 @@ impl JoinConfig {
             }
         }
         let mut rng = environment.entropy.stream("members", attempts.load(Ordering::Relaxed));
+        // Shuffle the addresses.
         addresses.sort_by_cached_key(|_| rng.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
@@ -239,15 +247,14 @@ impl JoinConfig {
         }))
     }
 
+    /// Builds the request, signed for this connection with the token's key and with the node's key.
     fn join_request(&self, connection: &Connection, key: &KeyPair) -> Result<JoinRequest, JoinError> {
         let public_key = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
         let joiner = self.joiner(public_key);
         let signed = challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
-        let signatures = [
-            self.token.key_pair().sign(&signed).as_ref().to_vec(),
-            key.sign(&signed).map_err(|_| JoinError::Key)?,
-        ];
-        Ok(JoinRequest { joiner, signatures })
+        let token_signature = self.token.key_pair().sign(&signed).as_ref().to_vec();
+        let key_signature = key.sign(&signed).map_err(|_| JoinError::Key)?;
+        Ok(JoinRequest { joiner, signatures: [token_signature, key_signature] })
     }
 }
 
@@ -261,6 +268,7 @@ impl From<Outcome> for Result<Welcome, JoinError> {
     }
 }
 
+/// Sends one request in a stream of its own, and reads the response.
 async fn exchange<T: DeserializeOwned>(
     connection: &Connection,
     content: &impl Serialize,

@@ -1,6 +1,7 @@
 //! The member's side of the exchange.
 
 use core::time::Duration;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crypto::signature::{ED25519, UnparsedPublicKey};
@@ -18,13 +19,14 @@ use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
-use crate::quic::server::joiners::JoinQueue;
+use crate::quic::server::joiners::{JoinQueue, PendingJoiner};
 use crate::quic::tls::identity::holder_of;
 
 /// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
 const JOINERS_MAX: usize = 16;
-/// Time limits for the answer of the leader, and for the whole exchange.
+/// Time limit for the answer of the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// Values of the label of `rivven_joins_total`.
 const RESULTS: [&str; 9] =
@@ -42,11 +44,10 @@ pub(in crate::quic) fn open(
     (joiners, async move {
         let mut served = JoinSet::new();
         let audit = Arc::default();
-        while let Some((connection, had_token)) = queue.recv().await {
-            served.spawn(timeout(
-                TIMEOUT,
-                serve(connection, had_token, client.clone(), Arc::clone(&audit), settings.clone()),
-            ));
+        while let Some(PendingJoiner { connection, token_accepted }) = queue.recv().await {
+            let exchange =
+                serve(connection, token_accepted, client.clone(), Arc::clone(&audit), settings.clone());
+            served.spawn(timeout(TIMEOUT, exchange));
             if served.len() >= JOINERS_MAX {
                 served.join_next().await;
             }
@@ -54,15 +55,16 @@ pub(in crate::quic) fn open(
     })
 }
 
+/// Answers the inspection or the join request of one connection. Returns `None` if the exchange breaks off.
 async fn serve(
     connection: Connection,
-    had_token: oneshot::Sender<()>,
+    token_accepted: oneshot::Sender<()>,
     client: Client,
     audit: Arc<AuditLog>,
     settings: SharedSettings,
 ) -> Option<()> {
-    let (mut answer, mut request) = connection.accept_bi().await.ok()?;
-    let request = request.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
+    let (mut response_stream, mut request_stream) = connection.accept_bi().await.ok()?;
+    let request = request_stream.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
         let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request).ok()?;
         let inspected = match verify(&connection, join_request) {
@@ -72,7 +74,8 @@ async fn serve(
         (codec::encode(&inspected), inspected.err())
     } else {
         let (join_request, proof): (JoinRequest, _) = if has_proof(&connection) {
-            codec::decode_borrowed(&request).map(|(join_request, proof)| (join_request, Some(proof))).ok()?
+            let (join_request, proof) = codec::decode_borrowed(&request).ok()?;
+            (join_request, Some(proof))
         } else {
             (codec::decode_borrowed(&request).ok()?, None)
         };
@@ -82,33 +85,36 @@ async fn serve(
         };
         (codec::encode(&outcome), Some(outcome))
     };
+    // An inspection that has succeeded has no outcome.
     if let Some(outcome) = &outcome {
         metrics::counter!("rivven_joins_total", "result" => result_of(outcome)).increment(1);
-    }
-    let from = canonical(connection.remote_address());
-    match &outcome {
-        Some(Outcome::Refused(refusal)) => {
-            audit.record_unauthenticated(from, "join", Err(&refusal.to_string()))
-        }
-        Some(Outcome::Welcome(welcome)) => {
-            let holder = welcome.chain().next().and_then(|leaf| holder_of(&leaf.into()).ok());
-            let id = holder.and_then(|(_, sender)| sender.certificate);
-            let certificate = id.map(|id| format!(", with certificate {id}")).unwrap_or_default();
-            audit.record_unauthenticated(
-                from,
-                "join",
-                Ok(&format!("admitted as node {}{certificate}", welcome.node)),
-            )
-        }
-        Some(Outcome::Wait(_)) | None => {}
+        audit_outcome(&audit, canonical(connection.remote_address()), outcome);
     }
     if !matches!(outcome, Some(Outcome::Refused(_))) {
-        let _ = had_token.send(());
+        let _ = token_accepted.send(());
     }
-    answer.write_all(&response).await.ok()?;
-    answer.finish().ok()?;
+    response_stream.write_all(&response).await.ok()?;
+    response_stream.finish().ok()?;
     connection.closed().await;
     Some(())
+}
+
+/// Writes a refusal or an admission to the audit log.
+fn audit_outcome(audit: &AuditLog, from: SocketAddr, outcome: &Outcome) {
+    match outcome {
+        Outcome::Refused(refusal) => audit.record_unauthenticated(from, "join", Err(&refusal.to_string())),
+        Outcome::Welcome(welcome) => {
+            let mut message = format!("admitted as node {}", welcome.node);
+            if let Some(leaf) = welcome.chain().next()
+                && let Ok((_, sender)) = holder_of(&leaf.into())
+                && let Some(id) = sender.certificate
+            {
+                message += &format!(", with certificate {id}");
+            }
+            audit.record_unauthenticated(from, "join", Ok(&message));
+        }
+        Outcome::Wait(_) => {}
+    }
 }
 
 /// Checks that a joining node has both private keys.
@@ -133,12 +139,13 @@ pub(super) async fn admit(
 ) -> Outcome {
     // A leader of an earlier release cannot decode the proof, so it is sent only on request.
     let round_trip = async {
-        match (client.enroll(EnrollmentRequest::Admit(joiner.clone())).await, proof) {
-            (Ok(EnrollmentResponse::NeedsProof), Some(proof)) => {
-                client.enroll(EnrollmentRequest::AdmitProved(joiner, proof)).await
-            }
-            (answer, _) => answer,
+        let response = client.enroll(EnrollmentRequest::Admit(joiner.clone())).await;
+        if matches!(response, Ok(EnrollmentResponse::NeedsProof))
+            && let Some(proof) = proof
+        {
+            return client.enroll(EnrollmentRequest::AdmitProved(joiner, proof)).await;
         }
+        response
     };
     match timeout(LEADER_TIMEOUT, round_trip).await {
         Ok(Ok(EnrollmentResponse::NeedsProof)) => Outcome::Wait(
@@ -157,6 +164,7 @@ pub(super) async fn admit(
     }
 }
 
+/// Returns the value of the label `result` of `rivven_joins_total`.
 fn result_of(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Welcome(_) => "welcome",

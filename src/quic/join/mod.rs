@@ -34,6 +34,7 @@ struct JoinRequest {
     signatures: [Vec<u8>; 2],
 }
 
+/// The member's response to a [`JoinRequest`].
 #[derive(Deserialize, Serialize)]
 enum Outcome {
     Welcome(Box<Welcome>),
@@ -71,8 +72,13 @@ impl Welcome {
     pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
         let mut remaining = &self.certificate[..];
         core::iter::from_fn(move || {
-            let rest = x509_parser::parse_x509_certificate(remaining).map_or(0, |(rest, _)| rest.len());
-            remaining.split_off(..remaining.len() - rest).filter(|der| !der.is_empty())
+            if remaining.is_empty() {
+                return None;
+            }
+            // Bytes that cannot be parsed are returned as the last item.
+            let following_bytes =
+                x509_parser::parse_x509_certificate(remaining).map_or(0, |(following, _)| following.len());
+            remaining.split_off(..remaining.len() - following_bytes)
         })
     }
 

@@ -43,6 +43,7 @@ impl<P> IndirectMachine<P> {
     }
 }
 
+/// Defines methods that call the method of the same name on `self.0`.
 macro_rules! forward {
     ($($method:ident($self:ident: $receiver:ty $(, $name:ident: $type:ty)*) $(-> $result:ty)?;)*) => {$(
         fn $method($self: $receiver $(, $name: $type)*) $(-> $result)? {
@@ -51,6 +52,7 @@ macro_rules! forward {
     )*};
 }
 
+/// Forwards every method of [`StateMachine`].
 macro_rules! forward_all {
     () => {
         forward! {

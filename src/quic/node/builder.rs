@@ -56,29 +56,34 @@ impl NodeBuilder {
     /// and the recorder's `bytes`. To keep a value of your own for one of them, set it afterwards.
     #[must_use]
     pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
-        let mut defaults = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
-        defaults.config.limits = crate::node::Limits::default();
-        if let Some(partitioning) = &mut defaults.config.partitioning {
-            *partitioning = crate::node::Partitioning::default();
-        }
-        let is_recorder_sized =
-            |given: &recorder::Settings| given.bytes != recorder::Settings::in_folder(PathBuf::new()).bytes;
-        if CacheSizes::of(&self) != CacheSizes::of(&defaults)
-            || self.recorder.as_ref().is_some_and(is_recorder_sized)
-        {
+        if self.has_custom_sizes() {
             tracing::warn!(
                 "the memory budget replaces the sizes of caches and queues that were set before it"
             );
         }
         self.config.limits = budget.limits(self.config.limits);
         self.limits = budget.connections(self.limits);
-        if let Some(given) = &mut self.config.partitioning {
-            given.replicas = budget.replicas(given.replicas);
+        if let Some(partitioning) = &mut self.config.partitioning {
+            partitioning.replicas = budget.replicas(partitioning.replicas);
         }
         if let Some(recorder) = &mut self.recorder {
             recorder.bytes = budget.recorder_bytes();
         }
         self
+    }
+
+    /// Returns whether any size that a memory budget replaces differs from its default.
+    fn has_custom_sizes(&self) -> bool {
+        let mut defaults = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
+        defaults.config.limits = crate::node::Limits::default();
+        if let Some(partitioning) = &mut defaults.config.partitioning {
+            *partitioning = crate::node::Partitioning::default();
+        }
+        if CacheSizes::of(self) != CacheSizes::of(&defaults) {
+            return true;
+        }
+        let default_recorder = recorder::Settings::in_folder(PathBuf::new());
+        self.recorder.as_ref().is_some_and(|recorder| recorder.bytes != default_recorder.bytes)
     }
 
     /// Validates the configuration and the identity in the certificate, without starting anything.

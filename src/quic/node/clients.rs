@@ -16,6 +16,7 @@ use crate::quic::{
 
 /// Where a node finds an operator certificate.
 pub(crate) enum OperatorSource {
+    /// The node has none.
     None,
     /// The CA of this process issues it.
     Development,
@@ -32,6 +33,7 @@ pub(super) struct Clients {
     others: Mutex<Others>,
     /// The first address is that of the node.
     config: ClientConfig,
+    /// The address to which the sockets of further clients are bound.
     ip: IpAddr,
     open_socket: OpenSocket,
     operator: OperatorSource,
@@ -56,6 +58,7 @@ impl Clients {
         Clients { own, others: Mutex::default(), config, ip, open_socket, operator }
     }
 
+    /// Opens a further client with these credentials, and attaches it to the node.
     pub(super) fn open(&self, credentials: &Credentials, node: &Handle) -> Result<Client, RaftNodeError> {
         let mut others = lock(&self.others);
         if others.is_sealed {
@@ -63,7 +66,8 @@ impl Clients {
         }
         let environment = (self.open_socket)(SocketAddr::new(self.ip, 0)).map_err(EndpointError::from)?;
         let client = Client::open(&environment, credentials, self.config.clone())?;
-        client.attach(self.config.addresses[0].clone(), node.clone());
+        let node_address = self.config.addresses[0].clone();
+        client.attach(node_address, node.clone());
         others.clients.retain(|other| other.upgrade().is_some());
         others.clients.push(client.downgrade());
         Ok(client)
@@ -80,11 +84,8 @@ impl Clients {
         let client = self.open(&credentials, node)?;
         #[cfg(feature = "config-base")]
         if let OperatorSource::Files(files, interval) = &self.operator {
-            client.keep_running(client.certificate_reloader().clone().follow(
-                files.clone(),
-                credentials,
-                *interval,
-            ));
+            let reloader = client.certificate_reloader().clone();
+            client.keep_running(reloader.follow(files.clone(), credentials, *interval));
         }
         Ok(client)
     }
@@ -114,7 +115,7 @@ impl Clients {
         spawn_blocking(find).await.map_err(|_| RaftNodeError::Cancelled)?
     }
 
-    /// Returns the work that shuts all clients down, and tells the node to follow as soon as they are closed.
+    /// Returns a future that shuts down all clients and then the node, and waits until the clients' sockets are free.
     pub(super) fn shut_down(&self, node: Handle) -> impl Future<Output = ()> + use<> {
         let all = self.seal();
         async move {

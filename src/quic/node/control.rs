@@ -13,6 +13,7 @@ use crate::quic::{Client, RaftNodeError};
 /// The node stops at once when this sender is dropped.
 pub(super) type Owner = Mutex<Option<oneshot::Sender<!>>>;
 
+/// A handle that stops a node, but does not keep it running.
 pub(crate) struct NodeControl {
     pub(super) clients: Arc<Clients>,
     pub(crate) handle: Handle,
@@ -39,7 +40,7 @@ impl NodeControl {
     pub(crate) fn kill(&self) {
         self.clients.close();
         if let Some(owner) = self.owner.upgrade() {
-            lock(&owner).take();
+            *lock(&owner) = None;
         }
     }
 

@@ -1,6 +1,6 @@
 //! Samples the use of the file system that holds a data directory.
 //!
-//! A network file system can block that call, so it runs on a thread of its own.
+//! A network file system can block `statvfs`, so it runs on a thread of its own.
 
 use core::time::Duration;
 use std::io;
@@ -16,6 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The latest sample. Dropping this ends the thread.
 pub(super) struct DiskUsage {
     sample: Arc<Mutex<Option<Sample>>>,
+    /// The thread ends when this channel is disconnected.
     _running: Sender<!>,
 }
 

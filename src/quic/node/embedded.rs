@@ -20,6 +20,7 @@ use crate::node::{Durable, NodeMachine, StartError};
 pub(crate) trait Embedded: Send {
     fn state_machine(&self) -> &dyn StateMachine;
 
+    /// Starts the sans-IO node with this state machine and observer.
     fn start(
         self: Box<Self>,
         settings: &NodeSettings,
@@ -29,7 +30,7 @@ pub(crate) trait Embedded: Send {
     ) -> Result<Started, StartError>;
 }
 
-/// A node that still lacks the library's observers, some of which need its transport.
+/// Completes a started node with the library's observers. They come later, because some need its transport.
 type Started = Box<dyn FnOnce(Observers) -> Box<dyn ObservedNode + Send>>;
 
 /// The library's observers of a node.
@@ -70,10 +71,9 @@ where
         )?;
         let comparison = Comparison::new(&settings.config, settings.options.virtual_nodes);
         Ok(Box::new(|Observers { recorder, expiry, watcher, owner_observers }| {
-            Box::new(Observed::new(
-                node,
-                ((recorder, (expiry, comparison)), (watcher, (observer, owner_observers))),
-            ))
+            // A pair of observers is an observer, which calls its first part before its second.
+            let observers = ((recorder, (expiry, comparison)), (watcher, (observer, owner_observers)));
+            Box::new(Observed::new(node, observers))
         }))
     }
 }

@@ -7,6 +7,9 @@ use crate::driver::DriverError;
 use crate::quic::{CredentialsError, EndpointError, LaunchError};
 use crate::raft::TimingError;
 
+/// The exit code for an error in the configuration (`sysexits.h`).
+const EX_CONFIG: u8 = 78;
+
 /// The reason why a [`RaftNode`](crate::RaftNode) failed to start or has stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -87,6 +90,6 @@ impl RaftNodeError {
     /// It is 78 (`EX_CONFIG`) if the error [needs a correction](Self::needs_correction), so that a supervisor can stop
     /// restarting the server, and 1 otherwise.
     pub fn exit_code(&self) -> ExitCode {
-        if self.needs_correction() { ExitCode::from(78) } else { ExitCode::FAILURE }
+        if self.needs_correction() { ExitCode::from(EX_CONFIG) } else { ExitCode::FAILURE }
     }
 }

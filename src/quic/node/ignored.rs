@@ -31,7 +31,8 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if config.clone().checked().is_ok_and(|checked| checked != *config) {
+    let are_limits_lowered = config.clone().checked().is_ok_and(|checked| checked != *config);
+    if are_limits_lowered {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
     }
     let Some(partitioning) = &config.partitioning else { return warnings };
@@ -48,19 +49,16 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
             "a fetch waits for at most {longest_wait:?}, which is a quarter of the maximum lag of a replica"
         ));
     }
-    if partitioning.settings.unfence_hold
-        > partitioning.settings.unfence_hold_max.max(default.settings.unfence_hold)
-    {
-        warnings.push(format!(
-            "the hold before a node is unfenced is at most {:?}",
-            partitioning.settings.unfence_hold_max
-        ));
+    let hold_max = partitioning.settings.unfence_hold_max;
+    if partitioning.settings.unfence_hold > hold_max.max(default.settings.unfence_hold) {
+        warnings.push(format!("the hold before a node is unfenced is at most {hold_max:?}"));
     }
     warnings
 }
 
 /// The observer that compares the settings of a node with its cluster, once.
 pub(crate) struct Comparison {
+    /// Whether the settings make the node a voter.
     votes: bool,
     /// The weight, if the node hosts partitions.
     weight: Option<u32>,
@@ -82,16 +80,19 @@ impl Comparison {
         }
     }
 
+    /// Returns a warning for each setting for which the cluster keeps another value.
     fn differences<S: StateMachine>(&self, node: &Node<S>) -> Vec<String> {
         let id = node.status().node;
         let mut warnings = Vec::new();
-        let ring = node.cluster_state().virtual_nodes();
-        if let Some(given) = self.virtual_nodes
-            && given != ring.unwrap_or(VIRTUAL_NODES)
+        let cluster_virtual_nodes = node.cluster_state().virtual_nodes();
+        if let Some(virtual_nodes) = self.virtual_nodes
+            && virtual_nodes != cluster_virtual_nodes.unwrap_or(VIRTUAL_NODES)
         {
-            let cluster_value = ring
-                .map_or("the size in each client's `PartitionSettings`".to_owned(), |ring| ring.to_string());
-            warnings.push(format!("`partitioning.virtual_nodes: {given}` applies only to a new cluster; this one keeps {cluster_value}, so that no key moves"));
+            let cluster_value = match cluster_virtual_nodes {
+                Some(count) => count.to_string(),
+                None => "the size in each client's `PartitionSettings`".to_owned(),
+            };
+            warnings.push(format!("`partitioning.virtual_nodes: {virtual_nodes}` applies only to a new cluster; this one keeps {cluster_value}, so that no key moves"));
         }
         let stored = node.metadata().node(id).map(|record| record.weight);
         if let Some(given) = self.weight
@@ -121,7 +122,11 @@ impl Comparison {
 
 impl<S: StateMachine> Observer<S> for Comparison {
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        if self.is_done || node.standing().is_none_or(|soft_state| soft_state.leader.is_none()) {
+        if self.is_done {
+            return;
+        }
+        let knows_leader = node.standing().is_some_and(|soft_state| soft_state.leader.is_some());
+        if !knows_leader {
             return;
         }
         let leader_known_since = *self.leader_known_since.get_or_insert(now);

@@ -123,7 +123,7 @@ impl LaunchError {
 
 /// The event loop of a node.
 pub(super) type DriverTask = BoxFuture<Result<(), DriverError>>;
-/// The task that runs it.
+/// The task that runs a [`DriverTask`].
 pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
 
 /// Ties the task of a node to a value that owns the node.
@@ -141,6 +141,7 @@ pub(super) struct OwnerLink {
 }
 
 impl OwnerLink {
+    /// Waits until the owner is dropped. Without an owner, this never returns.
     async fn owner_dropped(&mut self) {
         match &mut self.owner {
             Some(owner) => _ = owner.await,
@@ -216,12 +217,14 @@ impl NodeSettings {
         let seed = environment.entropy.child("node", 0);
         let with_observers = embedded.start(&self, seed, durable, clock.now())?;
         let NodeSettings { config, credentials, connections, recorder, .. } = self;
-        let (recorder, trigger) = recorder
-            .map(|settings| {
+        let (recorder, trigger) = match recorder {
+            Some(recorder_settings) => {
                 let key = Key::draw(&mut environment.entropy.stream("flight key", 0));
-                Recorder::new(settings, handle.clone(), key)
-            })
-            .unzip();
+                let (recorder, trigger) = Recorder::new(recorder_settings, handle.clone(), key);
+                (Some(recorder), Some(trigger))
+            }
+            None => (None, None),
+        };
         let settings = TransportSettings {
             limits: connections,
             timeouts: Timeouts::of_node(config.timing.election_timeout.end),
@@ -254,6 +257,7 @@ impl NodeSettings {
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })
     }
 
+    /// Checks that the certificate is that of the configured node.
     pub(super) fn check_identity(&self) -> Result<(), LaunchError> {
         let identity = self.credentials.identity();
         if identity.caller == Caller::Node(self.config.id) {
@@ -306,10 +310,14 @@ pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
 /// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
 const DEBIAN_SELF: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
-fn bind_address(name: &PeerName, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
-    let first = found.min_by_key(|address| address.ip().is_loopback())?;
-    let is_unknown = first.ip() == DEBIAN_SELF && name.host().parse::<IpAddr>().is_err();
-    Some(if is_unknown { SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), first.port()) } else { first })
+fn bind_address(name: &PeerName, addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+    // `false` sorts first, so this is a loopback address only if there is no other.
+    let preferred = addresses.min_by_key(|address| address.ip().is_loopback())?;
+    let is_host_name = name.host().parse::<IpAddr>().is_err();
+    if is_host_name && preferred.ip() == DEBIAN_SELF {
+        return Some(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), preferred.port()));
+    }
+    Some(preferred)
 }
 
 pub(in crate::quic) fn system(what: &str, error: io::Error) -> LaunchError {

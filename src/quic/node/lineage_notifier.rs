@@ -7,6 +7,7 @@ use crate::base::time::Instant;
 use crate::driver::Observer;
 use crate::node::{Lineage, Node};
 
+/// The observer that sends the lineage once. It has no sender after that, or if no task waits.
 pub(super) struct LineageNotifier(pub(super) Option<oneshot::Sender<Lineage>>);
 
 impl<S: StateMachine> Observer<S> for LineageNotifier {

@@ -7,8 +7,16 @@ use crate::quic::ConnectionLimits;
 use crate::wire::FRAME_BYTES_MAX;
 
 const MIB: usize = 1024 * 1024;
-/// The part of a budget that each of the two caches of records gets.
+// Each purpose gets the budget divided by its divisor, as in the table of `MemoryBudget`.
+const LOG_DIVISOR: usize = 16;
+const RETAINED_DIVISOR: usize = 32;
 const CACHE_DIVISOR: usize = 16;
+const READS_DIVISOR: usize = 16;
+const CALLERS_DIVISOR: usize = 4;
+const RECORDER_DIVISOR: usize = 32;
+
+/// Least memory for requests and responses. It fits two responses of the maximum size.
+const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + MIB;
 
 /// The memory for a node with a small state. It sizes the node's caches and queues.
 ///
@@ -69,16 +77,17 @@ impl MemoryBudget {
         MemoryBudget::new(settings.tail_bytes.checked_mul(CACHE_DIVISOR)?)
     }
 
+    /// Returns `limits` with the sizes that this budget gives the Raft log and the queries.
     pub(crate) fn limits(self, limits: Limits) -> Limits {
-        let share = |divisor: usize| to_u64(self.0 / divisor);
         Limits {
-            snapshot_bytes: share(16),
-            retained_bytes: share(32),
-            reads_bytes_max: self.0 / 16,
+            snapshot_bytes: to_u64(self.0 / LOG_DIVISOR),
+            retained_bytes: to_u64(self.0 / RETAINED_DIVISOR),
+            reads_bytes_max: self.0 / READS_DIVISOR,
             ..limits
         }
     }
 
+    /// Returns `settings` with the sizes that this budget gives the caches of records.
     pub(crate) fn replicas(self, settings: replicas::Settings) -> replicas::Settings {
         replicas::Settings {
             tail_bytes: self.0 / CACHE_DIVISOR,
@@ -87,20 +96,21 @@ impl MemoryBudget {
         }
     }
 
+    /// Returns `limits` with the size that this budget gives requests and responses.
     pub(crate) fn connections(self, limits: ConnectionLimits) -> ConnectionLimits {
-        ConnectionLimits { callers_bytes_max: (self.0 / 4).max(2 * FRAME_BYTES_MAX + MIB), ..limits }
+        ConnectionLimits { callers_bytes_max: (self.0 / CALLERS_DIVISOR).max(CALLERS_BYTES_MIN), ..limits }
     }
 
     pub(crate) fn recorder_bytes(self) -> usize {
-        self.0 / 32
+        self.0 / RECORDER_DIVISOR
     }
 }
 
 /// Returns the size of the cache of batch positions. It equals that of the cache of records, so it needs no setting of its own.
 pub(super) fn index_bytes(config: &Config) -> usize {
-    config
-        .partitioning
-        .as_ref()
-        .map_or(0, |partitioning| partitioning.replicas.tail_bytes)
-        .max(MemoryBudget::MIN.0 / CACHE_DIVISOR)
+    let bytes_min = MemoryBudget::MIN.bytes() / CACHE_DIVISOR;
+    match &config.partitioning {
+        Some(partitioning) => partitioning.replicas.tail_bytes.max(bytes_min),
+        None => bytes_min,
+    }
 }

@@ -18,6 +18,8 @@ use crate::raft::Timing;
 
 /// Default base port. Node `n` listens on this port plus `n`.
 const BASE_PORT: u16 = 9093;
+/// The port that lets the system choose a free one.
+const EPHEMERAL_PORT: u16 = 0;
 const DEVELOPMENT: &str = "development";
 
 /// The configuration of a [`RaftNode`](crate::RaftNode).
@@ -146,18 +148,18 @@ impl RaftConfig {
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
-        // Without an entry of its own, the node would advertise a loopback address on which it may not even listen.
-        let wildcard =
-            config.address.as_str().parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified());
-        let own = if self.addresses.contains_key(&self.node_id) { wildcard } else { bind };
+        // The address to advertise is derived if the node's entry is a wildcard. It is also derived if there is no entry: the node
+        // would then advertise a loopback address on which it may not even listen.
+        let address_to_derive_from =
+            if self.addresses.contains_key(&self.node_id) { wildcard_address(&config.address) } else { bind };
         let bind = match bind {
             Some(bind) => bind,
             None => resolve(&config.address)?,
         };
-        if let Some(own) = own
-            && own.port() != 0
+        if let Some(address) = address_to_derive_from
+            && address.port() != EPHEMERAL_PORT
         {
-            derive_address(&mut config, SocketAddr::new(bind.ip(), own.port()))?;
+            derive_address(&mut config, SocketAddr::new(bind.ip(), address.port()))?;
         }
         let mut builder =
             NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
@@ -187,6 +189,12 @@ impl RaftConfig {
         }
         warnings
     }
+}
+
+/// Returns the socket address in `name` if its IP address is a wildcard.
+fn wildcard_address(name: &PeerName) -> Option<SocketAddr> {
+    let address: SocketAddr = name.as_str().parse().ok()?;
+    address.ip().is_unspecified().then_some(address)
 }
 
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
@@ -219,21 +227,23 @@ fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), Raft
 fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
     let id = NodeId::new(config.node_id).ok_or(RaftNodeError::NodeIdZero)?;
     let distinct: BTreeSet<u64> = config.peers.iter().copied().chain([config.node_id]).collect();
-    if distinct.len() != config.peers.len() + 1 {
+    let has_duplicate = distinct.len() != config.peers.len() + 1;
+    if has_duplicate {
         return Err(RaftNodeError::PeerTwice(config.node_id));
     }
-    let millis = Duration::from_millis;
     let Range { start, end } = config.election_timeout_ms;
-    let heartbeat_interval = millis(config.heartbeat_interval_ms);
-    let timing = Timing { election_timeout: millis(start)..millis(end), heartbeat_interval };
+    let timing = Timing {
+        election_timeout: Duration::from_millis(start)..Duration::from_millis(end),
+        heartbeat_interval: Duration::from_millis(config.heartbeat_interval_ms),
+    };
     timing.validate()?;
     let cluster: ClusterName = config.cluster.parse()?;
     let credentials = match &config.credentials {
         Some(credentials) => credentials.clone(),
         None => development_authority().issue(Identity { caller: Caller::Node(id), cluster })?,
     };
-    let peers = config.peers.iter().map(|peer| address(config, *peer)).collect::<Result<_, _>>()?;
-    let address = address(config, config.node_id)?;
+    let peers = config.peers.iter().map(|peer| address_of(config, *peer)).collect::<Result<_, _>>()?;
+    let address = address_of(config, config.node_id)?;
     let votes = config.votes;
     let partitioning = config.partitioning.clone();
     let address_cache_time = Limits::cache_time_of(&address);
@@ -242,15 +252,18 @@ fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeEr
     Ok((node, credentials))
 }
 
-fn address(config: &RaftConfig, node: u64) -> Result<PeerName, RaftNodeError> {
+/// Returns the entry of a node in `addresses`, or its default address on this host.
+fn address_of(config: &RaftConfig, node: u64) -> Result<PeerName, RaftNodeError> {
     if let Some(address) = config.addresses.get(&node) {
         return Ok(address.parse()?);
     }
     let invalid_port = || RaftNodeError::Port { base_port: config.base_port, node };
     let port = u64::from(config.base_port).checked_add(node).and_then(|port| u16::try_from(port).ok());
-    Ok(format!("127.0.0.1:{}", port.ok_or_else(invalid_port)?).parse()?)
+    let port = port.ok_or_else(invalid_port)?;
+    Ok(format!("127.0.0.1:{port}").parse()?)
 }
 
+/// Returns the path of the data directory, and its guard if it is temporary.
 fn data_directory(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir>), RaftNodeError> {
     if let Some(directory) = &config.data_dir {
         return Ok((directory.clone(), None));

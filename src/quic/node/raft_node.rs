@@ -135,19 +135,18 @@ impl RaftNode {
         let mut next_report_at = Instant::now() + PROGRESS_INTERVAL;
         loop {
             let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
-            if matches!(
-                ready,
-                Ok(())
-                    | Err(NotReady::DiskFull
-                        | NotReady::Fenced
-                        | NotReady::CopyStalled(_)
-                        | NotReady::TakeoverStalled(_))
-            ) {
+            let Err(reason) = ready else { return Ok(()) };
+            let needs_intervention = matches!(
+                reason,
+                NotReady::DiskFull
+                    | NotReady::Fenced
+                    | NotReady::CopyStalled(_)
+                    | NotReady::TakeoverStalled(_)
+            );
+            if needs_intervention {
                 return Ok(());
             }
-            if let Err(reason) = ready
-                && next_report_at <= Instant::now()
-            {
+            if next_report_at <= Instant::now() {
                 next_report_at = Instant::now() + PROGRESS_INTERVAL;
                 self.report_progress(&reason).await;
             }
@@ -165,7 +164,10 @@ impl RaftNode {
                 text += &format!("; {}: {reason}", peer.name);
             }
         }
-        if tracing::dispatcher::get_default(|current| current.is::<tracing::subscriber::NoSubscriber>()) {
+        let lacks_subscriber = tracing::dispatcher::get_default(|dispatcher| {
+            dispatcher.is::<tracing::subscriber::NoSubscriber>()
+        });
+        if lacks_subscriber {
             let _ = writeln!(std::io::stderr(), "rivven-cluster: {text}");
         } else {
             tracing::warn!("{text}");

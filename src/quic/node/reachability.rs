@@ -52,9 +52,11 @@ impl<S: StateMachine> Observer<S> for Tracker {
         }
         self.membership = node.membership().cloned();
         let connected = node.connected_nodes();
-        let members = self.membership.iter().flat_map(Membership::members);
-        let (reachable, unreachable) = members.partition(|member| connected.contains(member));
-        let current = Reachability { reachable, unreachable };
+        let mut current = Reachability::default();
+        if let Some(membership) = &self.membership {
+            (current.reachable, current.unreachable) =
+                membership.members().partition(|member| connected.contains(member));
+        }
         self.sender.send_if_modified(|published| {
             let is_modified = *published != current;
             *published = current;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 
 use super::boxed::{BoxedMachine, OnEvent};
 use super::clients::{Clients, OperatorSource};
@@ -89,11 +89,12 @@ impl RaftNodeBuilder {
                 None => OperatorSource::Development,
             };
             let (settings, temporary) = self.config.into_settings(self.bind, self.budget)?;
+            let ignore_events = OnEvent(|_| ());
             RaftNode::launch(
                 settings,
                 operator,
                 temporary.map(Arc::new),
-                Box::new((state_machine, OnEvent(|_| ()))),
+                Box::new((state_machine, ignore_events)),
             )
         };
         Box::pin(async { spawn_blocking(start).await.map_err(|_| RaftNodeError::Cancelled)? })
@@ -212,7 +213,8 @@ impl RaftNode {
             let node = settings.config.id;
             settings.launch(
                 parts.erase(|disk| DiskWorkers::new(disk, node)),
-                |workers, _| Ok(workers),
+                // The simulated workers have no threads to start.
+                |workers, _node| Ok(workers),
                 Box::new(spawn),
                 owner_link,
                 embedded,
@@ -236,8 +238,13 @@ impl RaftNode {
         let environment = open_socket(SocketAddr::new(ip, 0))
             .map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&environment, &settings.credentials, config.clone())?;
-        let (joiners, join_task) =
-            settings.shared.take().map(|shared| join::member::open(client.clone(), shared)).unzip();
+        let (joiners, join_task) = match settings.shared.take() {
+            Some(shared_settings) => {
+                let (queue, task) = join::member::open(client.clone(), shared_settings);
+                (Some(queue), Some(task))
+            }
+            None => (None, None),
+        };
         let (owner, dropped) = oneshot::channel();
         let (observer, reachability) = reachability::watch();
         let notifier = LineageNotifier(settings.lineage_to.take());
@@ -247,14 +254,19 @@ impl RaftNode {
         let RunningNode { handle, watched, task, renewal, recorder } = start(settings, owner_link)?;
         client.attach(own_address, handle.clone());
         renewal.include(client.certificate_reloader());
+        let clients = Arc::new(Clients::new(client, config, ip, open_socket, operator));
+        let mut tasks = JoinSet::new();
+        if let Some(join_task) = join_task {
+            tasks.spawn(join_task);
+        }
         Ok(RaftNode {
-            clients: Arc::new(Clients::new(client, config, ip, open_socket, operator)),
+            clients,
             handle,
             watched,
             reachability,
             renewal,
             recorder,
-            termination: Arc::new(Termination::new(task, join_task.into_iter().collect())),
+            termination: Arc::new(Termination::new(task, tasks)),
             owner: Arc::new(Mutex::new(Some(owner))),
         })
     }

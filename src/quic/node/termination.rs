@@ -21,6 +21,7 @@ pub(super) struct Termination {
     parts: Mutex<Option<RunningParts>>,
     /// Result of the driver. It stays empty if a task was cancelled.
     result: Arc<OnceLock<Result<(), DriverError>>>,
+    /// Whether all [`RunningParts`] have ended.
     has_ended: Signal<bool>,
     /// Whether the graceful shutdown is complete, once it has begun.
     has_shut_down: OnceLock<Signal<bool>>,
@@ -87,16 +88,18 @@ impl Termination {
         }
     }
 
+    /// Spawns `work`, and raises `is_done` when it has ended or was cancelled.
     fn run(&self, work: impl Future<Output = ()> + Send + 'static, is_done: &Signal<bool>) {
-        let is_done = is_done.set_on_drop(true);
+        let done_guard = is_done.set_on_drop(true);
         self.runtime.spawn(boxed(async move {
             work.await;
-            drop(is_done);
+            drop(done_guard);
         }));
     }
 }
 
 impl RunningParts {
+    /// Waits for the driver and stores its result. Then ends the other tasks and the service.
     async fn end(mut self, result: Arc<OnceLock<Result<(), DriverError>>>) {
         if let Ok(ended) = self.driver.await {
             result.get_or_init(|| ended);

@@ -58,6 +58,14 @@ pub(in crate::quic) struct Admission {
     log_throttles: Mutex<SortedMap<(IpAddr, Reason), LogThrottle>>,
 }
 
+/// The reason why an incoming connection was not established. It is already counted and logged.
+pub(in crate::quic) enum HandshakeFailure {
+    /// The certificate of this holder has expired.
+    Expired(Sender),
+    Other,
+}
+
+/// Limits the log lines for one address and reason.
 struct LogThrottle {
     logged_at: Instant,
     /// Number of repetitions since the last log line.
@@ -83,14 +91,12 @@ impl Admission {
         self.complete_handshake_with(incoming, |_| None).await.ok()
     }
 
-    /// The same, with another configuration than that of the endpoint, if `config` returns one.
-    ///
-    /// The error names the peer if its certificate has expired.
+    /// Carries out a handshake with the configuration that `config` returns, or with that of the endpoint for `None`.
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
         config: impl FnOnce(ExpiredPeer) -> Option<Arc<quinn::ServerConfig>>,
-    ) -> Result<Connection, Option<Sender>> {
+    ) -> Result<Connection, HandshakeFailure> {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
@@ -101,7 +107,7 @@ impl Admission {
                 &"too many connections from its address failed recently",
             );
             incoming.refuse();
-            return Err(None);
+            return Err(HandshakeFailure::Other);
         }
         if self.handshakes.available_permits() <= self.reserved && incoming.may_retry() {
             self.record_rejection(
@@ -110,7 +116,7 @@ impl Admission {
                 &"too many handshakes are in progress, so it has to retry",
             );
             let _ = incoming.retry();
-            return Err(None);
+            return Err(HandshakeFailure::Other);
         }
         let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.handshakes.acquire()).await else {
             // Other handshakes caused the delay, so it does not count as a failure of this address.
@@ -120,44 +126,59 @@ impl Admission {
                 &"too many handshakes were in progress to begin another one in time",
             );
             incoming.ignore();
-            return Err(None);
+            return Err(HandshakeFailure::Other);
         };
         let expired = ExpiredPeer::default();
         let connecting = match config(Arc::clone(&expired)) {
             Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
         };
-        match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
+        let error = match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
             Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(ConnectionError::TimedOut)) | Err(_) => {
-                if is_address_validated {
-                    self.record_failures(from.ip(), STALLED_HANDSHAKE_WEIGHT);
-                }
-                self.record_rejection(from, Reason::Handshake, &"it did not complete its handshake in time");
+            Ok(Err(error)) => error,
+            Err(_elapsed) => ConnectionError::TimedOut,
+        };
+        let expired_peer = expired.get().copied();
+        self.on_failed_handshake(from, is_address_validated, &error, expired_peer);
+        Err(expired_peer.map_or(HandshakeFailure::Other, HandshakeFailure::Expired))
+    }
+
+    /// Logs a failed handshake, and counts it against the peer's address if the peer is at fault and owns that address.
+    fn on_failed_handshake(
+        &self,
+        from: SocketAddr,
+        is_address_validated: bool,
+        error: &ConnectionError,
+        expired_peer: Option<Sender>,
+    ) {
+        if matches!(error, ConnectionError::TimedOut) {
+            if is_address_validated {
+                self.record_failures(from.ip(), STALLED_HANDSHAKE_WEIGHT);
             }
-            Ok(Err(error)) if is_aborted_by_peer(&error) => {
-                tracing::debug!(%from, "the peer aborted its handshake: {error}");
-            }
-            // A client that has lost its access must not lock out the others on its host. Anyone can fetch the
-            // certificate of a node.
-            Ok(Err(error))
-                if expired.get().is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_))) =>
-            {
-                self.log_rejection(from, Reason::Expired, &error);
-            }
-            Ok(Err(error)) => {
-                let reason = Reason::of(&error);
-                // A client sends its certificate in its second flight. So a peer that is rejected for its
-                // certificate, or for having none, has received our answer to the first, and owns its address.
-                let is_certificate_rejected =
-                    matches!(error, ConnectionError::TransportError(_)) && reason.is_certificate_error();
-                if is_certificate_rejected || is_address_validated {
-                    self.record_failures(from.ip(), 1);
-                }
-                self.record_rejection(from, reason, &error);
-            }
+            self.record_rejection(from, Reason::Handshake, &"it did not complete its handshake in time");
+            return;
         }
-        Err(expired.get().copied())
+        if is_aborted_by_peer(error) {
+            tracing::debug!(%from, "the peer aborted its handshake: {error}");
+            return;
+        }
+        // A client that has lost its access must not lock out the others on its host. Anyone can fetch the
+        // certificate of a node.
+        let is_expired_client =
+            expired_peer.is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_)));
+        if is_expired_client {
+            self.log_rejection(from, Reason::Expired, error);
+            return;
+        }
+        let reason = Reason::of(error);
+        // A client sends its certificate in its second flight. So a peer that is rejected for its
+        // certificate, or for having none, has received our answer to the first, and owns its address.
+        let is_certificate_rejected =
+            matches!(error, ConnectionError::TransportError(_)) && reason.is_certificate_error();
+        if is_certificate_rejected || is_address_validated {
+            self.record_failures(from.ip(), 1);
+        }
+        self.record_rejection(from, reason, error);
     }
 
     /// Records `count` failures for an address that the peer has proved to own.
@@ -177,11 +198,11 @@ impl Admission {
         }
     }
 
-    /// Does the same without the audit log. Returns the number of repetitions, if it has written a line.
+    /// Counts and logs a rejected connection, without the audit log. Returns the number of repetitions, if it has written a line.
     fn log_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) -> Option<u64> {
         metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
         let since = self.log_throttle(from.ip(), reason)?;
-        tracing::warn!(%from, reason = reason.name(), since, "rejected a connection: {}", one_line(&why.to_string()));
+        tracing::warn!(%from, reason = reason.name(), since = since, "rejected a connection: {}", one_line(&why.to_string()));
         Some(since)
     }
 
@@ -196,7 +217,9 @@ impl Admission {
                 .min_by_key(|(_, log_throttle)| log_throttle.logged_at)
                 .map(|(key, log_throttle)| (*key, log_throttle.logged_at));
             match oldest {
-                Some((key, at)) if now.duration_since(at) >= LOG_INTERVAL => _ = log_throttles.remove(&key),
+                Some((key, logged_at)) if now.duration_since(logged_at) >= LOG_INTERVAL => {
+                    _ = log_throttles.remove(&key)
+                }
                 Some(_) | None => from = OTHER_ADDRESSES,
             }
         }

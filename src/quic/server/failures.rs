@@ -29,22 +29,23 @@ impl Failures {
     /// Records a failed connection from this address.
     pub(in crate::quic) fn add(&mut self, from: IpAddr, now: Instant) {
         if self.forgiven_at.len() >= ADDRESSES_MAX && !self.forgiven_at.contains_key(&from) {
-            let soonest = self.forgiven_at.iter().min_by_key(|(_, at)| **at).map(|(address, _)| *address);
-            if let Some(address) = soonest {
+            let forgiven_first = self.forgiven_at.iter().min_by_key(|(_, forgiven_at)| **forgiven_at);
+            if let Some((&address, _)) = forgiven_first {
                 self.forgiven_at.remove(&address);
             }
         }
-        let at = self.forgiven_at.entry(from).or_insert(now);
-        *at = (*at).max(now) + FORGIVEN_AFTER;
+        let forgiven_at = self.forgiven_at.entry(from).or_insert(now);
+        *forgiven_at = (*forgiven_at).max(now) + FORGIVEN_AFTER;
     }
 
-    /// Checks whether `from` has too many recent failures and must be refused.
+    /// Checks whether `from` has too many recent failures and must be refused. Forgets an address that has none left.
     pub(in crate::quic) fn is_rate_limited(&mut self, from: IpAddr, now: Instant) -> bool {
         let Some(at) = self.forgiven_at.get(&from) else { return false };
         if *at <= now {
             self.forgiven_at.remove(&from);
             return false;
         }
+        // Each failure that is not forgiven yet puts this time one interval further ahead.
         at.duration_since(now) > FORGIVEN_AFTER * (FAILURES_MAX - 1)
     }
 }

@@ -54,13 +54,14 @@ impl ShutdownSignal {
 
     /// Ends all streams, and waits until their callers know it.
     pub(in crate::quic) async fn end_streams(&self) {
-        if self.streams.available_permits() < STREAM_PERMITS.into() {
+        let has_open_streams = self.streams.available_permits() < STREAM_PERMITS.into();
+        if has_open_streams {
             sleep(LINGER).await;
         }
         self.end_streams_within(TIMEOUT).await;
     }
 
-    /// Like [`end_streams`](Self::end_streams), but reads no further request, and has another time limit.
+    /// Ends all streams without lingering, and waits for at most `limit` until their callers know it.
     pub(super) async fn end_streams_within(&self, limit: Duration) {
         self.signal.close();
         let _ = timeout(limit, self.streams.acquire_many(STREAM_PERMITS.into())).await;

@@ -9,8 +9,15 @@ use super::admission::Admission;
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::socket::canonical;
 
-/// Queue of connections, each with a channel that receives a message if the joining node had a valid token.
-pub(crate) type JoinQueue = mpsc::Sender<(Connection, oneshot::Sender<()>)>;
+/// Queue of the joining nodes that have completed their handshake.
+pub(crate) type JoinQueue = mpsc::Sender<PendingJoiner>;
+
+/// A joining node that waits to be served.
+pub(crate) struct PendingJoiner {
+    pub(crate) connection: Connection,
+    /// Receives a message if the node has a valid token. Otherwise the connection counts as a failure of its address.
+    pub(crate) token_accepted: oneshot::Sender<()>,
+}
 
 pub(super) async fn handle_connection(
     incoming: Incoming,
@@ -21,11 +28,17 @@ pub(super) async fn handle_connection(
     let from = canonical(incoming.remote_address()).ip();
     let Ok(connection) = admission.complete_handshake_with(incoming, |_| endpoint.config_for_joiner()).await
     else {
-        return metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
+        metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
+        return;
     };
-    let (had_token_sender, had_token) = oneshot::channel();
-    // A joining node retries if the queue is full.
-    if joiners.try_send((connection, had_token_sender)).is_ok() && had_token.await.is_err() {
+    let (token_accepted, token_verdict) = oneshot::channel();
+    let is_queued = joiners.try_send(PendingJoiner { connection, token_accepted }).is_ok();
+    if !is_queued {
+        // A joining node retries if the queue is full.
+        return;
+    }
+    let has_valid_token = token_verdict.await.is_ok();
+    if !has_valid_token {
         admission.record_failures(from, 1);
     }
 }

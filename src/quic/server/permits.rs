@@ -17,9 +17,9 @@ pub(super) struct ConnectionPermits {
 
 #[derive(Default)]
 struct Acquired {
-    /// One reservation for each connection of a socket. Only the last one can be missing.
+    /// One entry for each connection of a socket. The last one is `None` if the socket has a connection beyond the limit.
     by_socket: SortedMap<SocketAddr, Vec<Option<Reservation>>>,
-    /// Number of missing reservations.
+    /// Number of connections beyond the limit, which have no reservation.
     uncounted: usize,
 }
 
@@ -37,6 +37,7 @@ impl ConnectionPermits {
         }
     }
 
+    /// Counts a new connection of a client. Returns `None` if the limit is reached and the socket may have no extra one.
     pub(super) fn take(&self, holder: QuotaKey, socket: SocketAddr) -> Option<ConnectionPermit<'_>> {
         let mut acquired = lock(&self.acquired);
         let mut reservation = self.quota.reservation_for(holder);
@@ -64,9 +65,10 @@ impl Drop for ConnectionPermit<'_> {
     fn drop(&mut self) {
         let Acquired { by_socket, uncounted } = &mut *lock(&self.connection_permits.acquired);
         let Some(reservations) = by_socket.get_mut(&self.socket) else { return };
-        if let Some(reservation) = reservations.pop()
-            && reservation.is_none()
-        {
+        // The connection that remains of a renewal inherits the reservation.
+        let had_uncounted = reservations.last().is_some_and(Option::is_none);
+        reservations.pop();
+        if had_uncounted {
             *uncounted -= 1;
         }
         if reservations.is_empty() {

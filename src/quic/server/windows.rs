@@ -11,7 +11,7 @@ use crate::base::primitives::{lock, saturating_u32, to_usize};
 use crate::quic::connection::endpoint::{CALLER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::quic::connection::quota::Reservation;
 
-/// Size of the memory for requests and responses, divided by that of the quota.
+/// The quota for wide windows is the memory for requests and responses divided by this.
 pub(super) const WIDE_WINDOWS_DIVISOR: usize = 4;
 /// Bytes of a window for each millisecond of the round trip. They fill a link of 300 Mbit/s.
 const BYTES_PER_MILLISECOND: u128 = 40_000;

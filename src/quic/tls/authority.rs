@@ -40,7 +40,7 @@ enum Keys {
 impl Keys {
     fn generate(&self, holder: &str) -> Result<KeyPair, CredentialsError> {
         let mut der = PKCS8_ED25519.to_vec();
-        der.resize(PKCS8_ED25519.len() + 32, 0);
+        der.resize(PKCS8_ED25519.len() + ED25519_KEY_BYTES, 0);
         let secret = &mut der[PKCS8_ED25519.len()..];
         match self {
             Keys::System => getrandom::fill(secret).map_err(|_| rcgen::Error::KeyGenerationUnavailable)?,
@@ -49,6 +49,11 @@ impl Keys {
         Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ED25519)?)
     }
 }
+
+/// Length of an Ed25519 private key.
+const ED25519_KEY_BYTES: usize = 32;
+/// Length of a serial number, which is the maximum of RFC 5280 §4.1.2.2.
+const SERIAL_NUMBER_BYTES: usize = 20;
 
 /// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7). OpenSSL before 3.5 reads only this
 /// version, and not the later one with a public key, which ring writes.
@@ -138,7 +143,8 @@ impl Authority {
         let certificates = read_certificates(&path)?;
         let key = read_keys(&key_path)?.swap_remove(0);
         let issuer = Issuer::new(key, certificates).map_err(|error| {
-            unreadable(if matches!(error, IssuerError::Key) { &key_path } else { &path }, error.to_string())
+            let faulty_path = if matches!(error, IssuerError::Key) { &key_path } else { &path };
+            unreadable(faulty_path, error.to_string())
         })?;
         let certificate_pem = read_without_keys(&path)?;
         Ok(Authority { keys: Keys::System, issuer, certificate_pem })
@@ -159,8 +165,12 @@ impl Authority {
     /// Returns whether a file has any content but the certificates of generated CAs.
     #[cfg(feature = "config-base")]
     pub(crate) fn is_foreign(path: &Path) -> bool {
-        path.metadata().is_ok_and(|metadata| metadata.len() > 0)
-            && !read_certificates(path).is_ok_and(|all| all.iter().all(|it| generated_name(it).is_some()))
+        let has_content = path.metadata().is_ok_and(|metadata| metadata.len() > 0);
+        if !has_content {
+            return false;
+        }
+        let Ok(certificates) = read_certificates(path) else { return true };
+        certificates.iter().any(|certificate| generated_name(certificate).is_none())
     }
 
     /// Makes `ca.key` in `dir` readable only by its owner (mode 0600 on Unix).
@@ -196,7 +206,7 @@ impl Authority {
     /// Fails if the CA has expired, if peers would reject the certificate, or if the system provides no entropy.
     pub fn issue(&self, identity: Identity) -> Result<Credentials, CredentialsError> {
         let key = self.keys.generate(&identity.to_string())?;
-        self.credentials(parameters(&identity)?, &key, identity)
+        self.sign_credentials(parameters(&identity)?, &key, identity)
     }
 
     /// Like [`issue`](Self::issue), for a certificate with a name that expires at the given time, or with this CA.
@@ -218,7 +228,7 @@ impl Authority {
         params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires.as_secs());
         let key = self.keys.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
-        self.credentials(params, &key, identity)
+        self.sign_credentials(params, &key, identity)
     }
 
     /// Like [`issue_named`](Self::issue_named), for a certificate that expires only with this CA.
@@ -231,7 +241,8 @@ impl Authority {
         self.issue_named(holder, cluster, UNIX_EPOCH + LATEST_EXPIRY)
     }
 
-    fn credentials(
+    /// Signs a certificate for `key`, and bundles both with the CAs.
+    fn sign_credentials(
         &self,
         params: CertificateParams,
         key: &KeyPair,
@@ -274,15 +285,15 @@ impl Authority {
         pinned: AuthorityHash,
         signer: &'a Credentials,
     ) -> Option<&'a CertificateDer<'static>> {
-        let is_pinned = |it: &&CertificateDer<'_>| authority_hash(it) == Some(pinned);
+        let is_pinned = |certificate: &CertificateDer<'_>| authority_hash(certificate) == Some(pinned);
         let top = self.issuer.top();
-        if self.issuer.chain.iter().any(|it| is_pinned(&it)) {
+        if self.issuer.chain.iter().any(is_pinned) {
             return Some(top);
         }
         if self.has_root() {
             return None;
         }
-        match signer.authorities.iter().find(is_pinned) {
+        match signer.authorities.iter().find(|authority| is_pinned(authority)) {
             Some(root) => names_as_issuer(top, root).then_some(root),
             // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
             None => (signer.authorities == self.issuer.chain).then_some(top),
@@ -298,7 +309,8 @@ impl Authority {
         root: &CertificateDer<'_>,
     ) -> Result<Vec<u8>, CredentialsError> {
         let params = parameters(&Identity { caller: Caller::Node(node), cluster: cluster.clone() })?;
-        Ok(self.sign(params, &Ed25519Key(key), root)?.iter().flat_map(|der| der.iter().copied()).collect())
+        let chain = self.sign(params, &Ed25519Key(key), root)?;
+        Ok(chain.iter().flat_map(|der| der.iter().copied()).collect())
     }
 
     fn sign(
@@ -307,6 +319,7 @@ impl Authority {
         key: &impl PublicKeyData,
         root: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+        // A simulated CA must not read the system's clock.
         if matches!(self.keys, Keys::System) {
             self.issuer.check_dates()?;
         }
@@ -315,6 +328,7 @@ impl Authority {
     }
 }
 
+/// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the certificate.
 fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
     let start = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
@@ -365,7 +379,8 @@ fn common_name(name: &str) -> DistinguishedName {
 ///
 /// It is longer than the ID of a certificate, so that `access revoke` can tell them apart.
 fn serial_number(public_key: &[u8]) -> SerialNumber {
-    let mut bytes = digest(&SHA256, public_key).as_ref()[..20].to_vec();
+    let mut bytes = digest(&SHA256, public_key).as_ref()[..SERIAL_NUMBER_BYTES].to_vec();
+    // Make the two leading bits 01.
     bytes[0] = 0x40 | (bytes[0] & 0x3f);
     SerialNumber::from_slice(&bytes)
 }

@@ -85,7 +85,8 @@ impl Credentials {
     pub fn read(authority: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
         let mut authorities = read_certificates(authority)?;
         let HolderChain { mut chain, identity, sender } = read_chain(certificate, key)?;
-        if authority == certificate {
+        let is_single_file = authority == certificate;
+        if is_single_file {
             let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
             chain.extend(intermediates.iter().cloned());
             authorities = [roots, intermediates].concat();
@@ -97,14 +98,13 @@ impl Credentials {
             ));
         }
         let mut keys = read_keys(key)?;
-        let key_index = keys.iter().position(|key| keys.len() == 1 || is_for_key(&chain[0], key));
-        Ok(Credentials {
-            authorities,
-            chain,
-            key: keys.swap_remove(key_index.unwrap_or(0)),
-            identity,
-            sender,
-        })
+        // TLS reports a key that does not match.
+        let key_index = if keys.len() == 1 {
+            0
+        } else {
+            keys.iter().position(|key| is_for_key(&chain[0], key)).unwrap_or(0)
+        };
+        Ok(Credentials { authorities, chain, key: keys.swap_remove(key_index), identity, sender })
     }
 
     /// Writes the certificate with its intermediate CAs to one file, and the private key to another or to the same.
@@ -151,7 +151,8 @@ impl Credentials {
     /// Returns `None` if a certificate cannot be parsed.
     #[must_use]
     pub fn expires(&self) -> Option<u64> {
-        let mut earliest = self.authorities.iter().filter_map(expiry).max()?;
+        let last_authority_expiry = self.authorities.iter().filter_map(expiry).max()?;
+        let mut earliest = last_authority_expiry;
         for certificate in &self.chain {
             earliest = earliest.min(expiry(certificate)?);
         }
@@ -173,23 +174,24 @@ impl Credentials {
     /// Removes the CAs from the chain that lead to no trusted one, because the reader of a single file would trust them.
     pub(in crate::quic) fn trim_chain(&mut self) {
         // Like the verifier, this ignores the IDs of keys.
-        let is_issued_by = |certificate: &[u8], other: &[u8]| {
+        let is_issued_by = |certificate: &[u8], issuer: &[u8]| {
             let Some(certificate) = parse(certificate) else { return false };
-            let Some(other) = parse(other) else { return false };
-            certificate.issuer().as_raw() == other.subject().as_raw()
+            let Some(issuer) = parse(issuer) else { return false };
+            certificate.issuer().as_raw() == issuer.subject().as_raw()
+        };
+        let leads_to_any = |ca: &CertificateDer<'_>, trusted: &[CertificateDer<'_>]| {
+            trusted.iter().any(|trusted_ca| ca[..] == trusted_ca[..] || is_issued_by(ca, trusted_ca))
         };
         let mut trusted = self.authorities.clone();
-        let mut unneeded = self.chain[1..].to_vec();
-        while let Some(position) =
-            unneeded.iter().position(|ca| trusted.iter().any(|other| ca == other || is_issued_by(ca, other)))
-        {
-            trusted.push(unneeded.remove(position));
+        let mut unchecked = self.chain[1..].to_vec();
+        while let Some(position) = unchecked.iter().position(|ca| leads_to_any(ca, &trusted)) {
+            trusted.push(unchecked.remove(position));
         }
         let intermediates = self.chain.split_off(1);
         self.chain.extend(intermediates.into_iter().filter(|ca| trusted.contains(ca)));
     }
 
-    /// Returns the text of one file with everything.
+    /// Returns the text of one PEM file with the chain, the CAs and the private key.
     pub(crate) fn to_pem(&self) -> String {
         let mut distinct = Vec::new();
         for certificate in self.chain.iter().chain(&self.authorities) {
@@ -198,7 +200,8 @@ impl Credentials {
             }
         }
         let sections = distinct.iter().map(|certificate| certificates_in_pem([certificate]));
-        Vec::from_iter(sections.chain([key_to_pem(&self.key)])).join("\n")
+        let sections: Vec<String> = sections.chain([key_to_pem(&self.key)]).collect();
+        sections.join("\n")
     }
 
     /// Like [`trusted_by`](Self::trusted_by), for the CAs in a file.
@@ -245,7 +248,7 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
     )
 }
 
-/// Returns whether a certificate has the public key of a private one.
+/// Returns whether a certificate contains the public key that belongs to `key`.
 pub(super) fn is_for_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else { return false };
@@ -260,15 +263,21 @@ impl CertificateId {
     /// Fails if the file cannot be read, or has no such certificate, or several with different keys.
     pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
         let Sender { principal, certificate } = read_chain(path, path)?.sender;
-        let holders = read_certificates(path)?.into_iter().filter(|it| !is_authority(it));
-        let ids: BTreeSet<_> = holders
-            .filter_map(|leaf| holder_of(&leaf).ok())
-            .filter_map(|(_, sender)| sender.certificate)
-            .map(|id| id.to_string())
-            .collect();
+        let mut ids = BTreeSet::new();
+        for certificate in read_certificates(path)? {
+            if !is_authority(&certificate)
+                && let Ok((_, sender)) = holder_of(&certificate)
+                && let Some(id) = sender.certificate
+            {
+                ids.insert(id.to_string());
+            }
+        }
         if ids.len() > 1 {
-            let ids = Vec::from_iter(ids).join(", ");
-            return Err(unreadable(path, format!("it has several certificates; name each by its ID: {ids}")));
+            let id_list = Vec::from_iter(ids).join(", ");
+            return Err(unreadable(
+                path,
+                format!("it has several certificates; name each by its ID: {id_list}"),
+            ));
         }
         Ok((certificate.expect("it was read from a certificate"), principal))
     }
@@ -282,27 +291,34 @@ struct HolderChain {
 }
 
 /// Reads a file with the certificate of a node, a client or an operator, and puts that one first.
-fn read_chain(path: &Path, keys: &Path) -> Result<HolderChain, CredentialsError> {
+fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsError> {
     let mut chain = read_certificates(path)?;
-    let own = chain.iter().position(|found| Identity::of(found).is_ok()).unwrap_or(0);
-    chain[..=own].rotate_right(1);
-    let holder =
-        |it: &CertificateDer<'_>| holder_of(it).ok().map(|(identity, sender)| (identity, sender.principal));
-    let first = holder(&chain[0]);
+    let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
+    chain[..=leaf_index].rotate_right(1);
     // A renewed file may have been appended to the old one.
-    let mut own: Vec<_> =
-        chain.extract_if(1.., |it| first.is_some() && holder(it) == first && !is_authority(it)).collect();
-    if !own.is_empty() {
-        let keys = read_keys(keys).unwrap_or_default();
-        own.insert(0, chain[0].clone());
-        own.retain(|certificate| keys.iter().any(|key| is_for_key(certificate, key)));
-        if let Some(latest) = own.into_iter().max_by_key(expiry) {
-            chain[0] = latest;
+    let mut leaves = take_further_leaves(&mut chain);
+    if !leaves.is_empty() {
+        let keys = read_keys(key_path).unwrap_or_default();
+        leaves.insert(0, chain[0].clone());
+        leaves.retain(|leaf| keys.iter().any(|key| is_for_key(leaf, key)));
+        if let Some(latest_leaf) = leaves.into_iter().max_by_key(expiry) {
+            chain[0] = latest_leaf;
         }
     }
     let (identity, sender) =
         holder_of(&chain[0]).map_err(|error| CredentialsError::Identity { path: path.to_owned(), error })?;
     Ok(HolderChain { chain, identity, sender })
+}
+
+/// Removes and returns all further certificates of the holder that the first certificate names.
+fn take_further_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
+    let Ok((leaf_identity, leaf_sender)) = holder_of(&chain[0]) else { return Vec::new() };
+    let has_same_holder = |certificate: &CertificateDer<'_>| {
+        holder_of(certificate).is_ok_and(|(identity, sender)| {
+            identity == leaf_identity && sender.principal == leaf_sender.principal
+        })
+    };
+    chain.extract_if(1.., |certificate| has_same_holder(certificate) && !is_authority(certificate)).collect()
 }
 
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
@@ -314,18 +330,21 @@ pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool 
     names_as_issuer(certificate, certificate)
 }
 
-/// Returns whether a certificate has the name of another as its issuer, and also the ID of its key if both have one.
-pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
+/// Returns whether a certificate has the name of `issuer` as its issuer, and also the ID of its key if both have one.
+pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let Some(certificate) = parse(certificate) else { return false };
-    let Some(other) = parse(other) else { return false };
-    let wanted = certificate.iter_extensions().find_map(|extension| {
+    let Some(issuer) = parse(issuer) else { return false };
+    let expected_key_id = certificate.iter_extensions().find_map(|extension| {
         let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
         id.key_identifier.as_ref()
     });
-    let is_other_key = other.iter_extensions().any(|extension| {
-        matches!(extension.parsed_extension(), ParsedExtension::SubjectKeyIdentifier(id) if wanted.is_some_and(|it| it != id))
+    let has_other_key = issuer.iter_extensions().any(|extension| {
+        let ParsedExtension::SubjectKeyIdentifier(key_id) = extension.parsed_extension() else {
+            return false;
+        };
+        expected_key_id.is_some_and(|expected_key_id| expected_key_id != key_id)
     });
-    certificate.issuer().as_raw() == other.subject().as_raw() && !is_other_key
+    certificate.issuer().as_raw() == issuer.subject().as_raw() && !has_other_key
 }
 
 pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
@@ -351,10 +370,11 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     let text = byte_order_marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
     let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
     let separator = if text.contains(&b'\n') { b'\n' } else { b'\r' };
-    Ok(text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n'))
+    let lines: Vec<&[u8]> = text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii).collect();
+    Ok(lines.join(&b'\n'))
 }
 
-/// Reads a PEM file for a copy that everyone may read. Only one with a private key changes.
+/// Reads a PEM file for a copy that everyone may read. If the file has a private key, this returns only its certificates.
 pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     if String::from_utf8_lossy(&read_pem(path)?).contains("PRIVATE KEY") {
         return Ok(certificates_in_pem(read_certificates(path)?).into_bytes());
@@ -377,18 +397,18 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
 pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
     let is_encrypted = text.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED);
-    let all = |_| PrivateKeyDer::pem_slice_iter(&text).map_while(Result::ok).collect();
-    PrivateKeyDer::from_pem_slice(&text).map(all).map_err(|error| {
-        let reason = if is_encrypted {
-            "the private key is encrypted: decrypt it with `openssl pkey`, and keep the file secret"
-                .to_owned()
-        } else if matches!(error, pem::Error::NoItemsFound) {
-            "it contains no private key in PEM format".to_owned()
-        } else {
-            describe_pem_error(&error)
-        };
-        unreadable(path, reason)
-    })
+    // The first key must be valid. An invalid one after it only ends the list.
+    let Err(error) = PrivateKeyDer::from_pem_slice(&text) else {
+        return Ok(PrivateKeyDer::pem_slice_iter(&text).map_while(Result::ok).collect());
+    };
+    let reason = if is_encrypted {
+        "the private key is encrypted: decrypt it with `openssl pkey`, and keep the file secret".to_owned()
+    } else if matches!(error, pem::Error::NoItemsFound) {
+        "it contains no private key in PEM format".to_owned()
+    } else {
+        describe_pem_error(&error)
+    };
+    Err(unreadable(path, reason))
 }
 
 /// Word in the header of a key that is protected by a passphrase, in all of its formats.

@@ -12,6 +12,9 @@ use tempfile::NamedTempFile;
 /// Maximum number of symbolic links that are followed, as in Linux.
 const LINKS_MAX: usize = 40;
 
+/// The paths that name the standard output.
+const STANDARD_OUTPUT_PATHS: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
+
 /// Who may read a file that did not exist before.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Visibility {
@@ -34,7 +37,7 @@ pub(super) struct StagedFile<'a> {
 enum WriteMethod {
     Rename(NamedTempFile),
     InPlace(File),
-    /// Opening it by its name would lose its offset.
+    /// Opening the standard output by its path would lose its offset.
     StandardOutput,
 }
 
@@ -45,22 +48,22 @@ impl<'a> StagedFile<'a> {
         visibility: Visibility,
     ) -> io::Result<StagedFile<'a>> {
         let existing = match fs::metadata(path) {
+            Ok(metadata) => Some(metadata),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            metadata => Some(metadata?),
+            Err(error) => return Err(error),
         };
         let target = resolve(path);
         let in_place = || File::options().write(true).open(path).map(WriteMethod::InPlace);
-        let method = if ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path) {
+        let must_keep_inode = |metadata: &Metadata| !metadata.is_file() || system::is_shared(path, metadata);
+        let method = if STANDARD_OUTPUT_PATHS.map(Path::new).contains(&path) {
             WriteMethod::StandardOutput
-        } else if existing
-            .as_ref()
-            .is_some_and(|metadata| !metadata.is_file() || system::is_shared(path, metadata))
-        {
+        } else if existing.as_ref().is_some_and(must_keep_inode) {
             in_place()?
         } else {
             match write_temporary(&target, content, existing.as_ref(), visibility) {
                 Err(error) if existing.is_some() && is_forbidden(&error) => in_place()?,
-                written => WriteMethod::Rename(written?),
+                Err(error) => return Err(error),
+                Ok(temp_file) => WriteMethod::Rename(temp_file),
             }
         };
         Ok(StagedFile { target, content, method })
@@ -97,12 +100,19 @@ fn is_forbidden(error: &io::Error) -> bool {
 
 /// Follows symbolic links, also to a file that does not exist yet.
 fn resolve(path: &Path) -> PathBuf {
-    let next = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
-    core::iter::successors(Some(path.to_owned()), next).take(LINKS_MAX + 1).last().unwrap_or_default()
+    let mut target = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(link) = fs::read_link(&target) else { break };
+        target = directory_of(&target).join(link);
+    }
+    target
 }
 
 fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        Some(_) | None => Path::new("."),
+    }
 }
 
 fn write_temporary(
@@ -126,7 +136,7 @@ mod system {
 
     /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
     pub(super) fn is_shared(path: &Path, metadata: &Metadata) -> bool {
-        let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+        let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix));
         is_descriptor || metadata.nlink() > 1 || has_access_list(path)
     }
 
@@ -140,6 +150,7 @@ mod system {
         false
     }
 
+    /// Creates a temporary file, with the owner and the mode of the file that it will replace.
     pub(super) fn create(
         directory: &Path,
         existing: Option<&Metadata>,
@@ -154,7 +165,9 @@ mod system {
             fchown(&file, Some(existing.uid()), Some(existing.gid()))?;
         }
         // An empty file that everyone can read is from `touch` or a redirection, and no choice for a key.
-        if existing.len() > 0 || existing.mode() & 0o004 == 0 {
+        let is_world_readable = existing.mode() & 0o004 != 0;
+        let is_placeholder = existing.len() == 0 && is_world_readable;
+        if !is_placeholder {
             file.as_file().set_permissions(existing.permissions())?;
         }
         Ok(file)
@@ -162,7 +175,8 @@ mod system {
 
     /// Syncs a directory, unless this user may only write to it.
     pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
-        File::open(directory).map_or(Ok(()), |directory| directory.sync_all())
+        let Ok(directory) = File::open(directory) else { return Ok(()) };
+        directory.sync_all()
     }
 }
 

@@ -91,7 +91,8 @@ pub(super) fn names_of(holder: &Principal, cluster: &ClusterName) -> Vec<String>
 
 /// Reads the role, the cluster, the name and the ID from a certificate. The caller must verify the chain.
 ///
-/// Releases before 0.1.3 know only DNS names without a name. So the first of those decides the role, if there is one.
+/// Releases before 0.1.3 know only unnamed principals, such as `client.demo.rivven`. So the first of those decides the role, if
+/// there is one.
 pub(in crate::quic) fn holder_of(
     certificate: &CertificateDer<'_>,
 ) -> Result<(Identity, Sender), IdentityError> {
@@ -102,13 +103,20 @@ pub(in crate::quic) fn holder_of(
     if holders.is_empty() {
         holders.extend(parsed.valid_dns_names().filter_map(|name| parse(&name.to_ascii_lowercase())));
     }
-    let Some((first, identity)) = holders.iter().min_by_key(|(holder, _)| holder.name().is_some()) else {
+    let first_unnamed = holders.iter().find(|(principal, _)| principal.name().is_none());
+    let Some((deciding_principal, identity)) = first_unnamed.or(holders.first()) else {
         return Err(IdentityError::Nameless(parsed.valid_dns_names().map(str::to_owned).collect()));
     };
-    let named = holders.iter().find(|(holder, other)| holder.name().is_some() && other == identity);
-    let hash = digest(&SHA256, &parsed.subject_public_key_info());
-    let id = hash.as_ref().first_chunk().copied().map(CertificateId::from);
-    Ok((identity.clone(), Sender::new(named.map_or(*first, |(holder, _)| *holder), id)))
+    let named_holder = holders
+        .iter()
+        .find(|(principal, its_identity)| principal.name().is_some() && its_identity == identity);
+    let principal = match named_holder {
+        Some((named_principal, _)) => *named_principal,
+        None => *deciding_principal,
+    };
+    let key_hash = digest(&SHA256, &parsed.subject_public_key_info());
+    let certificate_id = key_hash.as_ref().first_chunk().copied().map(CertificateId::from);
+    Ok((identity.clone(), Sender::new(principal, certificate_id)))
 }
 
 impl fmt::Display for Identity {
@@ -133,12 +141,14 @@ pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String 
     format!("node-{node}.{cluster}.{SUFFIX}")
 }
 
+/// Parses a DNS name of the form `<principal>.<cluster>.rivven`.
 fn parse(name: &str) -> Option<(Principal, Identity)> {
-    let (holder, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
+    let (prefix, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
+    let is_named = prefix.contains('.');
     // DNS ignores case, and a name must not escape its restrictions by it.
-    let parsed = if holder.contains('.') { holder.to_ascii_lowercase().parse() } else { holder.parse() };
-    let holder: Principal = parsed.ok()?;
-    Some((holder, Identity { caller: holder.role(), cluster: cluster.parse().ok()? }))
+    let parsed = if is_named { prefix.to_ascii_lowercase().parse() } else { prefix.parse() };
+    let principal: Principal = parsed.ok()?;
+    Some((principal, Identity { caller: principal.role(), cluster: cluster.parse().ok()? }))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ static ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
-/// Those that only aws-lc-rs has.
+/// The signatures that only aws-lc-rs has.
 static EXTRA_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
     #[cfg(feature = "quic-aws-lc-rs")]
     (SignatureScheme::ECDSA_NISTP521_SHA512, &rcgen::PKCS_ECDSA_P521_SHA512),
@@ -68,13 +68,16 @@ impl Issuer {
         let mut chain = Vec::new();
         while let Some(position) = next {
             let certificate = others.remove(position);
-            next = others
-                .iter()
-                .rposition(|other| !is_self_signed(&certificate) && names_as_issuer(&certificate, other));
+            next = if is_self_signed(&certificate) {
+                None
+            } else {
+                others.iter().rposition(|candidate| names_as_issuer(&certificate, candidate))
+            };
             chain.push(certificate);
         }
         let own = chain.first().ok_or(IssuerError::NoCertificate)?;
-        if !is_self_signed(own) && !parse(own).is_some_and(|own| own.is_ca()) {
+        let is_authority = is_self_signed(own) || parse(own).is_some_and(|parsed| parsed.is_ca());
+        if !is_authority {
             return Err(IssuerError::NoAuthority);
         }
         Ok(Issuer { key, chain })
@@ -87,15 +90,18 @@ impl Issuer {
 
     /// Checks that all CAs of the chain are valid by the system's clock.
     pub(super) fn check_dates(&self) -> Result<(), CredentialsError> {
-        match self.chain.iter().filter_map(|it| parse(it)).find(|it| !it.validity().is_valid()) {
-            Some(it) => Err(CredentialsError::Authority(format!(
-                "{:?} has expired or is not valid yet: it lasts from {} to {}",
-                it.subject().to_string(),
-                it.validity().not_before,
-                it.validity().not_after
-            ))),
-            None => Ok(()),
+        for authority in self.chain.iter().filter_map(|der| parse(der)) {
+            let validity = authority.validity();
+            if !validity.is_valid() {
+                return Err(CredentialsError::Authority(format!(
+                    "{:?} has expired or is not valid yet: it lasts from {} to {}",
+                    authority.subject().to_string(),
+                    validity.not_before,
+                    validity.not_after
+                )));
+            }
         }
+        Ok(())
     }
 
     /// Signs a certificate that expires no later than the CAs. Returns it, followed by the intermediate CAs.
@@ -107,11 +113,12 @@ impl Issuer {
         key: &impl PublicKeyData,
         root: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-        let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|it| parse(it)).collect();
+        let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|der| parse(der)).collect();
         let own = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
         let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
         let expiries = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
-        params.not_after = expiries.fold(params.not_after, Ord::min).max(params.not_before);
+        let earliest_expiry = expiries.fold(params.not_after, Ord::min);
+        params.not_after = earliest_expiry.max(params.not_before);
         let draft =
             params.signed_by(key, &rcgen::Issuer::new(CertificateParams::default(), Unsigned(algorithm)))?;
         let mut parts = split(draft.der())?;
@@ -122,7 +129,7 @@ impl Issuer {
             signer.sign(&parts[TBS_PART]).map_err(|error| CredentialsError::Authority(error.to_string()))?;
         parts[SIGNATURE_PART] =
             yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
-        let intermediates = self.chain.iter().filter(|it| !is_self_signed(it)).cloned();
+        let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority)).cloned();
         let chain: Vec<_> = [join(&parts).into()].into_iter().chain(intermediates).collect();
         let mut usages = vec![KeyUsage::client_auth()];
         if params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth) {
@@ -131,9 +138,9 @@ impl Issuer {
         for usage in usages {
             verify(&chain, root, usage).map_err(|error| {
                 // The details are raw bytes.
-                let error: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
+                let error_name: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
                 CredentialsError::Authority(format!(
-                    "peers would reject the certificate ({error}); check the name constraints, path lengths, usages and algorithms of \
+                    "peers would reject the certificate ({error_name}); check the name constraints, path lengths, usages and algorithms of \
                      the CAs, and that ca.pem has the whole chain"
                 ))
             })?;
@@ -152,13 +159,19 @@ fn verify(
     let anchors = [webpki::anchor_from_trusted_cert(root)?];
     let time = UnixTime::since_unix_epoch(Duration::from_secs(expiry(&chain[0]).unwrap_or_default()));
     let algorithms = crypto_provider().signature_verification_algorithms.all;
-    end_entity.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None).map(drop)
+    end_entity.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None)?;
+    Ok(())
 }
 
+/// Returns a signer for the first algorithm that suits the key, with that algorithm.
 fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static SignatureAlgorithm)> {
     let key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
-    let mut all = ALGORITHMS.iter().chain(EXTRA_ALGORITHMS);
-    all.find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[*scheme])?, *algorithm)))
+    for (scheme, algorithm) in ALGORITHMS.iter().chain(EXTRA_ALGORITHMS) {
+        if let Some(signer) = key.choose_scheme(&[*scheme]) {
+            return Some((signer, *algorithm));
+        }
+    }
+    None
 }
 
 /// Splits a DER sequence into its encoded elements.
@@ -167,6 +180,7 @@ fn split(der: &[u8]) -> Result<Vec<Vec<u8>>, rcgen::Error> {
     elements.map_err(|_| rcgen::Error::CouldNotParseCertificate)
 }
 
+/// Encodes elements as a DER sequence.
 fn join(elements: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|writer| {
         writer.write_sequence(|sequence| {

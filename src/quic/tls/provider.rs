@@ -21,8 +21,11 @@ pub(in crate::quic) fn crypto_provider() -> Arc<CryptoProvider> {
 /// Returns whether a provider has the cipher of QUIC's first packets (RFC 9001 §5), and the keys of this crate's CA.
 fn is_sufficient(provider: &CryptoProvider) -> bool {
     let mut suites = provider.cipher_suites.iter().filter_map(|suite| suite.tls13());
-    suites.any(|suite| suite.common.suite == CipherSuite::TLS13_AES_128_GCM_SHA256 && suite.quic.is_some())
-        && provider.signature_verification_algorithms.supported_schemes().contains(&SignatureScheme::ED25519)
+    let has_initial_cipher = suites
+        .any(|suite| suite.common.suite == CipherSuite::TLS13_AES_128_GCM_SHA256 && suite.quic.is_some());
+    let has_ed25519 =
+        provider.signature_verification_algorithms.supported_schemes().contains(&SignatureScheme::ED25519);
+    has_initial_cipher && has_ed25519
 }
 
 #[cfg_attr(

@@ -15,6 +15,7 @@ use crate::base::id::ClusterName;
 use crate::cluster_state::enrollment::{AuthorityHash, PublicKey, token_id};
 
 const PREFIX: &str = "rivven1-";
+const CHECKSUM_BYTES: usize = 2;
 
 /// The seed of a token's key pair.
 pub(in crate::quic) type Secret = [u8; 20];
@@ -73,7 +74,8 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text =
             format!("{PREFIX}{}-{}-{}", self.cluster, hex::encode(self.authority), hex::encode(self.secret));
-        write!(f, "{text}{}", hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..2]))
+        let checksum = hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..CHECKSUM_BYTES]);
+        write!(f, "{text}{checksum}")
     }
 }
 
@@ -89,20 +91,27 @@ impl FromStr for JoinToken {
     /// Parses a token, ignoring any whitespace that a terminal or an editor has added, and any text around it, such as
     /// quotes or the other output of `init`.
     fn from_str(text: &str) -> Result<JoinToken, MalformedToken> {
-        let parse = |text: &str| {
-            let text = text[text.find(PREFIX)?..]
-                .split(|it: char| !it.is_ascii_alphanumeric() && it != '-')
-                .next()?;
-            let mut parts = text.strip_prefix(PREFIX)?.rsplitn(3, '-');
-            let mut next = || hex::decode(parts.next()?).ok()?.first_chunk().copied();
-            let secret = next()?;
-            let authority = next()?;
-            let token = JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret };
-            (token.to_string() == text).then_some(token)
-        };
-        let joined: String = text.split_whitespace().collect();
-        parse(&joined).or_else(|| text.split_whitespace().find_map(parse)).ok_or(MalformedToken)
+        let without_whitespace: String = text.split_whitespace().collect();
+        if let Some(token) = find_token(&without_whitespace) {
+            return Ok(token);
+        }
+        // A word after the token would have become a part of it.
+        text.split_whitespace().find_map(find_token).ok_or(MalformedToken)
     }
+}
+
+/// Parses the token that begins at the first prefix in `text`.
+fn find_token(text: &str) -> Option<JoinToken> {
+    let start = text.find(PREFIX)?;
+    let is_delimiter = |character: char| !character.is_ascii_alphanumeric() && character != '-';
+    let token_text = text[start..].split(is_delimiter).next()?;
+    // The name of the cluster may contain hyphens, so the parts are read from the end.
+    let mut parts = token_text.strip_prefix(PREFIX)?.rsplitn(3, '-');
+    let secret = *hex::decode(parts.next()?).ok()?.first_chunk()?;
+    let authority = *hex::decode(parts.next()?).ok()?.first_chunk()?;
+    let token = JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret };
+    let has_valid_checksum = token.to_string() == token_text;
+    has_valid_checksum.then_some(token)
 }
 
 /// Returns the hash by which tokens name an authority. It stays the same if the certificate is renewed with the same

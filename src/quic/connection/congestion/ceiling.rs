@@ -11,11 +11,12 @@ use super::floor::scale;
 
 /// Longest queue that a connection builds.
 const QUEUE_MAX: Duration = Duration::from_millis(250);
-/// Bytes that a connection may have in flight beyond that. They make the shares of several connections converge.
+/// Bytes that a connection may have in flight beyond that queue. They make the shares of several connections converge.
 const EXTRA_BYTES: u64 = 16 * 1024;
 
 #[derive(Clone, Copy)]
 pub(super) struct Ceiling {
+    /// Start of the current measuring period, which lasts for the shortest round trip plus [`QUEUE_MAX`].
     period_start: Instant,
     /// Bytes that were acknowledged in the current period.
     period_bytes: u64,
@@ -30,11 +31,12 @@ impl Ceiling {
         Ceiling { period_start: now, period_bytes: 0, previous_bytes: 0, has_queue: false }
     }
 
+    /// Returns the upper bound of the window, which is unlimited while the path has no long queue.
     pub(super) fn bytes(&self) -> u64 {
         if self.has_queue { self.period_bytes.max(self.previous_bytes) + EXTRA_BYTES } else { u64::MAX }
     }
 
-    /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
+    /// Counts acknowledged bytes, and decides from the round trips whether the path has a queue.
     pub(super) fn acknowledge(&mut self, now: Instant, bytes: u64, shortest: Duration, smoothed: Duration) {
         let length = shortest + QUEUE_MAX;
         if now >= self.period_start + length {

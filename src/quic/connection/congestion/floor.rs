@@ -10,9 +10,13 @@ use std::time::Instant;
 const RECOVERY_ROUND_TRIPS: u32 = 4;
 /// Longest queue that the floor's margin may build. On a shorter path, the limit is a quarter of the round trip.
 const QUEUE_MAX: Duration = Duration::from_millis(30);
+/// Eighths of the delivered bytes that remain after a loss, and after a loss that follows another.
+const EIGHTHS_AFTER_LOSS: u64 = 7;
+const EIGHTHS_AFTER_REPEATED_LOSS: u64 = 5;
 
 #[derive(Clone, Copy)]
 pub(super) struct Floor {
+    /// Bytes that the path delivers in its shortest round trip.
     delivered: u64,
     /// Bytes of the margin. There is none just after a loss.
     margin: u64,
@@ -21,9 +25,9 @@ pub(super) struct Floor {
     delivered_when_queued: Option<u64>,
     /// Start of the current round trip.
     round_start: Instant,
-    /// Bytes that were acknowledged in it.
+    /// Bytes that were acknowledged in the current round trip.
     round_bytes: u64,
-    /// Whether the sender had too little data in it, so that the path may deliver more.
+    /// Whether the sender had too little data in the current round trip, so that the path may deliver more.
     is_app_limited: bool,
     lost_at: Option<Instant>,
 }
@@ -45,7 +49,7 @@ impl Floor {
         self.delivered + self.margin
     }
 
-    /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
+    /// Counts acknowledged bytes, and updates the floor when a round trip has ended.
     pub(super) fn acknowledge(
         &mut self,
         now: Instant,
@@ -55,18 +59,10 @@ impl Floor {
         smoothed: Duration,
     ) {
         if now > self.round_start + shortest {
-            if self.lost_at.is_none_or(|at| at + smoothed * RECOVERY_ROUND_TRIPS < now) {
-                let delivered_min = if self.is_app_limited { self.delivered } else { 0 };
-                self.delivered = scale(self.round_bytes, shortest, now - self.round_start).max(delivered_min);
-                let queue = QUEUE_MAX.min(shortest / 4);
-                if smoothed > shortest + queue / 2 {
-                    self.delivered_when_queued = Some(self.delivered);
-                }
-                // The margin alone gains up to a quarter while another flow stalls for one round trip.
-                let has_spare_capacity =
-                    self.delivered_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
-                self.margin =
-                    if has_spare_capacity { self.delivered } else { scale(self.delivered, queue, shortest) };
+            let is_recovering =
+                self.lost_at.is_some_and(|lost_at| now <= lost_at + smoothed * RECOVERY_ROUND_TRIPS);
+            if !is_recovering {
+                self.update_from_round(now, shortest, smoothed);
             }
             self.round_start = now;
             self.round_bytes = 0;
@@ -76,14 +72,32 @@ impl Floor {
         self.is_app_limited |= is_app_limited;
     }
 
+    /// Derives the delivered bytes and the margin from the round trip that has just ended.
+    fn update_from_round(&mut self, now: Instant, shortest: Duration, smoothed: Duration) {
+        let measured_bytes = scale(self.round_bytes, shortest, now - self.round_start);
+        self.delivered =
+            if self.is_app_limited { measured_bytes.max(self.delivered) } else { measured_bytes };
+        let queue_allowed = QUEUE_MAX.min(shortest / 4);
+        let has_queue = smoothed > shortest + queue_allowed / 2;
+        if has_queue {
+            self.delivered_when_queued = Some(self.delivered);
+        }
+        // The margin alone gains up to a quarter while another flow stalls for one round trip.
+        let has_spare_capacity =
+            self.delivered_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
+        self.margin =
+            if has_spare_capacity { self.delivered } else { scale(self.delivered, queue_allowed, shortest) };
+    }
+
     /// Handles the first loss of a round trip. While the losses continue, the floor falls faster than CUBIC's window.
     pub(super) fn reduce(&mut self, now: Instant) {
-        let eighths = if self.margin == 0 { 5 } else { 7 };
+        let is_repeated_loss = self.margin == 0;
+        let eighths = if is_repeated_loss { EIGHTHS_AFTER_REPEATED_LOSS } else { EIGHTHS_AFTER_LOSS };
         *self = Floor { delivered: self.delivered / 8 * eighths, lost_at: Some(now), ..Floor::new(now) };
     }
 }
 
-/// Returns the share of some bytes that belongs to `part` of their time.
+/// Converts `bytes` per `whole` into bytes per `part`.
 pub(super) fn scale(bytes: u64, part: Duration, whole: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * part.as_nanos() / whole.as_nanos().max(1)).unwrap_or(bytes)
 }

@@ -77,9 +77,11 @@ impl Controller for CorrectedCubic {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        if self.first_ack_at.is_none_or(|first_ack_at| sent < first_ack_at) {
+        let was_sent_before_first_ack = self.first_ack_at.is_none_or(|first_ack_at| sent < first_ack_at);
+        if was_sent_before_first_ack {
             return;
         }
+        // The loss of a packet that was sent before the last reduction belongs to that recovery.
         let ongoing = self.recovery.filter(|recovery| sent <= recovery.started_at);
         if is_persistent {
             self.floor = Floor::new(now);
@@ -91,11 +93,15 @@ impl Controller for CorrectedCubic {
         recovery.surviving_bytes = recovery.surviving_bytes.saturating_sub(lost_bytes);
         self.recovery = Some(recovery);
         self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
-        // CUBIC reacts only to a packet that was sent after its last reduction.
-        if self.cubic.window() <= INITIAL_WINDOW_BYTES
-            && recovery.surviving_bytes < self.cubic.window() * 7 / 10
-        {
-            self.cubic.on_congestion_event(now, now + Duration::from_nanos(1), false, 0);
+        let window = self.cubic.window();
+        // One reduction leaves 70% of the window.
+        let needs_further_reduction =
+            window <= INITIAL_WINDOW_BYTES && recovery.surviving_bytes < window * 7 / 10;
+        if needs_further_reduction {
+            // CUBIC reacts only to a packet that was sent after its last reduction.
+            let sent_after_reduction = now + Duration::from_nanos(1);
+            let is_persistent = false;
+            self.cubic.on_congestion_event(now, sent_after_reduction, is_persistent, 0);
         }
     }
 

@@ -13,19 +13,21 @@ use std::time::Instant;
 const PERIOD: Duration = Duration::from_secs(3);
 /// Growth of the round trip that counts as a new route. Delayed acknowledgements add less, and the ceiling tolerates less.
 const GROWTH_MIN: Duration = Duration::from_millis(125);
+/// Stands for a minimum that does not count. No sample can lower it, and it never exceeds quinn's minimum.
+const NO_MINIMUM: Duration = Duration::ZERO;
 
 #[derive(Clone, Copy)]
 pub(super) struct ShortestRoundTrip {
-    /// Minimum since the last change of the route, or zero without one.
+    /// Minimum since the last change of the route, or [`NO_MINIMUM`] if the route has never changed.
     since_change: Duration,
     period_start: Instant,
-    /// Minimum of the current period. It is zero if that does not count.
+    /// Minimum of the current period. It is [`NO_MINIMUM`] if the period does not count.
     period_min: Duration,
 }
 
 impl ShortestRoundTrip {
     pub(super) fn new(now: Instant) -> ShortestRoundTrip {
-        ShortestRoundTrip { since_change: Duration::ZERO, period_start: now, period_min: Duration::ZERO }
+        ShortestRoundTrip { since_change: NO_MINIMUM, period_start: now, period_min: NO_MINIMUM }
     }
 
     /// Takes the round trip of a packet that was sent at `sent`, and returns the shortest one.
@@ -37,14 +39,15 @@ impl ShortestRoundTrip {
         lifetime_min: Duration,
     ) -> Duration {
         if now >= self.period_start + PERIOD {
-            if self.period_min > self.since_change.max(lifetime_min) + GROWTH_MIN {
+            let has_route_changed = self.period_min > self.since_change.max(lifetime_min) + GROWTH_MIN;
+            if has_route_changed {
                 self.since_change = self.period_min;
             }
             self.period_start = now;
             self.period_min = Duration::MAX;
         }
         let round_trip = now - sent;
-        self.period_min = if is_app_limited { self.period_min.min(round_trip) } else { Duration::ZERO };
+        self.period_min = if is_app_limited { self.period_min.min(round_trip) } else { NO_MINIMUM };
         self.since_change = self.since_change.min(round_trip);
         self.since_change.max(lifetime_min)
     }

@@ -49,7 +49,7 @@ impl Acceptor {
     }
 }
 
-/// Passes every verdict of a verifier on unchanged.
+/// Wraps a verifier without changing its verdicts, and records the holder of an expired certificate.
 #[derive(Debug)]
 struct ExpiryVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
@@ -65,7 +65,9 @@ impl ClientCertVerifier for ExpiryVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let verify = |time| self.verifier.verify_client_cert(end_entity, intermediates, time);
         verify(now).inspect_err(|_| {
-            if let Some(not_after) = expiry(end_entity).filter(|not_after| *not_after < now.as_secs())
+            // A certificate that passes as of its last second was rejected only for its expiry.
+            if let Some(not_after) = expiry(end_entity)
+                && not_after < now.as_secs()
                 && verify(UnixTime::since_unix_epoch(Duration::from_secs(not_after))).is_ok()
                 && let Ok((_, sender)) = holder_of(end_entity)
             {

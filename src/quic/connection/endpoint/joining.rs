@@ -28,8 +28,9 @@ use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::server_name;
 use crate::quic::tls::token::{JoinToken, authority_hash};
 
+/// The ALPN name of the protocol with a plain join request.
 const PROTOCOL: &[u8] = b"rivven-join/1";
-/// The protocol of the inspection before a join. Members of earlier releases select the other one.
+/// The protocol of the inspection before a join. Members of earlier releases select a join protocol instead.
 const INSPECTION_PROTOCOL: &[u8] = b"rivven-inspection/1";
 /// The protocol in which a proof for the leader follows the join request.
 const PROTOCOL_WITH_PROOF: &[u8] = b"rivven-join/2";
@@ -79,8 +80,10 @@ impl Endpoint {
     /// A root comes first, so that a token outlives an intermediate CA.
     pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
         let TlsSource { settings, mut credentials } = self.source();
-        credentials.authorities.sort_by_key(|authority| !is_self_signed(authority));
-        for authority in core::mem::take(&mut credentials.authorities) {
+        let mut candidates = core::mem::take(&mut credentials.authorities);
+        candidates.sort_by_key(|authority| !is_self_signed(authority));
+        for authority in candidates {
+            // Verify the chain with this candidate as the only trusted CA.
             credentials.authorities = vec![authority.clone()];
             if check_chain(&settings.crypto, &*settings.wall, &credentials).is_ok() {
                 return authority_hash(&authority);
@@ -94,10 +97,12 @@ impl Endpoint {
         let TlsSource { settings, credentials } = self.source();
         let TlsSettings { crypto, wall, entropy, .. } = settings;
         let Credentials { chain, authorities, key, .. } = credentials;
-        let tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall))
-            .with_protocol_versions(&[&rustls::version::TLS13]);
-        let mut tls =
-            tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
+        let mut tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .ok()?
+            .with_no_client_auth()
+            .with_single_cert([chain, authorities].concat(), key)
+            .ok()?;
         tls.alpn_protocols = [INSPECTION_PROTOCOL, PROTOCOL_WITH_PROOF, PROTOCOL].map(Vec::from).into();
         tls.send_tls13_tickets = 0;
         let mut config = server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
@@ -114,7 +119,7 @@ pub(in crate::quic) struct JoinEndpoint {
     pub(in crate::quic) quinn: quinn::Endpoint,
     environment: Environment,
     token: JoinToken,
-    /// Whether it offers an inspection.
+    /// Whether the handshake offers [`INSPECTION_PROTOCOL`].
     pub(in crate::quic) offers_inspection: bool,
 }
 
@@ -166,9 +171,8 @@ impl JoinEndpoint {
         attempt: u64,
     ) -> Result<quinn::ClientConfig, CredentialsError> {
         let Environment { crypto, wall, entropy, .. } = self.environment.clone();
-        let tls = rustls::ClientConfig::builder_with_details(crypto, wall)
-            .with_protocol_versions(&[&rustls::version::TLS13]);
-        let mut tls = tls
+        let mut tls = rustls::ClientConfig::builder_with_details(crypto, wall)
+            .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(tls_error)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
@@ -179,22 +183,22 @@ impl JoinEndpoint {
         }
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
-        let id = ConnectionId::new(
-            [*JOIN_MARKER, entropy.stream("newcomer", attempt).draw().to_le_bytes()].as_flattened(),
-        );
+        let random_suffix = entropy.stream("newcomer", attempt).draw().to_le_bytes();
+        let connection_id = ConnectionId::new([*JOIN_MARKER, random_suffix].as_flattened());
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         config
             .transport_config(Arc::new(transport_config(&EndpointRole::Client, Timeouts::DEFAULT)))
-            .initial_dst_cid_provider(Arc::new(move || id));
+            .initial_dst_cid_provider(Arc::new(move || connection_id));
         Ok(config)
     }
 }
 
-/// Verifies a node as usual, with the authority among its certificates that has this hash.
+/// Verifies a node's certificate against the CA that the token pins. The node sends that CA in its chain.
 #[derive(Debug)]
 struct PinnedCaVerifier {
     authority: AuthorityHash,
     algorithms: WebPkiSupportedAlgorithms,
+    /// Receives the reason if the node's certificate is rejected.
     rejection: OnceLock<rustls::Error>,
 }
 
@@ -221,9 +225,10 @@ impl ServerCertVerifier for PinnedCaVerifier {
             )?;
             verify_server_name(&end_entity, name)
         };
-        verify()
-            .map(|()| ServerCertVerified::assertion())
-            .map_err(|error| self.rejection.get_or_init(|| error).clone())
+        match verify() {
+            Ok(()) => Ok(ServerCertVerified::assertion()),
+            Err(error) => Err(self.rejection.get_or_init(|| error).clone()),
+        }
     }
 
     fn verify_tls12_signature(

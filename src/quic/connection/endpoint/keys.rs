@@ -41,6 +41,7 @@ pub(super) fn server_config_with_tokens(
 ) -> quinn::ServerConfig {
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(entropy).token_key));
     let mut tokens = quinn::ValidationTokenConfig::default();
+    // Send no NEW_TOKEN frames.
     tokens.sent(0);
     config.validation_token_config(tokens).time_source(Arc::new(TokenClock(wall)));
     config
@@ -52,7 +53,8 @@ struct TokenClock(Arc<dyn TimeProvider>);
 impl quinn::TimeSource for TokenClock {
     #[expect(clippy::disallowed_types, reason = "quinn requires this type")]
     fn now(&self) -> std::time::SystemTime {
-        std::time::UNIX_EPOCH + Duration::from_secs(self.0.current_time().map_or(0, |now| now.as_secs()))
+        let unix_seconds = self.0.current_time().map_or(0, |now| now.as_secs());
+        std::time::UNIX_EPOCH + Duration::from_secs(unix_seconds)
     }
 }
 
@@ -82,7 +84,7 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// The key from which that of each token is derived.
+/// The master key, from which the key of each token is derived.
 pub(super) struct TokenKey(hkdf::Prk);
 
 impl HandshakeTokenKey for TokenKey {

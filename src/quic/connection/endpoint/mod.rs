@@ -51,8 +51,8 @@ pub(in crate::quic) enum EndpointRole {
     Client,
     /// Dials nodes, and accepts connections from nodes and clients.
     Node,
-    /// Dials and accepts members for short exchanges. Contains the counter of resumed sessions.
-    Gossip(Arc<AtomicU64>),
+    /// Dials and accepts members for short exchanges.
+    Gossip { resumed_sessions: Arc<AtomicU64> },
 }
 
 impl EndpointRole {
@@ -60,7 +60,7 @@ impl EndpointRole {
     fn protocol(&self) -> &'static [u8] {
         match self {
             EndpointRole::Client | EndpointRole::Node => b"rivven-cluster/1",
-            EndpointRole::Gossip(_) => b"rivven-swim/1",
+            EndpointRole::Gossip { .. } => b"rivven-swim/1",
         }
     }
 }
@@ -240,7 +240,7 @@ impl core::ops::Deref for Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the names that were looked up for this endpoint.
+    /// Returns the DNS cache of this endpoint.
     pub(in crate::quic) fn names(&self) -> &Arc<NameCache> {
         &self.names
     }
@@ -309,9 +309,10 @@ impl ReloadableEndpoint {
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client) = client;
-        let before = core::mem::replace(&mut lock(&self.endpoint.source).credentials, credentials.clone());
+        let previous_credentials =
+            core::mem::replace(&mut lock(&self.endpoint.source).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
-        if before.chain != credentials.chain {
+        if previous_credentials.chain != credentials.chain {
             self.endpoint.generation.set(self.endpoint.generation.get() + 1);
         }
         self.tls_settings = tls_settings;
@@ -352,7 +353,7 @@ pub(in crate::quic) fn open_with(
         renewals: 0,
     };
     let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
-    if !matches!(role, EndpointRole::Gossip(_)) {
+    if !matches!(role, EndpointRole::Gossip { .. }) {
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
     let acceptor = acceptor(&tls_settings, credentials)?;
@@ -409,7 +410,7 @@ fn check_chain(
     let now =
         wall.current_time().ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
     let end_entity = &credentials.chain[0];
-    let authorities = &credentials.chain[1..];
+    let intermediates = &credentials.chain[1..];
     verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
@@ -419,7 +420,7 @@ fn check_chain(
             let name =
                 ServerName::try_from(name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
             server_verifier
-                .verify_server_cert(end_entity, authorities, &name, &[], now)
+                .verify_server_cert(end_entity, intermediates, &name, &[], now)
                 .map_err(tls_error)?;
         }
     }
@@ -456,7 +457,7 @@ impl Credentials {
     }
 }
 
-/// Returns how the endpoint accepts connections. Those of clients accept none.
+/// Builds the configuration for incoming connections. Returns `None` for a client, which accepts none.
 fn acceptor(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
@@ -476,9 +477,9 @@ fn acceptor(
         .map_err(tls_error)?;
     tls.alpn_protocols = vec![role.protocol().to_vec()];
     tls.send_tls13_tickets = 0;
-    if let EndpointRole::Gossip(resumed) = role {
+    if let EndpointRole::Gossip { resumed_sessions } = role {
         let cache = ServerSessionMemoryCache::new(SESSIONS_MAX);
-        let resumed = Arc::clone(resumed);
+        let resumed = Arc::clone(resumed_sessions);
         tls.session_storage = Arc::new(CountingSessionStore { cache, resumed });
         tls.send_tls13_tickets = TICKETS;
     }
@@ -508,7 +509,7 @@ fn client_config(
     tls.alpn_protocols = vec![role.protocol().to_vec()];
     tls.resumption = match role {
         EndpointRole::Client | EndpointRole::Node => rustls::client::Resumption::disabled(),
-        EndpointRole::Gossip(_) => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
+        EndpointRole::Gossip { .. } => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
     };
     let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
@@ -538,7 +539,7 @@ fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::Transport
         .max_concurrent_uni_streams(VarInt::from_u32(LANES))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
         .datagram_receive_buffer_size(None);
-    if matches!(role, EndpointRole::Gossip(_)) {
+    if matches!(role, EndpointRole::Gossip { .. }) {
         config
             .max_idle_timeout(Some(
                 quinn::IdleTimeout::try_from(GOSSIP_IDLE_TIMEOUT).expect("half a minute fits"),
