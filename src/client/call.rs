@@ -89,7 +89,7 @@ impl RequestEffect {
             Request::Propose(Proposal::Command(_)) | Request::HandOver { .. } | Request::Record => {
                 RequestEffect::NotIdempotent
             }
-            // `PartitionCall` retries these.
+            // A request to a partition, which only `PartitionCall` may retry.
             Request::Ask { .. } => RequestEffect::NotIdempotent,
             Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
             | Request::AddMember { .. }
@@ -102,7 +102,7 @@ impl RequestEffect {
             | Request::FollowMetadata { .. }
             | Request::Explain { .. } => RequestEffect::Read,
             Request::QueryStale { .. } => {
-                // Decoding an exchange would copy its records.
+                // A stale query can wrap a node request. One for records never does, and decoding it would copy them.
                 if !request.is_of_records()
                     && let RemoteRequest::Node(request) = RemoteRequest::from(request.clone())
                 {
@@ -161,10 +161,13 @@ impl Attempts {
         self.may_retry || !self.may_have_happened
     }
 
+    /// Returns the reason for the last failure, followed by any earlier refusal of the certificate.
     pub(super) fn describe_failure(&self) -> String {
-        let last = self.last_reason.as_deref().unwrap_or(NO_ATTEMPT_REASON);
-        let refusal = self.certificate_refusal.as_ref().filter(|refusal| *refusal != last);
-        refusal.map_or_else(|| last.to_owned(), |refusal| format!("{last}; {refusal}"))
+        let last_reason = self.last_reason.as_deref().unwrap_or(NO_ATTEMPT_REASON);
+        match &self.certificate_refusal {
+            Some(refusal) if refusal != last_reason => format!("{last_reason}; {refusal}"),
+            Some(_) | None => last_reason.to_owned(),
+        }
     }
 }
 
@@ -182,7 +185,7 @@ pub struct Call {
     is_read: bool,
     /// Whether the next attempt may go to the node in the process of the client.
     may_use_local: bool,
-    /// Whether the last attempt went there.
+    /// Whether the last attempt went to that local node.
     was_local: bool,
     /// Whether the last attempt followed a redirect without a backoff.
     followed_redirect: bool,
@@ -242,7 +245,7 @@ impl Call {
         outcome: Result<Reply, Failure>,
         nodes: &mut Nodes,
     ) -> Next {
-        // Of the rejections, only a revocation continues after the match.
+        // Any rejection other than a revoked certificate returns from the match, so this is exact where it is used.
         let is_certificate_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
         let (reason, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
@@ -326,6 +329,7 @@ impl Call {
         }
     }
 
+    /// Handles a rejection that is not about the client's certificate.
     fn on_rejection(
         &mut self,
         now: Instant,
@@ -341,7 +345,7 @@ impl Call {
         }
         let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), false);
         let can_retry_succeed = if self.was_local {
-            // What this node says does not concern the one that the client prefers among the others.
+            // The local node must not change which remote node is preferred, so a copy evaluates its rejection.
             nodes.avoid_local(now);
             nodes.clone().follow_rejection(now, &rejection, address, self.is_proposal)
         } else {
@@ -355,9 +359,8 @@ impl Call {
                 rejection.into()
             }));
         }
-        if self.refusals.is_denial_final()
-            || (rejection == Rejection::Busy && self.is_too_late_for_busy_leader(now))
-        {
+        let is_busy_until_deadline = rejection == Rejection::Busy && self.is_too_late_for_busy_leader(now);
+        if self.refusals.is_denial_final() || is_busy_until_deadline {
             return Next::Done(Err(self.final_error()));
         }
         // Only one redirect is followed without a backoff, so nodes that send the client around cannot keep it busy.
@@ -375,7 +378,9 @@ impl Call {
         }
         let Some(first_attempt_at) = self.first_attempt_at else { return false };
         let timeout = self.deadline.saturating_since(first_attempt_at);
-        now + REJECTION_TIME.min(timeout / 10) > self.deadline
+        // At most 10% of the timeout is given up for this.
+        let margin = REJECTION_TIME.min(timeout / 10);
+        now + margin > self.deadline
     }
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
@@ -392,7 +397,10 @@ impl Call {
         if self.is_outcome_unknown() {
             return ClientError::Unknown(reason);
         }
-        self.refusals.denial().cloned().unwrap_or(ClientError::Unavailable(reason))
+        match self.refusals.denial() {
+            Some(denial) => denial.clone(),
+            None => ClientError::Unavailable(reason),
+        }
     }
 
     /// Returns whether an attempt may have changed the state of the cluster.
@@ -472,7 +480,7 @@ mod tests {
         call(&Request::Query { query: Bytes::new() })
     }
 
-    fn on_rejection(call: &mut Call, nodes: &mut Nodes, asked: u8, rejection: Rejection) -> Next {
+    fn rejected(call: &mut Call, nodes: &mut Nodes, asked: u8, rejection: Rejection) -> Next {
         call.answered(NOW, &name(asked), Ok(Reply::Rejected(rejection)), nodes)
     }
 

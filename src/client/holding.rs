@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::outcome::{ClientError, decode};
 use super::place::is_queue_entry;
 use super::watch::WatchPosition;
-use crate::application::kv::{Page, Query, Range, Refusal, Scan};
+use crate::application::kv::{Changes, Entry, Page, Query, Range, Refusal, Scan};
 use crate::base::id::LogIndex;
 
 /// Watches the key of a lock holder, and detects its deletion.
@@ -35,8 +35,10 @@ impl Holding {
     /// Returns the next query. A node may delay its answer for a few seconds.
     #[must_use]
     pub fn query(&self) -> Query {
-        let read_key = || Query::Scan(Scan::of(Range::key(self.key.clone())));
-        self.watch.as_ref().map_or_else(read_key, WatchPosition::query)
+        match &self.watch {
+            Some(watch) => watch.query(),
+            None => Query::Scan(Scan::of(Range::key(self.key.clone()))),
+        }
     }
 
     /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything
@@ -49,22 +51,19 @@ impl Holding {
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         let Some(watch) = &mut self.watch else {
             let page: Page = decode(answer)?;
-            if !page.entries.iter().any(|(_, entry)| entry.created == self.token && is_queue_entry(entry)) {
+            let is_own_entry = |entry: &Entry| entry.created == self.token && is_queue_entry(entry);
+            if !page.entries.iter().any(|(_, entry)| is_own_entry(entry)) {
                 return Err(ClientError::LeaseLost);
             }
             self.watch = Some(WatchPosition::new(Range::key(self.key.clone()), page.at));
             return Ok(true);
         };
         match watch.answered(applied, answer) {
-            Ok(changes)
-                if changes
-                    .changes
-                    .iter()
-                    .any(|change| !change.after.as_ref().is_some_and(is_queue_entry)) =>
-            {
-                Err(ClientError::LeaseLost)
+            Ok(Changes { changes, .. }) => {
+                let is_still_held =
+                    changes.iter().all(|change| change.after.as_ref().is_some_and(is_queue_entry));
+                if is_still_held { Ok(!changes.is_empty()) } else { Err(ClientError::LeaseLost) }
             }
-            Ok(changes) => Ok(!changes.changes.is_empty()),
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
                 self.watch = None;
                 Ok(true)

@@ -34,14 +34,19 @@ impl LeaseTime {
     /// Starts the timing for a session with this lifetime, whose opening request was sent at `sent`.
     #[must_use]
     pub fn new(lifetime: Duration, sent: Instant) -> LeaseTime {
-        let lifetime = lifetime.clamp(LIFETIMES.0, LIFETIMES.1);
+        let (lifetime_min, lifetime_max) = LIFETIMES;
+        let lifetime = lifetime.clamp(lifetime_min, lifetime_max);
         LeaseTime { lifetime, renewed_at: sent, is_lost: false }
     }
 
     /// Returns the time until which the client may rely on the lease, or `None` if it is known to be lost.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
-        (!self.is_lost).then(|| self.renewed_at + self.lifetime / 10 * 9)
+        if self.is_lost {
+            return None;
+        }
+        // The last 10% of the lifetime allow for clock drift.
+        Some(self.renewed_at + self.lifetime / 10 * 9)
     }
 
     /// Returns the time at which the next renewal is due.

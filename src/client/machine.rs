@@ -133,11 +133,11 @@ pub struct ClientMachine {
     backoff_rng: Stream,
     now: Instant,
     requests: SortedMap<u64, PendingRequest>,
-    /// Time at which each request has to be looked at.
+    /// The timer of each request, with its ID: its next retry, the timeout of its attempt, or its deadline.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that this client has opened and that may be open.
     sessions: SortedMap<LogIndex, Session>,
-    /// Those of them in which a command may get a number now.
+    /// Sessions in which a waiting command may get a sequence number now.
     ready_sessions: BTreeSet<LogIndex>,
     outputs: VecDeque<ClientOutput>,
 }
@@ -156,13 +156,14 @@ struct PendingRequest {
     call: Call,
     /// Number of the last attempt.
     attempt: u64,
-    /// Address of the node that got it, while it may still be answered.
+    /// Address of the node that got the last attempt, while that attempt may still be answered.
     sent_to: Option<PeerName>,
     /// Earlier attempts that may still be answered.
     silent_attempts: Vec<SilentAttempt>,
     timer_at: Instant,
 }
 
+/// An attempt that has timed out without an answer.
 #[derive(Clone, Debug)]
 struct SilentAttempt {
     number: u64,
@@ -176,8 +177,9 @@ enum RequestKind {
     InSession {
         session: LogIndex,
         command: Bytes,
-        /// `None` while the command waits for one.
+        /// Sequence number, or `None` while the command waits for one.
         number: Option<u64>,
+        /// Whether the command is retried under a new sequence number.
         is_retry: bool,
     },
 }
@@ -234,6 +236,7 @@ impl ClientMachine {
                 .outputs
                 .push_back(ClientOutput::Done { id, result: Err(ClientError::SessionExpired) });
         };
+        // The retry state depends only on the kind of the request, so this placeholder is never sent.
         let request = Request::Propose(Proposal::Once {
             ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
@@ -270,6 +273,7 @@ impl ClientMachine {
                 unreachable!("a request that ends leaves the queue");
             };
             match session_state.numbers.begin(*is_retry) {
+                // The command must wait until another one has ended.
                 Ok(None) => continue,
                 Ok(assigned_number) => {
                     *number = assigned_number;
@@ -334,7 +338,7 @@ impl ClientMachine {
     fn answered(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
         let address = match pending.silent_attempts.iter().find(|silent| silent.number == attempt) {
-            // Its failure has been counted already.
+            // A silent attempt was counted as failed when it timed out, so only a late success matters.
             Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
             Some(silent) => {
                 pending.sent_to = None;
@@ -392,6 +396,7 @@ impl ClientMachine {
                 match session_state.numbers.answered(self.now, used_number, reply, &pending.call) {
                     Ok(Some(reply)) => self.complete(id, Ok(reply)),
                     Err(error) => self.complete(id, Err(error)),
+                    // The command was never applied, and must be retried under a new number.
                     Ok(None) => {
                         session_state.numbers.end(used_number);
                         session_state.waiting_request_ids.push_front(id);

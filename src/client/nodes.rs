@@ -17,8 +17,8 @@ const LOCAL_BACKOFF: Duration = Duration::from_secs(5);
 /// Time for which a node that could not be reached is tried only after all others.
 const AVOID_TIME: Duration = Duration::from_secs(5);
 
-/// Time for which a hint to such a node is ignored: the one that gave it has not noticed yet that the leader has
-/// stopped.
+/// Time for which redirects to a node that could not be reached are ignored. The redirecting node has not noticed yet
+/// that the leader has stopped.
 const REDIRECT_IGNORE_TIME: Duration = Duration::from_secs(1);
 
 /// The addresses that a client knows, and its choice of the node for the next request.
@@ -37,7 +37,7 @@ pub struct Nodes {
     members: Vec<PeerName>,
     /// Node in the process of the client.
     local: Option<PeerName>,
-    /// Time from which that node gets queries again, after it could not answer one.
+    /// Time from which the local node gets queries again, after it could not answer one.
     local_retry_at: Instant,
     /// Node that answered last, or that another one named as the leader.
     preferred: Option<PeerName>,
@@ -110,7 +110,8 @@ impl Nodes {
         self.addresses.len()
     }
 
-    /// Returns whether something holds for most addresses, or for those of most members. Configured ones may be out of date.
+    /// Returns whether `predicate` holds for a majority of all addresses, or of the members' addresses. The second case
+    /// allows for configured addresses that are out of date.
     pub(crate) fn is_majority(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
         let holds_for_most = |addresses: &[PeerName]| {
             addresses.iter().filter(|address| predicate(address)).count() * 2 > addresses.len()
@@ -196,8 +197,10 @@ impl Nodes {
                         .get(leader)
                         .is_some_and(|until| *until + REDIRECT_IGNORE_TIME > now + AVOID_TIME)
                 };
-                self.preferred =
-                    address.clone().filter(|leader| leader != sent_to && !has_just_failed(leader));
+                self.preferred = match address {
+                    Some(leader) if leader != sent_to && !has_just_failed(leader) => Some(leader.clone()),
+                    Some(_) | None => None,
+                };
             }
             // A node that is cut off from the others cannot confirm reads, and another one can.
             Rejection::NotFormed | Rejection::Halted | Rejection::Unconfirmed => self.preferred = None,

@@ -125,7 +125,7 @@ impl PartitionCall {
     /// Returns the last failure, unless an attempt may have been carried out.
     #[cfg(feature = "quic-base")]
     pub(crate) fn certain_failure(&self) -> Option<String> {
-        (!self.attempts.may_have_happened).then(|| self.attempts.describe_failure())
+        if self.attempts.may_have_happened { None } else { Some(self.attempts.describe_failure()) }
     }
 
     /// Handles an attempt that was not made, because the leader would have rejected it.
@@ -165,9 +165,10 @@ impl PartitionCall {
             Ok(Reply::Told(Err(PartitionRequestError::Denied(reason)))) => {
                 return Some(Err(self.final_error(client_failure(Rejection::Denied(reason).into()))));
             }
-            Ok(Reply::Told(Err(error))) => match may_have_written(&error) {
-                Some(may_have_written) => (error.to_string(), may_have_written),
-                None => return Some(Err(self.final_error(Unanswered::Refused(error)))),
+            Ok(Reply::Told(Err(error))) => match classify(&error) {
+                ErrorClass::NotWritten => (error.to_string(), false),
+                ErrorClass::MaybeWritten => (error.to_string(), true),
+                ErrorClass::Permanent => return Some(Err(self.final_error(Unanswered::Refused(error)))),
             },
             Ok(Reply::Rejected(rejection @ (Rejection::NotFormed | Rejection::Halted | Rejection::Busy))) => {
                 (rejection.to_string(), false)
@@ -186,7 +187,7 @@ impl PartitionCall {
                 let refusal =
                     self.attempts.certificate_refusal.insert(super::call::reason_at(address, &reason));
                 let error = ClientError::refused(refusal);
-                // Otherwise the fault may be the leader's own, and another one takes over.
+                // Only a revocation is final. Any other refusal may be the leader's own fault, and another one takes over.
                 if error.denial() == Some(DenialKind::Revoked) {
                     return Some(Err(self.final_error(client_failure(error))));
                 }
@@ -201,7 +202,8 @@ impl PartitionCall {
                 return Some(Err(self.final_error(Unanswered::Refused(error))));
             }
         };
-        if may_have_happened && !self.attempts.may_have_happened {
+        let is_first_unknown_outcome = may_have_happened && !self.attempts.may_have_happened;
+        if is_first_unknown_outcome {
             self.deadline = self.deadline.min(self.attempt_started_at + self.retry_window);
         }
         let may_retry =
@@ -229,9 +231,17 @@ impl PartitionCall {
     }
 }
 
-/// Returns whether a leader may have written the records although it reports this error. `None` if no leader ever
-/// accepts the request.
-fn may_have_written(error: &PartitionRequestError) -> Option<bool> {
+/// What a leader's error means for a retry.
+enum ErrorClass {
+    /// The leader has certainly not written the records, and a retry can succeed.
+    NotWritten,
+    /// The leader may have written the records.
+    MaybeWritten,
+    /// No leader ever accepts the request.
+    Permanent,
+}
+
+fn classify(error: &PartitionRequestError) -> ErrorClass {
     match error {
         PartitionRequestError::NotLeader { .. }
         | PartitionRequestError::PartitionUnknown(_)
@@ -239,16 +249,16 @@ fn may_have_written(error: &PartitionRequestError) -> Option<bool> {
         | PartitionRequestError::Busy
         | PartitionRequestError::EpochFenced { .. }
         | PartitionRequestError::EpochUnknown { .. }
-        | PartitionRequestError::NotAvailable => Some(false),
+        | PartitionRequestError::NotAvailable => ErrorClass::NotWritten,
         PartitionRequestError::NotEnoughReplicasAfterAppend
         | PartitionRequestError::Deposed
-        | PartitionRequestError::TimedOut => Some(true),
+        | PartitionRequestError::TimedOut => ErrorClass::MaybeWritten,
         PartitionRequestError::OutOfSequence { .. }
         | PartitionRequestError::StampWithoutAll
         | PartitionRequestError::TooLarge { .. }
         | PartitionRequestError::Malformed(_)
         | PartitionRequestError::Denied(_)
-        | PartitionRequestError::OutOfRange { .. } => None,
+        | PartitionRequestError::OutOfRange { .. } => ErrorClass::Permanent,
     }
 }
 

@@ -50,18 +50,26 @@ struct StoredPosition {
 impl From<RecordPosition> for StoredPosition {
     fn from(position: RecordPosition) -> StoredPosition {
         let RecordPosition { partition, offset, epochs, begun_in, cluster } = position;
-        let cluster =
+        let cluster_as_epoch =
             cluster.map(|id| (LeaderEpoch::default(), Offset::new(CLUSTER_ID_BASE).plus(id.value())));
-        StoredPosition { partition, offset, epochs: cluster.into_iter().chain(epochs).collect(), begun_in }
+        StoredPosition {
+            partition,
+            offset,
+            epochs: cluster_as_epoch.into_iter().chain(epochs).collect(),
+            begun_in,
+        }
     }
 }
 
 impl From<StoredPosition> for RecordPosition {
     fn from(stored: StoredPosition) -> RecordPosition {
         let StoredPosition { partition, offset, mut epochs, begun_in } = stored;
-        let first = epochs.first().filter(|(epoch, _)| *epoch == LeaderEpoch::default());
-        let cluster = first.and_then(|(_, id)| id.value().checked_sub(CLUSTER_ID_BASE)).map(ClusterId::new);
-        if cluster.is_some() {
+        let mut cluster = None;
+        if let Some((first_epoch, first_offset)) = epochs.first()
+            && *first_epoch == LeaderEpoch::default()
+            && first_offset.value() >= CLUSTER_ID_BASE
+        {
+            cluster = Some(ClusterId::new(first_offset.value() - CLUSTER_ID_BASE));
             epochs.remove(0);
         }
         RecordPosition { partition, offset, epochs, begun_in, cluster }

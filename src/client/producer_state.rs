@@ -11,9 +11,9 @@ use crate::partition::replicas::io::{Answer, PartitionRequest, Produce};
 
 /// The producer IDs of one producer in one partition.
 pub(crate) struct ProducerState {
-    /// Sequence number of the next batch, in any lane.
+    /// Sequence number of the next batch, whichever slot it gets.
     sequence: u64,
-    /// The [lanes](crate::partition::replica::producers#fencing) without a batch in flight. The last one is used next.
+    /// The IDs of the [slots](crate::partition::replica::producers#fencing) without a batch in flight. The last one is used next.
     idle_ids: Vec<ProducerId>,
     /// Unrelated IDs without a batch in flight, for a cluster below the feature level of fencing.
     idle_unfenced: Vec<Stamps>,
@@ -28,6 +28,7 @@ pub(crate) enum ProducerSlot {
 
 impl ProducerState {
     pub(crate) fn new(mut id_rng: Stream) -> ProducerState {
+        // The IDs of one producer form an aligned block.
         let first_id = id_rng.draw() / PRODUCER_SLOTS * PRODUCER_SLOTS;
         let idle = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first_id + slot)).collect();
         ProducerState { sequence: 0, idle_ids: idle, idle_unfenced: Vec::new(), id_rng }

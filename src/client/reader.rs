@@ -64,10 +64,8 @@ impl Consumed {
     /// Gives the decoded records of a batch their offsets, and omits those before `from`.
     pub(crate) fn place(batch: &Batch, records: Vec<Record>, from: Offset) -> impl Iterator<Item = Consumed> {
         let time = if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
-        let placed = records.into_iter().zip(0..);
-        let placed =
-            placed.map(move |(record, index)| Consumed { offset: batch.first.plus(index), record, time });
-        placed.filter(move |consumed| consumed.offset >= from)
+        let with_offset = move |(record, index)| Consumed { offset: batch.first.plus(index), record, time };
+        records.into_iter().zip(0..).map(with_offset).filter(move |consumed| consumed.offset >= from)
     }
 }
 
@@ -116,6 +114,15 @@ enum Validation {
     Checked(LeaderEpoch),
 }
 
+/// What the first record of an answer shows about the leader's log.
+enum Probe {
+    NoRecord,
+    /// The record does not contradict the position.
+    Matches,
+    /// The record has another leader epoch than the one that was read at its offset.
+    Diverges,
+}
+
 impl Reader {
     /// Creates a reader that has read nothing yet.
     #[must_use]
@@ -155,6 +162,7 @@ impl Reader {
             None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
             None => return PartitionRequest::Consume(Consume::FINDS_START),
         };
+        // A probe of the bisection needs only one batch, and the leader always returns the first.
         let bytes = if matches!(self.validation, Validation::Bisecting { .. }) { 1 } else { bytes };
         PartitionRequest::Consume(Consume { from, bytes, wait, from_anybody: false })
     }
@@ -164,6 +172,7 @@ impl Reader {
         self.position.as_ref().map(RecordPosition::offset).or_else(|| self.fetch_offset())
     }
 
+    /// Returns the offset of the next request, which is before the position while the log is being validated.
     fn fetch_offset(&self) -> Option<Offset> {
         let Some(position) = &self.position else {
             return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
@@ -186,15 +195,16 @@ impl Reader {
     ) -> ReaderStep {
         let mut next_reader = self.clone();
         let cluster = self.position.as_ref().and_then(RecordPosition::cluster);
-        let step = match (next_reader.advance(cluster, partition, epoch, &answer), &answer, self.offset()) {
-            (ReaderStep::Records(_), Ok(Answer::Consumed { batches, .. }), Some(from)) => {
-                match Consumed::decode(batches, from) {
-                    Ok(records) => ReaderStep::Records(records),
-                    Err(error) => return ReaderStep::Refused(error.into()),
-                }
-            }
-            (step, _, _) => step,
-        };
+        let mut step = next_reader.advance(cluster, partition, epoch, &answer);
+        if let ReaderStep::Records(records) = &mut step
+            && let Ok(Answer::Consumed { batches, .. }) = &answer
+            && let Some(from) = self.offset()
+        {
+            *records = match Consumed::decode(batches, from) {
+                Ok(decoded) => decoded,
+                Err(error) => return ReaderStep::Refused(error.into()),
+            };
+        }
         *self = next_reader;
         step
     }
@@ -208,12 +218,8 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        if self
-            .position
-            .as_ref()
-            .and_then(RecordPosition::cluster)
-            .is_some_and(|expected| Some(expected) != cluster)
-        {
+        let expected_cluster = self.position.as_ref().and_then(RecordPosition::cluster);
+        if expected_cluster.is_some() && expected_cluster != cluster {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
         let step = self.compare_with_log(partition, epoch, answer);
@@ -236,8 +242,13 @@ impl Reader {
         if position.partition() != partition {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
-        if matches!(self.validation, Validation::Checked(checked_epoch) | Validation::Bisecting { epoch: checked_epoch, .. } if checked_epoch != epoch)
-        {
+        let has_leader_changed = match self.validation {
+            Validation::Checked(known_epoch) | Validation::Bisecting { epoch: known_epoch, .. } => {
+                known_epoch != epoch
+            }
+            Validation::Unchecked | Validation::MayBeShorter => false,
+        };
+        if has_leader_changed {
             self.validation = Validation::Unchecked;
             return ReaderStep::Again;
         }
@@ -285,17 +296,23 @@ impl Reader {
         batches: &[Batch],
     ) -> ReaderStep {
         let is_probe = from < position.offset();
-        let diverges = batches.first().map(|first| is_probe && position.contradicts(from, first.epoch));
-        match (self.validation, diverges) {
-            (Validation::Bisecting { .. }, None) => return ReaderStep::Records(Vec::new()),
-            (Validation::Bisecting { high, .. }, Some(false)) => {
+        let probe = match batches.first() {
+            None => Probe::NoRecord,
+            Some(batch) if is_probe && position.contradicts(from, batch.epoch) => Probe::Diverges,
+            Some(_) => Probe::Matches,
+        };
+        match (self.validation, probe) {
+            (Validation::Bisecting { .. }, Probe::NoRecord) => return ReaderStep::Records(Vec::new()),
+            (Validation::Bisecting { high, .. }, Probe::Matches) => {
                 return self.bisect(&position, epoch, from.value() + 1, high);
             }
-            (Validation::Bisecting { low, .. }, Some(true)) => {
+            (Validation::Bisecting { low, .. }, Probe::Diverges) => {
                 return self.bisect(&position, epoch, low, from.value());
             }
-            (Validation::Unchecked, Some(true)) => return self.bisect(&position, epoch, 0, from.value()),
-            (Validation::Unchecked, None) if is_probe => {
+            (Validation::Unchecked, Probe::Diverges) => {
+                return self.bisect(&position, epoch, 0, from.value());
+            }
+            (Validation::Unchecked, Probe::NoRecord) if is_probe => {
                 self.validation = Validation::MayBeShorter;
                 return ReaderStep::Again;
             }
@@ -339,6 +356,7 @@ impl Reader {
         ReaderStep::Again
     }
 
+    /// Continues the search for the first diverging record, whose offset is in `low..=high`, or reports it.
     fn bisect(&mut self, position: &RecordPosition, epoch: LeaderEpoch, low: u64, high: u64) -> ReaderStep {
         if low < high {
             self.validation = Validation::Bisecting { epoch, low, high };

@@ -10,11 +10,13 @@ use crate::base::id::PeerName;
 use crate::base::sorted_map::SortedMap;
 use crate::node::Rejection;
 
+/// What one node's last answer shows about the client's certificate.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum NodeVerdict {
     Accepts,
     Refuses,
     Unreachable,
+    /// The node has halted or has no cluster, so its answer shows nothing.
     OutOfService,
 }
 
@@ -22,6 +24,7 @@ enum NodeVerdict {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusals {
     verdicts: SortedMap<PeerName, NodeVerdict>,
+    /// Error of the last attempt in which a node refused the certificate.
     last_refusal: Option<ClientError>,
     /// Number of refused attempts.
     refusal_count: usize,
@@ -70,26 +73,31 @@ impl Refusals {
 
     /// Returns the error of the request if it ends now, and is denied.
     pub(super) fn denial(&self) -> Option<&ClientError> {
-        let is_undisputed = |error: &ClientError| {
-            error.denial() == Some(DenialKind::Revoked)
-                && self.verdicts.values().all(|verdict| *verdict != NodeVerdict::Accepts)
-        };
-        self.last_refusal.as_ref().filter(|error| self.majority_refuses || is_undisputed(error))
+        let refusal = self.last_refusal.as_ref()?;
+        if self.majority_refuses {
+            return Some(refusal);
+        }
+        let is_revoked = refusal.denial() == Some(DenialKind::Revoked);
+        let is_disputed = self.verdicts.values().any(|verdict| *verdict == NodeVerdict::Accepts);
+        if is_revoked && !is_disputed { Some(refusal) } else { None }
     }
 
-    /// Iterates over the nodes that refuse like most others, and so have no fault.
-    pub(super) fn refusing_nodes_if_majority(&self) -> impl Iterator<Item = &PeerName> {
-        let refusing = self
-            .verdicts
-            .iter()
-            .filter(|(_, verdict)| self.majority_refuses && **verdict == NodeVerdict::Refuses);
-        refusing.map(|(address, _)| address)
+    /// Returns the nodes that refuse the certificate if they are a majority, and so have no fault. Otherwise returns none.
+    pub(super) fn refusing_nodes_if_majority(&self) -> Vec<&PeerName> {
+        if !self.majority_refuses {
+            return Vec::new();
+        }
+        let refusals = self.verdicts.iter().filter(|(_, verdict)| **verdict == NodeVerdict::Refuses);
+        refusals.map(|(address, _)| address).collect()
     }
 
     /// Returns whether the request is denied, and each node has had its turn.
     pub(super) fn is_denial_final(&self) -> bool {
-        self.denial().is_some()
-            && (self.refusal_count >= self.node_count
-                || (self.majority_refuses && self.verdicts.len() >= self.node_count))
+        if self.denial().is_none() {
+            return false;
+        }
+        let has_one_refusal_per_node = self.refusal_count >= self.node_count;
+        let has_tried_all_nodes = self.verdicts.len() >= self.node_count;
+        has_one_refusal_per_node || (self.majority_refuses && has_tried_all_nodes)
     }
 }

@@ -85,7 +85,8 @@ impl Numbers {
             return Err(ClientError::SessionExpired);
         }
         let number = self.next_number;
-        if self.pending_retry.is_some() || number - self.oldest() >= self.in_flight_max() {
+        let in_flight_span = number - self.oldest();
+        if self.pending_retry.is_some() || in_flight_span >= self.in_flight_max() {
             return Ok(None);
         }
         self.next_number += 1;

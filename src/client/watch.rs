@@ -33,13 +33,14 @@ impl WatchPosition {
     /// answer cannot be decoded. The position is unchanged.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
         self.check(applied)?;
-        let changes: Changes = match decode(answer) {
+        let changes = match decode::<Changes>(answer) {
+            Ok(changes) => changes,
             // The history had begun when the watch did, so the cluster was restored from a backup before that.
             Err(ClientError::Refused(Refusal::NoHistory)) => {
-                Err(Refusal::from(Compacted { after: self.after, kept: applied }).into())
+                return Err(Refusal::from(Compacted { after: self.after, kept: applied }).into());
             }
-            decoded => decoded,
-        }?;
+            Err(error) => return Err(error),
+        };
         self.after = self.after.max(changes.until);
         Ok(changes)
     }

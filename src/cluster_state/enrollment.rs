@@ -42,7 +42,9 @@ pub(crate) struct Enrollment {
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct JoinToken {
+    /// The CA that the token pins.
     authority: AuthorityHash,
+    /// Cluster time, as a duration since bootstrap.
     expires_at: Duration,
     uses_left: u32,
     admitted: Vec<NodeId>,
@@ -59,6 +61,7 @@ pub(crate) struct JoiningNode {
     pub(crate) replaces: Option<NodeId>,
 }
 
+/// The record of a join that has begun, from the use of a token until it is closed or expires.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Admission {
     pub(crate) joiner: JoiningNode,
@@ -78,8 +81,11 @@ pub(crate) enum Change {
     },
     /// Revokes the token with this ID.
     Revoke(String),
+    /// Uses the token of a joining node once, and opens an admission under this ID.
     Admit(NodeId, JoiningNode),
+    /// Stores the certificate of an admitted node.
     Certify(NodeId, Vec<u8>),
+    /// Removes the admission of a node.
     Close(NodeId),
     /// Records the time, so that no restart prolongs a token.
     Tick,
@@ -283,12 +289,14 @@ impl Enrollment {
                 }
                 Ok(matching_tokens.any(|(_, token)| !token.is_revoked))
             }
-            Change::Admit(node, joiner)
-                if Some(*node) <= self.last || self.admission_of(joiner).is_some() =>
-            {
-                Ok(false)
+            Change::Admit(node, joiner) => {
+                let is_id_assigned = self.last.is_some_and(|last_assigned| *node <= last_assigned);
+                if is_id_assigned || self.admission_of(joiner).is_some() {
+                    return Ok(false);
+                }
+                self.check_token(now, &joiner.token)?;
+                Ok(true)
             }
-            Change::Admit(_, joiner) => self.check_token(now, &joiner.token).map(|()| true),
             Change::Certify(node, _) => {
                 Ok(self.admissions.get(node).is_some_and(|admission| admission.certificate.is_none()))
             }
@@ -346,16 +354,19 @@ impl Enrollment {
                 self.last = Some(node);
             }
             Change::Certify(node, certificate) => {
-                self.admissions.entry(node).and_modify(|admission| admission.certificate = Some(certificate));
+                if let Some(admission) = self.admissions.get_mut(&node) {
+                    admission.certificate = Some(certificate);
+                }
             }
-            Change::Close(node) => drop(self.admissions.remove(&node)),
+            Change::Close(node) => {
+                self.admissions.remove(&node);
+            }
             Change::Tick => {}
             Change::Amend(node, joiner) => {
-                let amend = |admission: &mut Admission| {
+                if let Some(admission) = self.admissions.get_mut(&node) {
                     admission.joiner = joiner;
                     admission.expires_at = now.saturating_add(RETENTION_TIME);
-                };
-                self.admissions.entry(node).and_modify(amend);
+                }
             }
         }
     }

@@ -25,7 +25,8 @@ use crate::raft::MEMBERS_MAX;
 const GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
-/// Seconds of growth that a number leaps by at least. No log reaches that index without a recovery.
+/// A recovery makes the index and the term leap beyond any that the lost log can have, by at least this many seconds of
+/// growth. No log reaches that index without a recovery.
 pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
 /// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
 const NODES_PER_SECOND: u64 = 10;
@@ -45,6 +46,7 @@ pub struct Lineage {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Generation {
+    /// Wall-clock time of the recovery or restore, in seconds since 1970. It is 0 in the generation of the bootstrap.
     seconds: u64,
     nonce: u32,
 }
@@ -55,7 +57,7 @@ pub(crate) struct Generation {
 #[non_exhaustive]
 pub struct LineageError;
 
-/// How a generation began. Of two commands before one start, the later variant counts.
+/// How a generation began. If an operator runs both `recover` and `restore` before the node starts, the greater variant counts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) enum Origin {
     Bootstrap,
@@ -75,7 +77,9 @@ pub(crate) struct Descent {
 /// The nodes that the last recovery or restore has left behind.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Loss {
+    /// The node from whose data the cluster was recovered.
     pub(crate) survivor: NodeId,
+    /// Cluster time of the recovery.
     at: ClusterTime,
     /// The other members at that time, with their addresses.
     pub(crate) former: SortedMap<NodeId, PeerName>,
@@ -87,7 +91,7 @@ pub(crate) struct Loss {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 
-/// What the operator's command tells the first start of a survivor.
+/// The options of `recover` or `restore`, which are stored until the next start of the survivor begins the new generation.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Succession {
     pub(crate) origin: Origin,
@@ -95,7 +99,7 @@ pub(crate) struct Succession {
     pub(crate) new_id: Option<ClusterId>,
     /// The generation that has stopped the survivor.
     pub(crate) after: Generation,
-    /// The members at the end of its log.
+    /// The members at the end of the survivor's log.
     pub(crate) members: Vec<NodeId>,
 }
 
@@ -137,7 +141,8 @@ impl Lineage {
 
     /// Returns whether this is a cluster that `--independent` has made: it has another ID, and did not begin with a bootstrap.
     pub(crate) fn is_independent_of(&self, own_lineage: &Lineage) -> bool {
-        self.cluster != own_lineage.cluster && self.generation.seconds > 0
+        let began_with_bootstrap = self.generation.seconds == 0;
+        self.cluster != own_lineage.cluster && !began_with_bootstrap
     }
 }
 
@@ -177,7 +182,8 @@ impl Coexistence {
 
     /// Iterates over the members that have run beside a generation.
     pub(crate) fn beside(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
-        self.0.get(&generation).into_iter().flatten().copied()
+        static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
+        self.0.get(&generation).unwrap_or(&NO_MEMBERS).iter().copied()
     }
 
     pub(crate) fn note(&mut self, generation: Generation, members: impl IntoIterator<Item = NodeId>) {
@@ -189,7 +195,7 @@ impl Coexistence {
 }
 
 impl Descent {
-    /// Returns the descent that a cluster gains with the entry at `index`. Only the index tells of an earlier loss.
+    /// Returns the generation that a cluster gets with the entry at `index`. Only the index tells of an earlier loss.
     pub(super) fn starting_at(index: LogIndex) -> Descent {
         let seconds = seconds_of_leap(index);
         Descent {
@@ -202,10 +208,8 @@ impl Descent {
     /// Returns the generation of a log that continues at `index`.
     pub(super) fn next_generation(&self, index: LogIndex, succession: &Succession, nonce: u32) -> Generation {
         let latest_known_seconds = self.generation.max(succession.after).seconds;
-        Generation {
-            seconds: latest_known_seconds.saturating_add(1).max(seconds_of_leap(index).unwrap_or_default()),
-            nonce,
-        }
+        let leap_seconds = seconds_of_leap(index).unwrap_or_default();
+        Generation { seconds: latest_known_seconds.saturating_add(1).max(leap_seconds), nonce }
     }
 }
 
@@ -233,8 +237,9 @@ impl Loss {
         now: ClusterTime,
     ) -> impl Iterator<Item = &PeerName> {
         let is_searching = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_TIME);
-        let former = if is_searching { Some(&self.former) } else { None };
-        former.into_iter().flat_map(SortedMap::values)
+        let addresses: Vec<&PeerName> =
+            if is_searching { self.former.values().collect() } else { Vec::new() };
+        addresses.into_iter()
     }
 }
 

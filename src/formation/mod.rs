@@ -91,7 +91,7 @@ pub const LISTENING_TIME: Duration = Duration::from_millis(2500);
 ///
 /// Kubernetes caches DNS records for 30 s.
 pub const NAME_CACHE_TIME: Duration = Duration::from_secs(35);
-/// Delay of a timer above which the process counts as paused.
+/// Lateness of a timer above which the process counts as paused.
 const LATENESS_MAX: Duration = Duration::from_millis(250);
 /// Number of pauses that restart the wait. Further ones do not, so that a host that is always slow still bootstraps.
 const PAUSES_MAX: u8 = 8;
@@ -225,12 +225,12 @@ pub struct Formation {
     own_address: OwnAddress,
     /// Whether a fresh node may pledge to bootstrap a cluster.
     may_pledge: bool,
-    /// Time for which the node listens after its address has failed.
+    /// Time that the node waits for DNS caches to expire, after it had failed to reach itself at its address.
     dns_cache_time: Duration,
     listening_time: Duration,
     /// End of the wait for members of an earlier cluster.
     listening_deadline: Instant,
-    /// Number of pauses that may still restart that wait.
+    /// Number of process pauses that may still postpone `listening_deadline`.
     pauses_left: u8,
     refusal: Option<Refusal>,
     now: Instant,
@@ -405,7 +405,7 @@ impl Formation {
             assert_ne!(pending_state, &FormationState::Fresh, "a pledge is never taken back");
             let keeps_cluster_or_is_removed =
                 self.state.cluster().is_none() || *pending_state == FormationState::Removed;
-            assert!(keeps_cluster_or_is_removed, "a cluster is left only for good");
+            assert!(keeps_cluster_or_is_removed, "a node leaves its cluster only by being removed");
         }
     }
 
@@ -446,11 +446,15 @@ impl Formation {
         }
     }
 
+    /// Returns whether the node belongs to a cluster, is joining one, or was removed, so that no report of a peer matters.
+    fn is_decided(&self) -> bool {
+        self.state.cluster().is_some()
+            || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
+    }
+
     /// Applies the rules: returns the next state, or `None` if the node has to wait.
     fn next_state(&mut self) -> Result<Option<FormationState>, Refusal> {
-        if self.state.cluster().is_some()
-            || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
-        {
+        if self.is_decided() {
             return Ok(None);
         }
         // A flaw in the list of peers prevents a bootstrap, but not a join: the name of a lost member may lead to its successor.
@@ -501,7 +505,8 @@ impl Formation {
                 Err(Refusal::PledgedToOthers { pledged: pledged.clone(), found: configured_voters })
             }
             (FormationState::Pledged(pledged), _) => {
-                Ok(self.all_pledged_same_voters(pledged)?.then(|| FormationState::Formed(pledged.clone())))
+                let may_form = self.all_pledged_same_voters(pledged)?;
+                Ok(may_form.then(|| FormationState::Formed(pledged.clone())))
             }
             (
                 FormationState::Formed(_)
@@ -537,9 +542,12 @@ impl Formation {
     /// Returns a peer that belongs to a cluster, and the initial voters of that cluster. The peer is a listed one, or a
     /// member that knows this node from before.
     fn cluster_of_peers(&self) -> Option<(NodeId, VoterSet)> {
-        let mut peers = self.reports.iter();
-        let listed_member = peers.find_map(|(peer, report)| Some((*peer, report.state.cluster()?.clone())));
-        listed_member.or_else(|| self.claimed_by.clone())
+        for (peer, report) in &self.reports {
+            if let Some(cluster) = report.state.cluster() {
+                return Some((*peer, cluster.clone()));
+            }
+        }
+        self.claimed_by.clone()
     }
 
     /// Draws the token that identifies this disk. It is never 0, which is the initial voters' token.
@@ -656,10 +664,7 @@ impl Formation {
 
     /// Returns the time of the next greeting to the listed peers; `None` if this node no longer needs them.
     fn greeting_deadline(&self) -> Option<Instant> {
-        let is_done = self.state.cluster().is_some()
-            || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
-            || self.peers.is_empty();
-        if is_done { None } else { Some(self.next_greeting_at) }
+        if self.is_decided() || self.peers.is_empty() { None } else { Some(self.next_greeting_at) }
     }
 
     /// Handles the identification of the node that answers at this node's own address.

@@ -24,8 +24,12 @@ pub(super) enum Announcement {
     NotLeading,
     /// Some entries are not committed yet.
     Replicating { was_idle: bool },
-    /// The whole log is committed, since this time. With the followers that know it, once it is announced.
-    Committed { committed_at: Instant, informed_followers: Option<BTreeSet<u64>> },
+    /// The whole log is committed.
+    Committed {
+        committed_at: Instant,
+        /// Followers that were sent the commit index. `None` until the announcement is due.
+        informed_followers: Option<BTreeSet<u64>>,
+    },
 }
 
 impl Announcement {
@@ -37,33 +41,36 @@ impl Announcement {
         }
     }
 
+    /// Returns whether no follower has been sent the announcement yet.
     pub(super) fn is_unannounced(&self) -> bool {
-        !matches!(self, Announcement::Committed { informed_followers: Some(informed_followers), .. } if !informed_followers.is_empty())
+        let Announcement::Committed { informed_followers: Some(followers), .. } = self else { return true };
+        followers.is_empty()
     }
 
-    /// Follows the log and the time.
+    /// Moves to the state that the log and the time call for.
     pub(super) fn update(&mut self, now: Instant, raft: &raft::Raft<Log>) {
         if raft.state != StateRole::Leader {
             *self = Announcement::NotLeading;
             return;
         }
         let is_all_committed = raft.raft_log.committed == raft.raft_log.last_index();
-        *self = match (core::mem::take(self), is_all_committed) {
-            (Announcement::NotLeading, _) => Announcement::Replicating { was_idle: true },
-            (Announcement::Committed { committed_at, .. }, false) => {
-                Announcement::Replicating { was_idle: committed_at + IDLE_TIME <= now }
+        match self {
+            Announcement::NotLeading => *self = Announcement::Replicating { was_idle: true },
+            Announcement::Replicating { was_idle } if is_all_committed => {
+                // A leader that was idle before these entries announces their commit at once.
+                let informed_followers = if *was_idle { Some(BTreeSet::new()) } else { None };
+                *self = Announcement::Committed { committed_at: now, informed_followers };
             }
-            (Announcement::Replicating { was_idle }, true) => Announcement::Committed {
-                committed_at: now,
-                informed_followers: was_idle.then(BTreeSet::new),
-            },
-            (Announcement::Committed { committed_at, informed_followers: None }, true)
-                if committed_at + IDLE_TIME <= now =>
-            {
-                Announcement::Committed { committed_at, informed_followers: Some(BTreeSet::new()) }
+            Announcement::Replicating { .. } => {}
+            Announcement::Committed { committed_at, informed_followers } => {
+                let is_idle = *committed_at + IDLE_TIME <= now;
+                if !is_all_committed {
+                    *self = Announcement::Replicating { was_idle: is_idle };
+                } else if is_idle && informed_followers.is_none() {
+                    *informed_followers = Some(BTreeSet::new());
+                }
             }
-            (unchanged @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => unchanged,
-        };
+        }
     }
 
     /// Sends the commit index to each follower that has the whole log, once, if the time for that has come. Returns whether it

@@ -140,7 +140,9 @@ impl Raft {
     fn apply_change(&mut self, at: Position, change: &Change) {
         // An invalid change is invalid on all nodes, and changes nothing on any of them.
         let Ok(membership) = self.membership().after(change, at.term) else { return };
-        self.raw.apply_conf_change(&change.to_raft()).expect("it was judged by the same rules");
+        self.raw
+            .apply_conf_change(&change.to_raft())
+            .expect("raft-rs accepts a change that `Membership` accepts");
         let is_leader = self.raw.raft.state == StateRole::Leader;
         if is_leader && !membership.is_voter(self.id()) {
             let term = self.raw.raft.term;

@@ -19,9 +19,13 @@ impl CommittedEntries {
     pub(super) fn after(log: &Log, index: LogIndex, commit: LogIndex) -> Option<CommittedEntries> {
         let last = commit.min(LogIndex::new(log.last_entry_index()));
         let has_all_entries = log.start().index <= index && index <= last;
-        has_all_entries.then(|| CommittedEntries { log: log.clone(), next_index: index.next(), last })
+        if !has_all_entries {
+            return None;
+        }
+        Some(CommittedEntries { log: log.clone(), next_index: index.next(), last })
     }
 
+    /// Returns the index of the last entry.
     pub(crate) fn last(&self) -> LogIndex {
         self.last
     }

@@ -63,9 +63,9 @@ pub(super) struct ClockImage {
 /// The last write of a term or a vote.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct VoteSync {
-    /// Its start, while it is not durable.
+    /// Time at which the write began, or `None` once it is durable.
     started_at: Option<Instant>,
-    /// Time until which its election may still succeed.
+    /// Time until which the election that caused the write may still succeed, so that this node starts no other.
     election_grace_until: Instant,
 }
 
@@ -161,15 +161,14 @@ impl ElectionClock {
     /// Records that the term and the vote are durable. The random timeout spreads the waits of the nodes.
     pub(super) fn on_vote_durable(&mut self, now: Instant) {
         let Some(started_at) = self.vote_sync.started_at.take() else { return };
-        let two_syncs_ticks = duration_to_ticks(now.saturating_since(started_at))
-            .min(self.timeout_range.end * SYNC_TIMEOUTS_MAX)
-            * 2;
-        let jitter = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
-        self.vote_sync.election_grace_until = now
-            + ticks_to_duration(
-                two_syncs_ticks
-                    + two_syncs_ticks * jitter / (self.timeout_range.end - self.timeout_range.start),
-            );
+        let sync_ticks = duration_to_ticks(now.saturating_since(started_at))
+            .min(self.timeout_range.end * SYNC_TIMEOUTS_MAX);
+        let two_syncs_ticks = sync_ticks * 2;
+        // The position of the random timeout in its range stretches the wait from two syncs to at most four.
+        let offset_in_range = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
+        let range_width = self.timeout_range.end - self.timeout_range.start;
+        let jitter_ticks = two_syncs_ticks * offset_in_range / range_width;
+        self.vote_sync.election_grace_until = now + ticks_to_duration(two_syncs_ticks + jitter_ticks);
     }
 
     /// Checks whether an election may still be waiting for disks.
@@ -195,8 +194,8 @@ impl ElectionClock {
         } else {
             self.timeout_range.end * SYNC_TIMEOUTS_MAX
         };
-        (is_caught_up && self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max))
-            .then_some(successor)
+        let is_in_time = self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max);
+        if is_caught_up && is_in_time { Some(successor) } else { None }
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
@@ -218,8 +217,10 @@ impl ElectionClock {
         if now < self.ticked_until + TICK {
             return;
         }
-        let idle_ticks = ticks_until_event(raw, &self.heartbeat_round).map_or(u64::MAX, |ticks| ticks - 1);
-        let deliverable_ticks = self.due_ticks(now).min(idle_ticks);
+        let deliverable_ticks = match ticks_until_event(raw, &self.heartbeat_round) {
+            Some(event_tick) => self.due_ticks(now).min(event_tick - 1),
+            None => self.due_ticks(now),
+        };
         for _ in 0..self.drop_excess_ticks(deliverable_ticks) {
             self.tick(raw);
         }
@@ -275,9 +276,8 @@ impl ElectionClock {
         let due_ticks = self.due_ticks(now);
         let heartbeat_ticks =
             to_u64(raw.raft.heartbeat_timeout() + self.heartbeat_round.postponed_ticks(&raw.raft));
-        if raw.raft.state == StateRole::Leader
-            && (heartbeat_ticks..self.timeout_range.end).contains(&due_ticks)
-        {
+        let is_short_pause = (heartbeat_ticks..self.timeout_range.end).contains(&due_ticks);
+        if raw.raft.state == StateRole::Leader && is_short_pause {
             self.ticked_until = self.ticked_until + ticks_to_duration(due_ticks - heartbeat_ticks);
         }
     }
@@ -316,6 +316,7 @@ impl ElectionClock {
         let successor = self.campaigning_successor(raw);
         raw.tick();
         if raw.raft.state == StateRole::Leader && successor.is_some() {
+            // The tick may have made raft-rs abandon the transfer.
             raw.raft.lead_transferee = successor;
         }
         if raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0 {

@@ -41,7 +41,7 @@ pub(super) struct Entries {
     bytes: u64,
     /// Chunks of removed entries that are still to be freed.
     garbage: Vec<Arc<Chunk>>,
-    /// Number of further steps for which they are kept for reuse.
+    /// Number of further steps for which the chunks in `garbage` are kept for reuse.
     reuse_steps_left: u32,
 }
 
@@ -86,8 +86,9 @@ impl PartialEq for Entries {
 
 impl Entries {
     pub(super) fn len(&self) -> usize {
-        let last = self.chunks.back().map_or(0, |last| last.entries.len());
-        (self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES + last).saturating_sub(self.removed_prefix_len)
+        let Some(last_chunk) = self.chunks.back() else { return 0 };
+        let full_chunk_count = self.chunks.len() - 1;
+        (full_chunk_count * CHUNK_ENTRIES + last_chunk.entries.len()).saturating_sub(self.removed_prefix_len)
     }
 
     pub(super) fn get(&self, position: usize) -> Option<&eraftpb::Entry> {
@@ -112,21 +113,27 @@ impl Entries {
 
     /// Returns how many of the last `count` entries before position `end` fit into `bytes`.
     pub(super) fn count_fitting(&self, end: usize, count: usize, bytes: u64) -> usize {
-        let first = end.saturating_sub(count);
+        let start_min = end.saturating_sub(count);
         let mut start = end;
-        let mut remaining = bytes;
-        while start > first {
-            let last = start - 1 + self.removed_prefix_len;
-            let Some(chunk) = self.chunks.get(last / CHUNK_ENTRIES) else { break };
-            let Some(entry) = chunk.entries.get(last % CHUNK_ENTRIES) else { break };
+        let mut remaining_bytes = bytes;
+        while start > start_min {
+            // Position of the next entry to count, from the start of the first chunk.
+            let position = start - 1 + self.removed_prefix_len;
+            let Some(chunk) = self.chunks.get(position / CHUNK_ENTRIES) else { break };
+            let Some(entry) = chunk.entries.get(position % CHUNK_ENTRIES) else { break };
             // A million entries would take too long one by one.
-            let length = last % CHUNK_ENTRIES + 1;
-            let takes_chunk =
-                length == chunk.entries.len() && length <= start - first && chunk.bytes <= remaining;
-            let (taken, bytes) = if takes_chunk { (length, chunk.bytes) } else { (1, size_of_entry(entry)) };
-            let Some(rest) = remaining.checked_sub(bytes) else { break };
-            start -= taken;
-            remaining = rest;
+            let is_last_of_chunk = position % CHUNK_ENTRIES + 1 == chunk.entries.len();
+            let does_chunk_fit = chunk.entries.len() <= start - start_min && chunk.bytes <= remaining_bytes;
+            let (step_entries, step_bytes) = if is_last_of_chunk && does_chunk_fit {
+                (chunk.entries.len(), chunk.bytes)
+            } else {
+                (1, size_of_entry(entry))
+            };
+            if step_bytes > remaining_bytes {
+                break;
+            }
+            start -= step_entries;
+            remaining_bytes -= step_bytes;
         }
         let fitting = end - start;
         // A copy of this list may have other chunks, and must count as much work.
@@ -177,15 +184,17 @@ impl Entries {
         }
         let Some(first_chunk) = self.chunks.front_mut() else { return };
         if first_chunk.bytes > FREED_BYTES_PER_STEP {
+            // This reference keeps the large contents alive, so that they are freed in steps.
             self.garbage.push(Arc::clone(first_chunk));
         }
         let first_chunk = Arc::make_mut(first_chunk);
         for entry in first_chunk.entries.iter_mut().take(self.removed_prefix_len) {
-            let length = size_of_entry(entry);
+            let bytes_before = size_of_entry(entry);
             drop(entry.take_data());
             drop(entry.take_context());
-            first_chunk.bytes -= length - size_of_entry(entry);
-            self.bytes -= length - size_of_entry(entry);
+            let content_bytes = bytes_before - size_of_entry(entry);
+            first_chunk.bytes -= content_bytes;
+            self.bytes -= content_bytes;
         }
     }
 
@@ -237,6 +246,7 @@ impl Entries {
             self.garbage.pop();
         }
         if self.garbage.is_empty() {
+            // Releases the capacity of the vector.
             self.garbage = Vec::new();
         }
     }

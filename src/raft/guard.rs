@@ -232,6 +232,7 @@ impl Recipient<'_> {
     fn admit_position(&self, at: Position) -> Result<(), Refusal> {
         let log = &self.raw.raft.raft_log;
         let index = at.index.value();
+        // Only a committed entry whose term is still in memory can be compared.
         if index > log.committed || index + 1 < log.first_index() {
             return Ok(());
         }
@@ -241,7 +242,8 @@ impl Recipient<'_> {
     /// Checks that a term has one leader (Raft §5.2): while this node leads, no other node may lead the same
     /// term.
     fn admit_leadership(&self, term: Term) -> Result<(), Refusal> {
-        require(!(self.is_leader() && term.value() == self.raw.raft.term), Refusal::SecondLeader)
+        let leads_same_term = self.is_leader() && term.value() == self.raw.raft.term;
+        require(!leads_same_term, Refusal::SecondLeader)
     }
 
     /// Checks that a peer acknowledges only entries that this leader has.

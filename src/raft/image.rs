@@ -62,6 +62,7 @@ pub struct Image {
     /// Replication progress of each member, as the leader knows it. On other nodes, what is left from their own
     /// leadership.
     progress: SortedMap<NodeId, ProgressImage>,
+    /// Whether each voter that has answered in the current election has granted its vote.
     votes: SortedMap<NodeId, bool>,
     /// Reads that no majority has confirmed yet, in order.
     pending_reads: Vec<PendingRead>,
@@ -98,6 +99,7 @@ struct Counters {
     /// This counter and the next one have a meaning only on a leader.
     heartbeat_elapsed: usize,
     uncommitted_size: usize,
+    /// `INVALID_ID` unless leadership is being transferred.
     lead_transferee: u64,
     pending_conf_index: u64,
     persisted: u64,
@@ -113,6 +115,7 @@ struct ProgressImage {
     pending_snapshot: u64,
     recent_active: bool,
     committed: u64,
+    /// Last index of each append in flight.
     in_flight: Vec<u64>,
 }
 
@@ -293,7 +296,10 @@ impl Image {
             raw.raft.maybe_increase_uncommitted_size(&[eraftpb::Entry { data, ..eraftpb::Entry::default() }]);
         }
         raw.raft.election_elapsed = election_elapsed;
-        raw.raft.lead_transferee = Some(self.counters.lead_transferee).filter(|to| *to != INVALID_ID);
+        raw.raft.lead_transferee = match self.counters.lead_transferee {
+            INVALID_ID => None,
+            transferee => Some(transferee),
+        };
         raw.raft.pending_conf_index = self.counters.pending_conf_index;
     }
 
@@ -305,7 +311,7 @@ impl Image {
             tracker.record_vote(node.value(), *granted);
         }
         for (node, image) in &self.progress {
-            let progress = tracker.get_mut(node.value()).expect("the log tells the same members");
+            let progress = tracker.get_mut(node.value()).expect("the log has the same members as the image");
             image.write_to(progress, in_flight_max);
         }
         for PendingRead { context, index, confirmed_by } in &self.pending_reads {
@@ -371,8 +377,9 @@ fn in_flight(progress: &raft::Progress) -> Vec<u64> {
         }
         let count_before = window.count();
         window.free_to(index);
-        last_indexes.extend((window.count()..count_before).map(|_| index));
+        let freed_count = count_before - window.count();
+        last_indexes.extend(core::iter::repeat_n(index, freed_count));
     }
-    debug_assert_eq!(window.count(), 0, "what is in flight lies between what is there and what is next");
+    debug_assert_eq!(window.count(), 0, "appends in flight end between the match index and the next index");
     last_indexes
 }

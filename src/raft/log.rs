@@ -57,6 +57,7 @@ impl ReadUsage {
     }
 }
 
+/// The usage is no part of the state, so it must not make two logs differ.
 impl PartialEq for ReadUsage {
     fn eq(&self, _: &ReadUsage) -> bool {
         true
@@ -152,10 +153,13 @@ impl Log {
 
     /// Removes the entries up to `end` from memory.
     pub(super) fn compact(&mut self, end: LogIndex) {
-        assert!(end <= self.snapshot_at.index, "a snapshot stands for what is forgotten");
+        assert!(end <= self.snapshot_at.index, "only entries that a snapshot contains are removed");
         let count = end.value().saturating_sub(self.start.index.value());
         let count = to_usize(count).min(self.entries.len());
-        let Some(last) = count.checked_sub(1).and_then(|last| self.entries.get(last)) else { return };
+        if count == 0 {
+            return;
+        }
+        let Some(last) = self.entries.get(count - 1) else { return };
         self.start = Position { index: LogIndex::new(last.index), term: Term::new(last.term) };
         self.entries.remove_prefix(count);
     }
@@ -288,6 +292,7 @@ impl Log {
         self.entries.back().map_or(self.start.index.value(), |entry| entry.index)
     }
 
+    /// Returns the position of an index in `entries`, or `None` if it is before the first entry.
     fn offset_of(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.first_entry_index())?).ok()
     }
@@ -312,12 +317,15 @@ impl Storage for Log {
         context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
         let start = self.offset_of(low).ok_or(StorageError::Compacted)?;
-        let end =
-            self.offset_of(high).filter(|end| *end <= self.entries.len()).ok_or(StorageError::Unavailable)?;
+        let end = self.offset_of(high).ok_or(StorageError::Unavailable)?;
+        if end > self.entries.len() {
+            return Err(StorageError::Unavailable.into());
+        }
         // raft-rs may delay only appends.
         let is_append = context.can_async();
         let is_exhausted = is_append && self.read_usage.is_exhausted();
-        if is_exhausted && low == self.read_usage.next_index.get() {
+        let continues_last_append = low == self.read_usage.next_index.get();
+        if is_exhausted && continues_last_append {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
         let entries_max = if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX };
@@ -385,7 +393,8 @@ impl Recovered {
     ///
     /// Returns the first inconsistency.
     pub fn check(self, id: NodeId) -> Result<(), RecoveryError> {
-        self.into_log(id).map(drop)
+        self.into_log(id)?;
+        Ok(())
     }
 
     pub(super) fn into_log(self, id: NodeId) -> Result<Log, RecoveryError> {

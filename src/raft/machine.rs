@@ -84,6 +84,7 @@ pub struct Raft {
     pub(super) last_returned_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     pub(super) caller_reads_entries: bool,
+    /// Number of rejected messages, by reason.
     pub(super) refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
     pub(super) answered_heartbeat_at: SortedMap<NodeId, Instant>,
@@ -330,6 +331,7 @@ impl Raft {
         self.raw.step(message)
     }
 
+    /// Appends `count` copies of an [internal entry](Input::Note), if this node leads.
     fn propose_internal(&mut self, command: Bytes, count: usize) {
         if self.raw.raft.state == StateRole::Leader {
             // raft-rs drops them while too much is uncommitted. The caller then repeats them.
@@ -359,12 +361,12 @@ impl Raft {
     fn handle_persisted(&mut self, number: ReadyNumber) {
         let raft_number = self.outstanding.mark_durable(number);
         self.raw.on_persist_ready(raft_number);
-        self.pending_vote_write = self.pending_vote_write.filter(|ready| *ready > number);
+        self.pending_vote_write.take_if(|ready| *ready <= number);
         if self.pending_vote_write.is_none() {
             self.clock.on_vote_durable(self.now);
         }
-        self.pending_append_write = self.pending_append_write.filter(|ready| *ready > number);
-        self.pending_snapshot_record = self.pending_snapshot_record.filter(|pending| pending.ready > number);
+        self.pending_append_write.take_if(|ready| *ready <= number);
+        self.pending_snapshot_record.take_if(|pending| pending.ready <= number);
     }
 
     fn set_time(&mut self, now: Instant) {
@@ -386,7 +388,7 @@ impl Raft {
         }
     }
 
-    /// Takes the next output that exists already. Unlike `poll`, it does not end the batch of raft-rs.
+    /// Takes the next queued output. Unlike `poll`, it takes no new `Ready` from raft-rs, so the current batch can grow.
     pub(crate) fn poll_queued(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -394,6 +396,7 @@ impl Raft {
     /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
     pub(crate) fn announce_commit_now(&mut self) {
         if let Announcement::Committed { informed_followers, .. } = &mut self.announcement {
+            // A set of informed followers, even an empty one, makes the announcement due.
             informed_followers.get_or_insert_default();
             self.announce();
         }
@@ -405,11 +408,11 @@ impl Raft {
         self.raw.mut_store().begin_step();
         let has_commit_backlog = core::mem::take(&mut self.has_commit_backlog);
         let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
-        let may_lead = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
-        let may_campaign = may_lead && !has_commit_backlog && !must_wait;
+        let is_eligible = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
+        let may_campaign = is_eligible && !has_commit_backlog && !must_wait;
         self.work_in_step = 0;
         let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
-        if has_timed_out && !may_lead {
+        if has_timed_out && !is_eligible {
             self.clock.skip_campaign(&mut self.raw);
         }
         self.update_soft_state();
@@ -472,7 +475,8 @@ impl Machine for Raft {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.advance_clock(now, true);
+        let may_lead = true;
+        self.advance_clock(now, may_lead);
     }
 
     fn poll(&mut self) -> Option<Output> {

@@ -15,8 +15,9 @@ use crate::base::primitives::{to_u64, to_usize};
 /// The `Ready`s that raft-rs has returned and that are not known to be durable.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct OutstandingReadies {
-    /// Number of the last `Ready` in this crate, and its number in raft-rs.
+    /// Number of the last `Ready` in this crate.
     last_number: u64,
+    /// Number of the same `Ready` in raft-rs.
     last_raft_number: u64,
     /// Position of the last entry of each `Ready`, oldest first. `None` if it has no entries.
     last_entries: VecDeque<Option<Position>>,
@@ -46,8 +47,8 @@ impl OutstandingReadies {
         self.last_entries.iter().copied()
     }
 
-    /// Returns the same `Ready`s for a new raft-rs that has returned one more `Ready` than these, and no
-    /// others.
+    /// Returns the same `Ready`s as a restored raft-rs numbers them: it returns one `Ready` that is discarded, and then
+    /// these.
     pub(super) fn renumbered(&self) -> OutstandingReadies {
         let count = to_u64(self.last_entries.len());
         OutstandingReadies { last_raft_number: count.saturating_add(1), ..self.clone() }

@@ -45,18 +45,21 @@ impl HeartbeatRound {
         if !self.is_quiet(raft) {
             return 0;
         }
-        let heartbeat = raft.heartbeat_timeout();
-        let interval = (raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT)
-            .min(heartbeat * QUIET_HEARTBEAT_INTERVALS_MAX);
-        interval
-            .saturating_sub(self.age_ticks)
-            .saturating_sub(heartbeat.saturating_sub(raft.heartbeat_elapsed()))
+        let heartbeat_ticks = raft.heartbeat_timeout();
+        let quiet_interval_ticks = (raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT)
+            .min(heartbeat_ticks * QUIET_HEARTBEAT_INTERVALS_MAX);
+        let ticks_to_quiet_heartbeat = quiet_interval_ticks.saturating_sub(self.age_ticks);
+        let ticks_to_regular_heartbeat = heartbeat_ticks.saturating_sub(raft.heartbeat_elapsed());
+        ticks_to_quiet_heartbeat.saturating_sub(ticks_to_regular_heartbeat)
     }
 
+    /// Returns whether this node leads, confirms no read, and all followers have answered and lack nothing.
     fn is_quiet(&self, raft: &raft::Raft<Log>) -> bool {
         let is_up_to_date = |(node, progress): (&u64, &raft::Progress)| {
-            *node == raft.id
-                || self.responders.contains(node) && progress.committed_index == raft.raft_log.last_index()
+            if *node == raft.id {
+                return true;
+            }
+            self.responders.contains(node) && progress.committed_index == raft.raft_log.last_index()
         };
         raft.state == StateRole::Leader
             && raft.pending_read_count() == 0

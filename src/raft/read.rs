@@ -43,12 +43,13 @@ impl ReadRounds {
         ReadRounds { node, boot, round: None }
     }
 
+    /// Returns the heartbeat context that identifies a round.
     fn context(&self, round: u64) -> Bytes {
         let parts = [self.node.value(), self.boot.value(), round];
         Bytes::from(parts.map(u64::to_le_bytes).concat())
     }
 
-    /// Begins a round. Returns its end if this node is not the leader.
+    /// Begins a round. Returns [`Output::ReadLost`] if this node is not the leader.
     pub(super) fn begin(&mut self, round: u64, raw: &mut RawNode<Log>) -> Option<Output> {
         if raw.raft.state != raft::StateRole::Leader {
             return Some(Output::ReadLost { round });

@@ -50,11 +50,15 @@ impl Raft {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
-            let end = entries.last().map(|last| last.at);
-            let number = self.outstanding.push(ready.number(), end);
+            let last_entry = entries.last().map(|entry| entry.at);
+            let number = self.outstanding.push(ready.number(), last_entry);
             let snapshot = self.installing_snapshot.take();
             if let Some(snapshot) = &snapshot {
-                assert_eq!(ready.snapshot().get_metadata().index, snapshot.at.index.value(), "it was taken");
+                assert_eq!(
+                    ready.snapshot().get_metadata().index,
+                    snapshot.at.index.value(),
+                    "raft-rs has accepted the snapshot"
+                );
                 self.replace_log(number, snapshot);
             }
             let snapshot_index = snapshot.as_ref().map(|snapshot| snapshot.at.index);
@@ -83,11 +87,11 @@ impl Raft {
                     .extend(self.reads.confirm(&read_state.request_ctx, LogIndex::new(read_state.index)));
             }
             let committed = ready.take_committed_entries();
-            let end = committed.last().map(|last| last.index);
+            let last_committed = committed.last().map(|entry| entry.index);
             let has_more_committed =
-                end.is_some_and(|end| self.raw.raft.raft_log.has_next_entries_since(end));
-            if let Some(end) = end {
-                self.last_returned_index = end;
+                last_committed.is_some_and(|index| self.raw.raft.raft_log.has_next_entries_since(index));
+            if let Some(index) = last_committed {
+                self.last_returned_index = index;
             } else if let Some(index) = snapshot_index {
                 self.last_returned_index = index.value();
             }
@@ -153,7 +157,7 @@ impl Raft {
         LogIndex::new(self.last_returned_index)
     }
 
-    /// Returns up to `entries_max` such entries after an index, with at most `bytes_max` bytes unless the first one is larger.
+    /// Returns up to `entries_max` [applicable](Self::applicable) entries after an index, with at most `bytes_max` bytes unless the first one is larger.
     pub(crate) fn applicable_after(
         &self,
         index: LogIndex,
@@ -231,7 +235,8 @@ impl Raft {
         for message in messages {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 let to = NodeId::new(message.to).expect("raft-rs addresses its messages");
-                self.offer_snapshot(to, after.is_none());
+                let is_term_durable = after.is_none();
+                self.offer_snapshot(to, is_term_durable);
                 continue;
             }
             let message = Message::from_raft(message);

@@ -68,7 +68,9 @@ impl Raft {
         }
     }
 
-    /// Returns `false` for a rejection of an append that was replaced already. Sets a fence at any other that interrupts appends.
+    /// Returns whether raft-rs is to get a message: it gets all but the rejections of appends that were replaced already.
+    ///
+    /// Removes a fence that the message answers, and sets one at the first rejection that interrupts the appends.
     fn admit_through_fence(&mut self, from: NodeId, message: &Message) -> bool {
         let (Body::AppendAccepted { index, .. } | Body::AppendRejected { index, .. }) = message.body else {
             return true;
@@ -82,17 +84,22 @@ impl Raft {
         }
         let Some(progress) = self.progress_of(from) else { return true };
         let is_rejection = matches!(message.body, Body::AppendRejected { .. });
-        if !is_rejection || progress.state != ProgressState::Replicate || index.value() <= progress.matched {
+        let interrupts_appends =
+            is_rejection && progress.state == ProgressState::Replicate && index.value() > progress.matched;
+        if !interrupts_appends {
             return true;
         }
         let last_sent_index = progress.next_idx - 1;
-        if fence.is_none() && index.value() < last_sent_index {
+        if fence.is_some() {
+            return false;
+        }
+        if index.value() < last_sent_index {
             let is_sent = self.send_empty_append(from, last_sent_index);
             if is_sent {
                 self.fences.insert(from, LogIndex::new(last_sent_index));
             }
         }
-        fence.is_none()
+        true
     }
 
     fn progress_of(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
@@ -143,6 +150,7 @@ impl Raft {
     fn send_empty_append(&mut self, to: NodeId, index: u64) -> bool {
         let raft = &mut self.raw.raft;
         let Ok(log_term) = raft.raft_log.term(index) else { return false };
+        // raft-rs reports term 0 for an index outside its log.
         if log_term == 0 || raft.state != StateRole::Leader {
             return false;
         }

@@ -64,7 +64,7 @@ impl Raft {
     /// If [`Raft::admit_snapshot`] does not admit it.
     pub(super) fn handle_install(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
         let admission = self.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
-        assert_eq!(admission, Ok(()), "the caller asks first");
+        assert_eq!(admission, Ok(()), "the caller installs only an admitted snapshot");
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
         message.from = from.value();
@@ -72,7 +72,7 @@ impl Raft {
         message.term = term.value();
         message.set_snapshot(into_raft(&snapshot));
         self.installing_snapshot = Some(snapshot);
-        // The snapshot contains them: it is admitted only if it ends after all that is committed.
+        // The snapshot contains these entries: it is admitted only if it ends after all that is committed.
         self.committed_queue.clear();
         self.raw.step(message).expect("raft-rs knows its leader");
     }
@@ -142,15 +142,20 @@ pub fn admit_first_snapshot(
     at: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
-    let is_learner = membership.learners().contains(&own) && term.value() <= INDEX_MAX;
-    if is_learner { admit_contents(own, term, at, membership) } else { Err(Refusal::MalformedSnapshot) }
+    // The limit for indexes also keeps arithmetic with terms from overflowing.
+    let is_term_plausible = term.value() <= INDEX_MAX;
+    if !membership.learners().contains(&own) || !is_term_plausible {
+        return Err(Refusal::MalformedSnapshot);
+    }
+    admit_contents(own, term, at, membership)
 }
 
 fn admit_contents(own_id: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {
-    let is_position_valid = BIRTH.index < at.index && Term::new(1) <= at.term && at.term <= term;
+    let is_index_valid = BIRTH.index < at.index && at.index.value() <= INDEX_MAX;
+    let is_term_valid = Term::new(1) <= at.term && at.term <= term;
     // raft-rs ignores a snapshot whose members do not include this node.
-    let is_member = membership.contains(own_id) && membership.is_sound();
-    if is_position_valid && at.index.value() <= INDEX_MAX && is_member {
+    let is_membership_valid = membership.contains(own_id) && membership.is_sound();
+    if is_index_valid && is_term_valid && is_membership_valid {
         Ok(())
     } else {
         Err(Refusal::MalformedSnapshot)

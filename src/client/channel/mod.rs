@@ -40,12 +40,15 @@ use crate::partition::replicas::exchange::{
 
 /// Time for which a node holds an exchange while it has no answers.
 const IDLE_WAIT: Duration = Duration::from_secs(5);
-/// The same for an exchange with batches. Its reply opens the window, even if a partition cannot commit.
+/// Time for which a node holds an exchange with batches. Its reply opens the window, even if a partition cannot commit.
 const WRITE_WAIT: Duration = Duration::from_millis(100);
 /// Delay of the next poll after a failure.
 const POLL_BACKOFF: Duration = Duration::from_millis(30);
 /// Maximum number of exchanges of a producer in flight.
 const WRITE_EXCHANGES_MAX: usize = 64;
+
+/// Number of exchanges that a consumer may have in flight, however small its window is.
+const READ_EXCHANGES_MIN: usize = 2;
 /// Maximum window of a consumer on a link without latency. A larger one would only take the node's memory.
 const READ_WINDOW_BYTES: usize = 2 * 1024 * 1024;
 
@@ -63,17 +66,19 @@ pub(crate) struct Channel {
     session_rng: Stream,
     /// The node's mailbox for this session, once it has replied.
     mailbox: Option<MailboxId>,
-    /// Last tag of a question, or number of an exchange.
+    /// Last value of the counter from which both the tags of questions and the numbers of exchanges are taken.
     last_number: u64,
-    /// Questions that are not sent yet, and their turns by their tags.
+    /// Questions that are not sent yet.
     queued: FairQueue<PartitionId, QueuedQuestion>,
+    /// Position of each of those questions in `queued`.
     turns_by_tag: SortedMap<u64, Turn>,
     /// Questions that were sent and have no answer.
     open_questions: SortedMap<u64, OpenQuestion>,
-    /// Number of the urgent ones among them.
+    /// Number of urgent questions in `open_questions`.
     urgent_count: usize,
     /// Bytes of records that the queued and open questions ask for without waiting.
     backlog: usize,
+    /// Exchanges without a reply, by their numbers. They include those of earlier sessions.
     exchanges: SortedMap<u64, ExchangeInFlight>,
     window: Window,
     /// Bytes of records in the longest recent reply. After a short one, surplus polls would keep questions out of the window.
@@ -81,6 +86,7 @@ pub(crate) struct Channel {
     /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
     has_exhausted_grant: bool,
     next_poll_at: Instant,
+    /// Outcomes that were not polled yet, each with the tag of its question.
     outcomes: VecDeque<(u64, Outcome)>,
 }
 
@@ -108,7 +114,9 @@ struct OpenQuestion {
 #[derive(Debug)]
 struct ExchangeInFlight {
     session: u64,
+    /// Bytes of the batches that it carries.
     bytes: usize,
+    /// Bytes of records that the reply may contain.
     granted_bytes: usize,
     has_questions: bool,
     sent_at: Instant,
@@ -139,11 +147,12 @@ impl Channel {
     /// Queues a question, and returns its tag. One that appends a batch gets its records from `payload`.
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
         self.last_number += 1;
+        let tag = self.last_number;
         self.backlog += addressed.question.backlog();
-        let queued = QueuedQuestion { tag: self.last_number, addressed, payload };
-        self.turns_by_tag
-            .insert(self.last_number, self.queued.push(queued.addressed.partition, queued.bytes(), queued));
-        self.last_number
+        let question = QueuedQuestion { tag, addressed, payload };
+        let turn = self.queued.push(question.addressed.partition, question.bytes(), question);
+        self.turns_by_tag.insert(tag, turn);
+        tag
     }
 
     /// Returns whether a question waits to be sent.
@@ -153,7 +162,8 @@ impl Channel {
 
     /// Returns the records of a batch, if it is not sent yet.
     pub(crate) fn unsent_payload(&mut self, tag: u64) -> Option<&mut Payload> {
-        self.queued.get_mut(*self.turns_by_tag.get(&tag)?)?.payload.as_mut()
+        let turn = *self.turns_by_tag.get(&tag)?;
+        self.queued.get_mut(turn)?.payload.as_mut()
     }
 
     /// Drops a question, so that it gets no outcome. Returns whether it certainly was not sent.
@@ -169,8 +179,13 @@ impl Channel {
     pub(crate) fn fail_queued(&mut self, failure: &Failure) {
         while let Some(tag) = self.turns_by_tag.keys().next().copied() {
             self.withdraw(tag);
-            self.outcomes.push_back((tag, (None, Err(failure.clone()))));
+            self.fail_question(tag, Err(failure.clone()));
         }
+    }
+
+    /// Reports a rejection or a failure as the outcome of a question. It names no cluster.
+    fn fail_question(&mut self, tag: u64, result: Result<Reply, Failure>) {
+        self.outcomes.push_back((tag, (None, result)));
     }
 
     /// Removes an open question, and returns whether there was one.
@@ -205,23 +220,38 @@ impl Channel {
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
         let window_bytes = self.limit();
         let chunk_bytes = self.limit().div_ceil(CHUNKS_PER_WINDOW);
-        let current = self.exchanges.values().filter(|call| call.session == self.session);
-        let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
+        let mut exchange_count = 0;
+        let mut bytes_in_flight = 0;
+        for exchange in self.exchanges.values().filter(|exchange| exchange.session == self.session) {
+            exchange_count += 1;
+            bytes_in_flight += exchange.bytes;
+        }
         let has_capacity = match self.direction {
-            Direction::Write => calls < WRITE_EXCHANGES_MAX && bytes < window_bytes,
-            Direction::Read => calls < (window_bytes / chunk_bytes.max(self.recent_reply_bytes_max)).max(2),
+            Direction::Write => exchange_count < WRITE_EXCHANGES_MAX && bytes_in_flight < window_bytes,
+            Direction::Read => {
+                let expected_reply_bytes = chunk_bytes.max(self.recent_reply_bytes_max);
+                exchange_count < (window_bytes / expected_reply_bytes).max(READ_EXCHANGES_MIN)
+            }
         };
-        let polls_wanted = match self.direction {
+        // A poll is an exchange without new questions, which fetches the answers to the open ones.
+        let wanted_poll_count = match self.direction {
             Direction::Write => 1,
             Direction::Read if self.has_exhausted_grant => self.open_questions.len(),
             Direction::Read => self.urgent_count.max(1),
         };
-        let is_poll_due = !self.open_questions.is_empty() && calls < polls_wanted && self.next_poll_at <= now;
-        if !has_capacity || (self.queued.is_empty() && !is_poll_due) {
+        let is_poll_due =
+            !self.open_questions.is_empty() && exchange_count < wanted_poll_count && self.next_poll_at <= now;
+        let has_work = !self.queued.is_empty() || is_poll_due;
+        if !has_capacity || !has_work {
             return None;
         }
+        Some(self.begin_exchange(now, chunk_bytes))
+    }
+
+    /// Takes queued questions up to `chunk_bytes`, or a single larger one, and returns their exchange with its number.
+    fn begin_exchange(&mut self, now: Instant, chunk_bytes: usize) -> (u64, Request) {
         self.last_number += 1;
-        let call = self.last_number;
+        let exchange_number = self.last_number;
         let mut questions = Vec::new();
         let mut bytes = 0;
         while questions.len() < questions_max()
@@ -238,28 +268,27 @@ impl Channel {
                 self.urgent_count += 1;
             }
             self.turns_by_tag.remove(&tag);
-            self.open_questions.insert(tag, OpenQuestion { exchange_number: call, is_urgent, backlog });
+            self.open_questions.insert(tag, OpenQuestion { exchange_number, is_urgent, backlog });
             questions.push((tag, addressed));
         }
         let has_batch = questions.iter().any(|(_, addressed)| addressed.question.produce().is_some());
         let session = self.session;
         let has_questions = !questions.is_empty();
         self.exchanges.insert(
-            call,
+            exchange_number,
             ExchangeInFlight { session, bytes, granted_bytes: chunk_bytes, has_questions, sent_at: now },
         );
         let wait = if has_batch { WRITE_WAIT } else { IDLE_WAIT };
         let exchange = Exchange { session, bytes: saturating_u32(chunk_bytes), wait, questions };
-        Some((call, Request::of_exchange(self.direction, &exchange)))
+        (exchange_number, Request::of_exchange(self.direction, &exchange))
     }
 
     /// Handles the outcome of an exchange.
     pub(crate) fn answered(&mut self, now: Instant, number: u64, outcome: Result<Reply, Failure>) {
-        let Some(exchange) =
-            self.exchanges.remove(&number).filter(|exchange| exchange.session == self.session)
-        else {
+        let Some(exchange) = self.exchanges.remove(&number) else { return };
+        if exchange.session != self.session {
             return;
-        };
+        }
         let failed_outcome = match outcome {
             Ok(reply) if let Some(exchanged) = reply.exchanged() => {
                 return self.handle_answers(now, &exchange, exchanged);
@@ -272,8 +301,8 @@ impl Channel {
         };
         self.next_poll_at = now + POLL_BACKOFF;
         let is_busy = failed_outcome == Ok(Reply::Rejected(Rejection::Busy));
-        let keeps_session =
-            is_busy || (exchange.has_questions && !matches!(failed_outcome, Err(Failure::Lost(_))));
+        let may_have_lost_answers = matches!(failed_outcome, Err(Failure::Lost(_)));
+        let keeps_session = is_busy || (exchange.has_questions && !may_have_lost_answers);
         let failed_tags = self
             .open_questions
             .iter()
@@ -281,7 +310,7 @@ impl Channel {
             .map(|(tag, _)| *tag);
         for tag in failed_tags.collect::<Vec<u64>>() {
             self.close_question(tag);
-            self.outcomes.push_back((tag, (None, failed_outcome.clone())));
+            self.fail_question(tag, failed_outcome.clone());
         }
         if !keeps_session {
             self.reset_session(match failed_outcome {
@@ -322,7 +351,7 @@ impl Channel {
     fn reset_session(&mut self, reason: String) {
         while let Some(tag) = self.open_questions.keys().next().copied() {
             self.close_question(tag);
-            self.outcomes.push_back((tag, (None, Err(Failure::Lost(reason.clone())))));
+            self.fail_question(tag, Err(Failure::Lost(reason.clone())));
         }
         self.session = self.session_rng.draw();
         self.mailbox = None;

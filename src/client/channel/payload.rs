@@ -19,7 +19,7 @@ pub(crate) enum Payload {
         original_records: Arc<[Record]>,
         /// Number of records at the start that have left the batch.
         dropped_count: usize,
-        /// Encoded size of the others.
+        /// Encoded size of the records that are not dropped.
         bytes: usize,
     },
     Opaque(OpaqueBatch),

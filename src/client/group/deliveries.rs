@@ -24,7 +24,7 @@ pub(super) struct Deliveries {
     ready: VecDeque<RecordRun>,
     /// The unfinished records that the application has taken.
     in_progress: Option<RecordRun>,
-    /// Whether the application has finished or committed only a part of them. It then gets the rest again.
+    /// Whether the application has finished or committed only a part of `in_progress`. It then gets the rest again.
     is_partly_finished: bool,
 }
 
@@ -73,14 +73,18 @@ impl Deliveries {
             return None;
         }
         let mut run = self.ready.pop_front()?;
-        let records: Vec<Consumed> = run.records.drain(..run.records.len().min(records_max.max(1))).collect();
+        let taken_count = run.records.len().min(records_max.max(1));
+        let records: Vec<Consumed> = run.records.drain(..taken_count).collect();
         let position = run.start_position();
         let token = run.token;
         let may_reader_continue = run.blocks_reader && run.records.is_empty();
-        match (run.records.is_empty(), run.blocks_reader) {
-            (true, _) => {}
-            (false, true) => self.ready.push_back(run),
-            (false, false) => self.ready.push_front(run),
+        if !run.records.is_empty() {
+            // Only a run that was put back does not block its reader. It stays ahead of all other partitions.
+            if run.blocks_reader {
+                self.ready.push_back(run);
+            } else {
+                self.ready.push_front(run);
+            }
         }
         let taken_run = RecordRun {
             records: records.clone().into(),
@@ -100,17 +104,17 @@ impl Deliveries {
 
     /// Returns the partition of the taken records, unless the application has finished all of them one by one.
     pub(super) fn busy_partition(&self) -> Option<u32> {
-        self.in_progress
-            .as_ref()
-            .filter(|run| !self.is_partly_finished || !run.records.is_empty())
-            .map(RecordRun::partition_number)
+        let run = self.in_progress.as_ref()?;
+        let is_all_finished = self.is_partly_finished && run.records.is_empty();
+        if is_all_finished { None } else { Some(run.partition_number()) }
     }
 
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Returns the position before the taken record at `offset`, but not before a finished one.
+    /// Marks the taken records as partly finished. Returns the position before the record at `offset`, but not before a
+    /// finished one.
     pub(super) fn split_at(&mut self, offset: Offset) -> Option<RecordPosition> {
         let run = self.in_progress.as_ref()?;
         self.is_partly_finished = true;
@@ -132,7 +136,8 @@ impl Deliveries {
 
     /// Ends the work on the taken records. Returns the position after them, unless it is finished or committed already.
     pub(super) fn finish(&mut self) -> Option<RecordPosition> {
-        self.in_progress.take().filter(|run| !run.records.is_empty()).map(|run| run.position)
+        let run = self.in_progress.take()?;
+        if run.records.is_empty() { None } else { Some(run.position) }
     }
 
     /// Drops the waiting records of the partitions that are not wanted.

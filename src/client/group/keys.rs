@@ -46,15 +46,19 @@ impl GroupKeys {
     /// Returns the range that contains the positions of all groups.
     #[must_use]
     pub fn all_positions() -> Range {
+        // Without a group and a topic, the prefix covers all of them.
         GroupKeys(String::new()).positions()
     }
 
     /// Splits the key of a position into its group, topic and partition number.
     #[must_use]
     pub fn parse(key: &[u8]) -> Option<(String, String, u32)> {
-        let names = str::from_utf8(key).ok()?.strip_prefix(SYSTEM_PREFIX)?.strip_prefix("position/")?;
-        let mut names = names.split('/').map(unescape);
-        Some((names.next()?, names.next()?, names.next()?.parse().ok()?))
+        let path = str::from_utf8(key).ok()?.strip_prefix(SYSTEM_PREFIX)?.strip_prefix("position/")?;
+        let mut segments = path.split('/').map(unescape);
+        let group = segments.next()?;
+        let topic = segments.next()?;
+        let partition_number = segments.next()?.parse().ok()?;
+        Some((group, topic, partition_number))
     }
 
     /// Returns the range that contains the group's members.

@@ -166,6 +166,7 @@ pub struct Group {
     members: SortedMap<Bytes, KnownMember>,
     watched_until: LogIndex,
     watch: WatchState,
+    /// What this member has to acquire and revoke. `None` if that must be computed again.
     rebalance: Option<Rebalance>,
     owned: SortedMap<u32, OwnedPartition>,
     /// Revoked partitions, each with the deadline for the application to finish its records.
@@ -174,7 +175,7 @@ pub struct Group {
     /// Positions after processed records that are not committed yet. They are committed at `next_commit_at`.
     uncommitted_positions: SortedMap<u32, RecordPosition>,
     next_commit_at: Instant,
-    /// Whether the transaction in flight has such positions.
+    /// Whether the transaction in flight stores positions of processed records.
     is_storing_positions: bool,
     /// Partition at which a commit continues that needs several transactions.
     next_partition_to_commit: u32,
@@ -216,14 +217,23 @@ enum WatchState {
 #[derive(Clone, Debug)]
 enum Step {
     Idle,
+    /// Reads the committed positions of the partitions with these numbers, in order to acquire them.
     ReadingPositions(Vec<u32>),
-    /// With the keys of the positions that were read before, and the earlier pages of members.
-    ReadingMembers(Vec<(u32, Option<Entry>)>, Option<Page>),
+    ReadingMembers {
+        /// Each partition to acquire, with the entry of its position as it was read before the members.
+        position_entries: Vec<(u32, Option<Entry>)>,
+        /// The members that were read so far.
+        earlier_pages: Option<Page>,
+    },
+    /// Acquires these partitions, each with its committed position.
     Acquiring(Vec<(u32, Option<RecordPosition>)>),
     /// Any transaction of which only the success matters.
     Writing,
-    /// With the number of the application's operations, and the positions that are written with them.
-    Committing(usize, Vec<RecordPosition>),
+    Committing {
+        /// Number of the application's operations, which precede those for the positions.
+        operation_count: usize,
+        positions: Vec<RecordPosition>,
+    },
     Leaving,
     Ended,
 }
@@ -333,7 +343,7 @@ impl Group {
     /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
     #[must_use]
     pub fn is_committing(&self) -> bool {
-        self.requested_commit.is_some() || matches!(self.step, Step::Committing(..))
+        self.requested_commit.is_some() || matches!(self.step, Step::Committing { .. })
     }
 
     /// Returns whether the member owns its full share of partitions, and has reached the end of each.
@@ -419,14 +429,14 @@ impl Group {
         if let Step::ReadingPositions(numbers) = &self.step {
             let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
             let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
-            let position_entries =
-                keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next_key| key < next_key));
-            let position_entries =
-                position_entries.map(|(number, key)| (number, entries.remove(&key))).collect();
-            self.scan(self.keys.members(), Step::ReadingMembers(position_entries, None));
-        } else if let Step::ReadingMembers(position_entries, earlier_pages) =
-            core::mem::replace(&mut self.step, Step::Idle)
-        {
+            let is_within_page = |key: &Bytes| page.next.as_ref().is_none_or(|next_key| key < next_key);
+            let keys_in_page = keys.filter(|(_, key)| is_within_page(key));
+            let position_entries = keys_in_page.map(|(number, key)| (number, entries.remove(&key))).collect();
+            self.scan(self.keys.members(), Step::ReadingMembers { position_entries, earlier_pages: None });
+            return Ok(());
+        }
+        let step = core::mem::replace(&mut self.step, Step::Idle);
+        if let Step::ReadingMembers { position_entries, earlier_pages } = step {
             if let Some(earlier_pages) = earlier_pages {
                 // The watch continues after the first page, so it also reports what has changed between the pages.
                 page.at = earlier_pages.at;
@@ -435,7 +445,7 @@ impl Group {
             if let Some(next_key) = page.next.take() {
                 self.scan(
                     self.keys.members().starting_at(next_key),
-                    Step::ReadingMembers(position_entries, Some(page)),
+                    Step::ReadingMembers { position_entries, earlier_pages: Some(page) },
                 );
                 return Ok(());
             }
@@ -496,7 +506,7 @@ impl Group {
                     self.outputs.push_back(GroupOutput::Start { number, token: transacted.at, position });
                 }
             }
-            Step::Committing(operation_count, positions) => {
+            Step::Committing { operation_count, positions } => {
                 if transacted.is_met {
                     for position in &positions {
                         self.uncommitted_positions.remove(&position.partition().number);
@@ -511,7 +521,7 @@ impl Group {
             Step::Leaving => self.end(Ok(())),
             Step::Idle
             | Step::ReadingPositions(_)
-            | Step::ReadingMembers(..)
+            | Step::ReadingMembers { .. }
             | Step::Acquiring(_)
             | Step::Writing
             | Step::Ended => {}
@@ -530,11 +540,8 @@ impl Group {
                 self.members.values().map(|known| (known.joined_at, &known.member.partitions)).collect();
             let partitions_by_rank: Vec<&BTreeSet<u32>> =
                 partitions_by_join_index.values().copied().collect();
-            let share = share(
-                self.partition_count,
-                &partitions_by_rank,
-                partitions_by_join_index.range(..joined_at).count(),
-            );
+            let rank = partitions_by_join_index.range(..joined_at).count();
+            let share = share(self.partition_count, &partitions_by_rank, rank);
             for number in &share.to_revoke {
                 self.revocation_deadlines.entry(*number).or_insert_with(|| {
                     self.outputs.push_back(GroupOutput::Stop(*number));
@@ -554,7 +561,8 @@ impl Group {
         }
         match self.watch {
             WatchState::NeedsScan => {
-                self.scan(self.keys.members(), Step::ReadingMembers(Vec::new(), None));
+                let step = Step::ReadingMembers { position_entries: Vec::new(), earlier_pages: None };
+                self.scan(self.keys.members(), step);
                 return Ok(());
             }
             WatchState::Idle => {
@@ -566,18 +574,19 @@ impl Group {
         let to_acquire: Vec<u32> =
             self.update_rebalance()?.to_acquire.iter().take(positions_max()).copied().collect();
         let busy_partition = self.deliveries.busy_partition();
-        let releasable = self
+        let releasable: Vec<u32> = self
             .revocation_deadlines
             .iter()
-            .filter(|(number, until)| Some(**number) != busy_partition || **until <= self.now);
-        let releasable: Vec<u32> = releasable.take(positions_max()).map(|(number, _)| *number).collect();
+            .filter(|(number, deadline)| Some(**number) != busy_partition || **deadline <= self.now)
+            .map(|(number, _)| *number)
+            .take(positions_max())
+            .collect();
+        let is_commit_due = self.next_commit_at <= self.now || self.is_leaving;
         if let Some(RequestedCommit { changes, position }) = self.requested_commit.take() {
             self.commit_with_changes(changes, position);
         } else if !releasable.is_empty() {
             self.release(&releasable);
-        } else if !self.uncommitted_positions.is_empty()
-            && (self.next_commit_at <= self.now || self.is_leaving)
-        {
+        } else if !self.uncommitted_positions.is_empty() && is_commit_due {
             self.commit_positions(None);
         } else if self.is_leaving {
             self.transact(Transaction::new().then(Operation::delete(self.member_key.clone())), Step::Leaving);
@@ -599,14 +608,16 @@ impl Group {
             other_partitions.take(OPERATIONS_MAX).map(|(_, other_position)| other_position.clone()).collect();
         let operation_count = changes.then.len();
         if !positions.is_empty() && operation_count + positions.len() > positions_max() {
+            // They do not fit into one transaction, so the positions of the other partitions are committed first.
             self.requested_commit = Some(RequestedCommit { changes, position });
             return self.commit_positions(committed_partition);
         }
         positions.extend(position);
         changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
-        self.transact(changes, Step::Committing(operation_count, positions));
+        self.transact(changes, Step::Committing { operation_count, positions });
     }
 
+    /// Commits as many positions of processed records as fit into one transaction.
     fn commit_positions(&mut self, skipped_partition: Option<u32>) {
         let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != skipped_partition;
         let due_positions: Vec<_> = self
@@ -614,7 +625,8 @@ impl Group {
             .extract_if(self.next_partition_to_commit.., is_due)
             .take(positions_max())
             .collect();
-        match due_positions.get(positions_max() - 1) {
+        let last_of_full_transaction = due_positions.get(positions_max() - 1);
+        match last_of_full_transaction {
             Some((last, _)) => self.next_partition_to_commit = last + 1,
             None => {
                 self.next_partition_to_commit = 0;

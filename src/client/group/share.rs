@@ -10,8 +10,9 @@ use crate::base::primitives::to_usize;
 /// What one member has to change.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Rebalance {
-    /// Number of partitions that it is to own.
+    /// Number of partitions that the member is to own.
     pub(super) quota: usize,
+    /// Partitions that the member owns beyond its quota, or that the topic no longer has.
     pub(super) to_revoke: Vec<u32>,
     /// Partitions without an owner that it is to take, in ascending order.
     pub(super) to_acquire: Vec<u32>,
@@ -28,10 +29,12 @@ pub(super) fn share(partition_count: u32, owned_by_rank: &[&BTreeSet<u32>], rank
         |rank: usize| quota(rank).saturating_sub(owned_by_rank[rank].range(..partition_count).count());
     let owned_by_anyone: BTreeSet<u32> = owned_by_rank.iter().copied().flatten().copied().collect();
     let unowned = (0..partition_count).filter(|number| !owned_by_anyone.contains(number));
+    let kept_count = quota(rank) - shortfall(rank);
+    let acquired_by_older_members: usize = (0..rank).map(shortfall).sum();
     Rebalance {
         quota: quota(rank),
-        to_revoke: owned_by_rank[rank].iter().skip(quota(rank) - shortfall(rank)).copied().collect(),
-        to_acquire: unowned.skip((0..rank).map(shortfall).sum()).take(shortfall(rank)).collect(),
+        to_revoke: owned_by_rank[rank].iter().skip(kept_count).copied().collect(),
+        to_acquire: unowned.skip(acquired_by_older_members).take(shortfall(rank)).collect(),
     }
 }
 

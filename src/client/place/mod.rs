@@ -41,7 +41,7 @@ pub const RECIPE_PREFIX: &str = SYSTEM_PREFIX;
 /// Suffix of the key of an exclusive lock entry, and its initial value. Clients of 0.1.2 and earlier read only the
 /// value.
 const EXCLUSIVE: &str = "alone";
-/// The same for a participant that shares a lock.
+/// Suffix of the key of a shared lock entry, and its initial value.
 const SHARED: &str = "shared";
 
 /// The kind of a queue. Each kind has its own namespace.
@@ -79,7 +79,8 @@ impl Queue {
     /// Returns the kind and the name of the queue to which a key belongs.
     #[cfg(feature = "quic-base")]
     pub(crate) fn of_key(key: &[u8]) -> Option<(Queue, &str)> {
-        let name = str::from_utf8(kv::system::queue_of(key)?.0).ok()?;
+        let (name, _) = kv::system::queue_of(key)?;
+        let name = str::from_utf8(name).ok()?;
         let kinds = [Queue::Lock, Queue::Election, Queue::Semaphore, Queue::Barrier, Queue::Service];
         kinds.into_iter().find(|kind| key.starts_with(kind.prefix(name).as_bytes())).map(|kind| (kind, name))
     }
@@ -153,9 +154,9 @@ pub struct Place {
     rule: Rule,
     /// Key of the marker that says up to which entry a barrier was open.
     marker_key: Bytes,
-    /// Index of the entry, once it was answered.
+    /// Fencing token: the log index at which the entry was added, once that is known.
     token: Option<LogIndex>,
-    /// Last place for which the barrier was open, once it was.
+    /// Token of the last participant for which the barrier was open. `None` until it has opened.
     last_token_of_round: Option<LogIndex>,
     /// The queue in its order, as far as it is known.
     entries: Vec<(Bytes, Entry)>,
@@ -164,23 +165,24 @@ pub struct Place {
 
 #[derive(Clone, Debug)]
 enum State {
-    /// The queue is read, as it was at an index or as it is.
+    /// Reads the queue, either its latest state or that at an index.
     Reading(Scan),
     /// Some change lets the participant proceed, or makes it read the queue again.
     Waiting {
         watch: WatchPosition,
         rereads_on_change: bool,
     },
-    /// Reads for which places the barrier was open. The queue is known up to an index.
+    /// Reads the marker, to learn for which entries the barrier was open. The queue is known up to this index.
     ReadingMarker(LogIndex),
     /// Writes the marker, because the barrier was open at this index.
     WritingMarker(LogIndex),
     Proceeding,
-    /// The place is removed once all commands below this number have ended.
+    /// Waits until the entry can be removed.
     Leaving {
-        after: u64,
+        /// If the entry may still be in flight, all commands below this sequence number must end first.
+        awaits_commands_below: Option<u64>,
     },
-    /// The place is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
+    /// The entry is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
     Draining {
         /// Part of the queue that may still contain participants of its round.
         unread_range: kv::Range,
@@ -242,7 +244,9 @@ impl Place {
     /// A cancelled transaction that adds the entry may still be in flight. If it were applied after the removal, the
     /// entry would remain until the session ends. In that case, the removal waits for the session's commands in flight.
     pub fn leave(&mut self, numbers: &Numbers) {
-        self.state = State::Leaving { after: if self.token.is_some() { 0 } else { numbers.next_number() } };
+        let is_entry_confirmed = self.token.is_some();
+        let awaits_commands_below = if is_entry_confirmed { None } else { Some(numbers.next_number()) };
+        self.state = State::Leaving { awaits_commands_below };
     }
 
     /// Returns the transaction that removes the entry.
@@ -250,8 +254,8 @@ impl Place {
     /// Returns `None` before [`leave`](Place::leave), and while the removal has to wait for an earlier command.
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
-        let State::Leaving { after } = &self.state else { return None };
-        if numbers.oldest() < *after {
+        let State::Leaving { awaits_commands_below } = &self.state else { return None };
+        if awaits_commands_below.is_some_and(|number| numbers.oldest() < number) {
             return None;
         }
         Some(
@@ -393,9 +397,10 @@ impl Place {
             State::ReadingMarker(known_until) => {
                 let known_until = *known_until;
                 let page = decode::<Page>(answer)?;
-                let last = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
-                if last.is_some() && last >= self.token {
-                    self.last_token_of_round = last;
+                let marked_token = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
+                let was_open_for_this_entry = marked_token.is_some() && marked_token >= self.token;
+                if was_open_for_this_entry {
+                    self.last_token_of_round = marked_token;
                     self.state = State::Proceeding;
                 } else {
                     let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), known_until);
@@ -403,8 +408,8 @@ impl Place {
                 }
             }
             State::Draining { watch: watch @ Some(_), .. } => {
-                let position = watch.as_mut().map(|watch| watch.answered(applied, answer));
-                if matches!(position, Some(Ok(changes)) if changes.changes.is_empty()) {
+                let watch_result = watch.as_mut().map(|watch| watch.answered(applied, answer));
+                if matches!(watch_result, Some(Ok(changes)) if changes.changes.is_empty()) {
                     return Ok(false);
                 }
                 *watch = None;
@@ -439,8 +444,9 @@ impl Place {
         let mut remaining = changes.changes.into_iter().peekable();
         while let Some(change) = remaining.next() {
             self.entries.retain(|(key, _)| *key != change.key);
-            let after = change.after.filter(is_queue_entry);
-            if let Some(entry) = after {
+            if let Some(entry) = change.after
+                && is_queue_entry(&entry)
+            {
                 let position = self.entries.partition_point(|(_, other)| other.created <= entry.created);
                 self.entries.insert(position, (change.key, entry));
             }

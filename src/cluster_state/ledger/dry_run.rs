@@ -27,26 +27,29 @@ impl DryRun {
         entry: &Entry,
         mut perform: impl FnMut(&Context, Effect<'_>) -> Bytes,
     ) -> bool {
-        let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
+        let Some(content) = entry.command() else { return true };
         let rules = &mut self.rules;
         let level = self.level;
         let mut ends_dry_run = false;
         let version_before = version_of(rules.as_ref());
-        let call = |time, call: Call<'_>| {
-            ends_dry_run |= matches!(
-                call,
-                Call::Control(ControlEntry::InForce(_) | ControlEntry::Mark { .. } | ControlEntry::Audit)
-            );
+        let on_call = |time, call: Call<'_>| {
+            if let Call::Control(ControlEntry::InForce(_) | ControlEntry::Mark { .. } | ControlEntry::Audit) =
+                call
+            {
+                ends_dry_run = true;
+            }
             if !activate_version(rules, call) {
                 return Bytes::new();
             }
             let context = context_of(call, entry.at.index, level, version_of(rules.as_ref()), time);
-            Effect::of(&context, call, version_before)
-                .map(|effect| perform(&context, effect))
-                .unwrap_or_default()
+            match Effect::of(&context, call, version_before) {
+                Some(effect) => perform(&context, effect),
+                None => Bytes::new(),
+            }
         };
+        // The metadata is not copied, so its commands are skipped.
         let apply_metadata = |_: &_| (Ok(Outcome::Same), Vec::new());
-        let applied = self.sessions.apply_by(level, entry.at, content, call, apply_metadata);
+        let applied = self.sessions.apply_by(level, entry.at, content, on_call, apply_metadata);
         !ends_dry_run && !matches!(applied, Applied::Metadata(_))
     }
 }

@@ -26,7 +26,8 @@ impl<'a> Effect<'a> {
             Call::Execute(.., command) => Some(Effect::Command(command)),
             Call::Ended(session) => Some(Effect::SessionEnd(session)),
             Call::Control(ControlEntry::InForce(rules)) => {
-                (context.version != version_before).then_some(Effect::Raise(rules))
+                let has_version_changed = context.version != version_before;
+                has_version_changed.then_some(Effect::Raise(rules))
             }
             Call::Control(ControlEntry::Timer) => Some(Effect::Timer),
             Call::Control(_) => None,

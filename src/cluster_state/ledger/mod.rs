@@ -4,7 +4,7 @@
 //! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ [descent] │ [copies] │ state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ [lineage] │ [later generations] │ state machine
 //! ```
 //!
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
@@ -56,11 +56,15 @@ pub struct ClusterState {
     metadata: Metadata,
     /// Active name and version of the state machine, once the log has recorded them.
     rules: Option<RulesInForce>,
+    /// Join tokens, and the joins that they have admitted.
     enrollment: Enrollment,
     id: Option<ClusterId>,
     policy: Policy,
+    /// The current generation and how it began, from feature level 6 on.
     descent: Option<Descent>,
+    /// Later generations that have run at the same time as this one (split brain).
     coexistence: Coexistence,
+    /// Number of virtual nodes on the hash ring, unless it is the default.
     virtual_nodes: Option<u32>,
 }
 
@@ -111,6 +115,7 @@ impl ClusterState {
         self.descent.as_ref()
     }
 
+    /// Returns the record of the last forced recovery or restore, if there was one.
     pub(crate) fn loss(&self) -> Option<&Loss> {
         self.descent.as_ref()?.loss.as_ref()
     }
@@ -178,18 +183,18 @@ impl ClusterState {
 
     /// Returns whether an entry certainly means nothing to the state machine.
     pub(crate) fn is_cluster_only(&self, entry: &Entry) -> bool {
-        let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
+        let Some(content) = entry.command() else { return true };
         let expires_no_session =
             |time: ClusterTime| self.next_expiry().is_none_or(|expires| expires > time.max(self.time()));
         time_of_cluster_entry(content).is_some_and(expires_no_session)
     }
 
-    /// Applies the entry at `at`, and passes to `call` what it means for the state machine.
+    /// Applies the entry at `at`, and passes to `on_call` what it means for the state machine.
     pub(crate) fn apply_by(
         &mut self,
         at: Position,
         entry: &[u8],
-        mut call: impl FnMut(Context, Call<'_>) -> Bytes,
+        mut on_call: impl FnMut(Context, Call<'_>) -> Bytes,
     ) -> Applied {
         let metadata = &mut self.metadata;
         let directory = &self.directory;
@@ -200,31 +205,32 @@ impl ClusterState {
             None => metadata.replay(at.index, command),
         };
         let mut factor_change = None;
-        let in_context = |time: ClusterTime, effect: Call<'_>| {
-            if !activate_version(rules, effect) {
+        let handle_call = |time: ClusterTime, call: Call<'_>| {
+            if !activate_version(rules, call) {
                 return Bytes::new();
             }
-            if let Call::Control(ControlEntry::Enroll(change)) = effect {
+            if let Call::Control(ControlEntry::Enroll(change)) = call {
                 self.enrollment.apply(time.elapsed(), change);
-            } else if let Call::Control(ControlEntry::Identify(id)) = effect {
+            } else if let Call::Control(ControlEntry::Identify(id)) = call {
                 self.id.get_or_insert(*id);
-            } else if let Call::Control(ControlEntry::BeginLineage(id)) = effect {
+            } else if let Call::Control(ControlEntry::BeginLineage(id)) = call {
                 self.id.get_or_insert(*id);
                 self.descent.get_or_insert_with(|| Descent::starting_at(at.index));
-            } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = effect {
+            } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = call {
                 self.coexistence.note(*generation, members.iter().copied());
-            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = effect {
+            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call {
                 if level < SIZED_RINGS {
                     self.virtual_nodes.get_or_insert(*virtual_nodes);
                 }
-            } else if let Call::Control(ControlEntry::Access(change)) = effect {
+            } else if let Call::Control(ControlEntry::Access(change)) = call {
                 self.policy.apply(change);
-            } else if let Call::Control(ControlEntry::SetFactor(change)) = effect {
+            } else if let Call::Control(ControlEntry::SetFactor(change)) = call {
+                // `apply_metadata` borrows the metadata until the entry is applied.
                 factor_change = Some(*change);
             }
-            call(context_of(effect, at.index, level, version_of(rules.as_ref()), time), effect)
+            on_call(context_of(call, at.index, level, version_of(rules.as_ref()), time), call)
         };
-        let applied = self.sessions.apply_by(level, at, entry, in_context, apply_metadata);
+        let applied = self.sessions.apply_by(level, at, entry, handle_call, apply_metadata);
         if let Some(change) = factor_change {
             self.metadata.set_factor(change);
         }
@@ -266,7 +272,9 @@ impl ClusterState {
         succession: &Succession,
         nonce: u32,
     ) {
-        self.id = self.id.map(|id| succession.new_id.unwrap_or(id));
+        if self.id.is_some() && succession.new_id.is_some() {
+            self.id = succession.new_id;
+        }
         let Some(earlier_descent) = self.descent.take() else { return };
         let generation = earlier_descent.next_generation(at, succession, nonce);
         let assigns_ids = self.enrollment != Enrollment::default()

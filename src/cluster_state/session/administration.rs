@@ -18,6 +18,9 @@ use crate::cluster_state::time::ClusterTime;
 /// Maximum number of sessions that one request looks at or ends.
 pub(crate) const SESSIONS_PER_PAGE: usize = 1024;
 
+/// An upper bound on the IDs of all sessions.
+const SESSION_ID_MAX: LogIndex = LogIndex::new(u64::MAX);
+
 /// The sessions that an operator lists or ends.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -61,7 +64,7 @@ impl Sessions {
     pub(crate) fn page(&self, selector: SessionSelector, from: LogIndex, now: ClusterTime) -> SessionPage {
         let (from, last_id) = match selector {
             SessionSelector::Id(id) => (id, id),
-            SessionSelector::All | SessionSelector::Of(_) => (from, LogIndex::new(u64::MAX)),
+            SessionSelector::All | SessionSelector::Of(_) => (from, SESSION_ID_MAX),
         };
         let mut sessions = self.open.iter_from(from).take_while(|(id, _)| **id <= last_id);
         let rows =

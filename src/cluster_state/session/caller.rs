@@ -43,7 +43,8 @@ impl CallerInfo {
     ///
     /// Unrestricted callers without a name share their sessions, as all callers did before there were names.
     pub(super) fn may_use(&self, owner: Option<&Principal>) -> bool {
-        let is_shared = |owner: &Principal| !owner.is_named() && !self.caller.is_named();
-        owner == Some(&self.caller) || (!self.is_restricted && owner.is_none_or(is_shared))
+        let Some(owner) = owner else { return !self.is_restricted };
+        let are_both_unnamed = !owner.is_named() && !self.caller.is_named();
+        *owner == self.caller || (!self.is_restricted && are_both_unnamed)
     }
 }

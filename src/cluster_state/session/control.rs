@@ -17,7 +17,7 @@ use crate::partition::metadata::FactorChange;
 pub(crate) enum ControlEntry {
     /// Activates this name and version of the state machine.
     InForce(RulesInForce),
-    /// All nodes compute hashes here.
+    /// A checkpoint of the divergence check: all nodes compute their hashes at this entry.
     Mark {
         /// Whether the leader has found the state small at the last mark. Nodes up to feature level 4 hash it only
         /// then; later ones decide for themselves.
@@ -54,7 +54,7 @@ pub(crate) enum ControlEntry {
     EndSessions(Termination),
     /// These members have run beside a later generation. Needs feature level 7.
     Coexisted(Generation, BTreeSet<NodeId>),
-    /// A change of the metadata that has no command. Needs feature level 7.
+    /// A change of the replication factor, for which the metadata has no command. Needs feature level 7.
     SetFactor(FactorChange),
     /// Gives the hash ring of a new cluster this many virtual nodes. It takes effect only before the raise to feature level 7, so
     /// a client at that level knows that the number is final.

@@ -21,7 +21,7 @@ pub(crate) struct Lookahead {
     last_read_index: LogIndex,
     /// Latest time in these entries.
     latest_time: ClusterTime,
-    /// Time until which each of their sessions is certainly open; `None` if one of them ends it.
+    /// For each session that these entries use, the time until which it is certainly open, or `None` if an entry ends it.
     expiries: SortedMap<LogIndex, Option<ClusterTime>>,
 }
 
@@ -42,11 +42,12 @@ impl Lookahead {
             self.expiries.extend(termination.sessions.into_iter().map(|session| (session, None)));
         }
         let Some((caller_info, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
-        if sessions.owners.is_ended(ticket.session)
-            || caller_info.is_some_and(|caller_info| !sessions.may_use_session(&caller_info, &ticket))
-        {
+        let is_denied =
+            caller_info.is_some_and(|caller_info| !sessions.may_use_session(&caller_info, &ticket));
+        if is_denied || sessions.owners.is_ended(ticket.session) {
             return false;
         }
+        // The default time is before every expiry, so the session table alone decides until an entry renews the session.
         let expiry = self.expiries.entry(ticket.session).or_insert(Some(ClusterTime::default()));
         if command.is_empty() && ticket.number == Ticket::END {
             *expiry = None;

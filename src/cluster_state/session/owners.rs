@@ -17,14 +17,14 @@ use crate::base::features::SESSION_ADOPTION;
 use crate::base::id::LogIndex;
 use crate::base::shared_map::SharedMap;
 
-/// The size of the session table, divided by that of the part which restricted clients leave free.
+/// Restricted clients leave one sixteenth of the session table free for unrestricted callers.
 const RESERVE_DIVISOR: usize = 16;
 
 /// What an entry may do with a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Permission {
     Denied,
-    /// It extends the lifetime.
+    /// The entry may only extend the lifetime.
     RenewOnly,
     /// It is the first command of a claimant, which must not get the answers of others.
     Claim,
@@ -46,6 +46,7 @@ pub(crate) struct Owners {
 pub(crate) struct Exceptions {
     /// An operator has ended these. They only keep their keys for the rest of their lifetimes.
     ended_by_operator: SharedMap<LogIndex, ()>,
+    /// The restricted client that has claimed each session without an owner.
     claimant_by_session: SharedMap<LogIndex, Principal>,
 }
 
@@ -97,7 +98,8 @@ impl Owners {
 
     /// Returns whether a restricted client has its quota: as many sessions as it leaves to other restricted clients.
     pub(super) fn is_at_quota(&self, client: &Principal, free_slots: usize, capacity: usize) -> bool {
-        self.count(client) >= free_slots.saturating_sub(capacity / RESERVE_DIVISOR)
+        let reserved_slots = capacity / RESERVE_DIVISOR;
+        self.count(client) >= free_slots.saturating_sub(reserved_slots)
     }
 
     /// Decides what an entry may do with an open session, and records a new owner or claimant.
@@ -139,14 +141,16 @@ impl Owners {
 
     /// Records that an operator has ended a session.
     pub(super) fn end(&mut self, session: LogIndex) {
-        if self.exceptions.ended_by_operator.insert(session, ()).is_none() {
+        let was_ended = self.exceptions.ended_by_operator.insert(session, ()).is_some();
+        if !was_ended {
             self.decrement_count(session);
         }
     }
 
     /// Forgets a session that has left the table.
     pub(super) fn remove(&mut self, session: LogIndex) {
-        if self.exceptions.ended_by_operator.remove(&session).is_none() {
+        let was_ended = self.exceptions.ended_by_operator.remove(&session).is_some();
+        if !was_ended {
             self.decrement_count(session);
         }
         self.exceptions.claimant_by_session.remove(&session);

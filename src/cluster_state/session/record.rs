@@ -21,7 +21,9 @@ use crate::partition::metadata;
 pub(super) enum Record<'a> {
     Command(ClusterTime, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
     Once(ClusterTime, Ticket, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
+    /// Opens a session with this lifetime in milliseconds.
     Open(ClusterTime, u64),
+    /// Adds a member record to the directory.
     List(ClusterTime, NodeId, Listing),
     Metadata(ClusterTime, Cow<'a, metadata::Command>),
     /// Only advances the time. Needs feature level [`LEASES`](super::LEASES).
@@ -29,7 +31,7 @@ pub(super) enum Record<'a> {
     /// A control entry, which is not passed to the state machine as a command. Needs feature level
     /// [`SESSIONS_END`](super::SESSIONS_END).
     Control(ClusterTime, ControlEntry),
-    // The next first byte is that of a `CallerInfo`, which a record follows.
+    // The tag of a further variant would be 7, which marks a `CallerInfo` in front of a record.
 }
 
 impl Record<'_> {
@@ -118,7 +120,8 @@ pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Byte
             return Some(Bytes::copy_from_slice(entry));
         }
     };
-    Some([&entry[..entry.len() - record.len()], &rewritten].concat().into())
+    let encoded_caller_info = &entry[..entry.len() - record.len()];
+    Some([encoded_caller_info, &rewritten].concat().into())
 }
 
 /// A byte that no encoded proposal starts with.

@@ -69,6 +69,13 @@ pub enum Applied {
     Malformed,
 }
 
+impl Applied {
+    /// Returns the result of a keep-alive or an internal entry.
+    fn without_command(at: Position) -> Applied {
+        Applied::Answered { at, answer: Bytes::new(), is_new: false }
+    }
+}
+
 /// A committed metadata command and its result.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Ordered {
@@ -133,7 +140,7 @@ pub(crate) struct Session {
     pub(super) lifetime_ms: u64,
     /// Time at which the session expires unless it is used before.
     pub(super) expires_at: ClusterTime,
-    /// Lowest number that may still be executed or answered.
+    /// Lowest sequence number that may still be executed or answered.
     pub(super) oldest_number: u64,
     pub(super) answers: SortedMap<u64, StoredAnswer>,
     /// Total length of the answers in bytes.
@@ -225,13 +232,13 @@ impl Sessions {
                 let (answer, deltas) = apply_metadata(&command);
                 Applied::Metadata(Box::new(Ordered { at, command, answer, deltas, length: entry.len() }))
             }
-            Record::Time(_) => Applied::Answered { at, answer: Bytes::new(), is_new: false },
+            Record::Time(_) => Applied::without_command(at),
             Record::Control(_, control) => {
                 if let ControlEntry::EndSessions(termination) = &control {
                     self.terminate(termination);
                 }
                 call(now, Call::Control(&control));
-                Applied::Answered { at, answer: Bytes::new(), is_new: false }
+                Applied::without_command(at)
             }
         }
     }
@@ -252,7 +259,8 @@ impl Sessions {
             return Applied::Expired;
         };
         // The leader could not check the owner if it had not applied the opening of the session yet.
-        let permission = self.owners.admit(ticket.session, caller_info, !command.is_empty(), level);
+        let has_command = !command.is_empty();
+        let permission = self.owners.admit(ticket.session, caller_info, has_command, level);
         match (permission, session.answers.last_key_value()) {
             (Permission::Denied, _) => return Applied::Expired,
             (Permission::RenewOnly, _) if ticket.number == Ticket::END => return Applied::Expired,
@@ -266,7 +274,7 @@ impl Sessions {
         self.by_expiry.remove(&(previous_expiry, ticket.session));
         self.by_expiry.insert((expires_at, ticket.session), ());
         if permission == Permission::RenewOnly {
-            return Applied::Answered { at, answer: Bytes::new(), is_new: false };
+            return Applied::without_command(at);
         }
         let only_renews = level >= LEASES && command.is_empty();
         if level >= SESSIONS_END || !only_renews {
@@ -276,7 +284,7 @@ impl Sessions {
             if level >= SESSIONS_END && ticket.number == Ticket::END {
                 self.end_session(expires_at, ticket.session, level, call);
             }
-            return Applied::Answered { at, answer: Bytes::new(), is_new: false };
+            return Applied::without_command(at);
         }
         if ticket.number < session.oldest_number {
             return Applied::Expired;
@@ -299,7 +307,8 @@ impl Sessions {
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let capacity = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
-        let free_slots = capacity.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
+        let used_slots = self.open.len().saturating_sub(self.owners.ended_count());
+        let free_slots = capacity.saturating_sub(used_slots);
         if level >= SESSION_QUOTAS
             && let Some(info) = caller_info
             && info.is_restricted

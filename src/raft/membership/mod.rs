@@ -48,6 +48,9 @@ pub const STEPS_MAX: usize = 16;
 /// Length of an encoded step, in bytes: its kind and the ID of the node.
 const STEP_BYTES: usize = 9;
 
+/// The encoding of [`Change::Leave`].
+const ENCODED_LEAVE: [u8; 1] = [0];
+
 /// The members of a Raft group at one position in its log. The Raft paper calls this a configuration.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[doc(alias("Configuration", "ConfState"))]
@@ -290,7 +293,8 @@ impl Membership {
             Change::Steps(steps) => steps,
         };
         let nodes: BTreeSet<NodeId> = steps.iter().map(|step| step.node()).collect();
-        if steps.is_empty() || steps.len() > STEPS_MAX || nodes.len() != steps.len() {
+        let names_node_twice = nodes.len() != steps.len();
+        if steps.is_empty() || steps.len() > STEPS_MAX || names_node_twice {
             return Err(ChangeError::Steps);
         }
         if steps.len() > 1 {
@@ -305,7 +309,7 @@ impl Membership {
         if membership.members().count() > MEMBERS_MAX {
             return Err(ChangeError::TooMany);
         }
-        assert!(membership.is_sound(), "a sound membership stays one: {membership:?}");
+        assert!(membership.is_sound(), "a valid change keeps the membership consistent: {membership:?}");
         Ok(membership)
     }
 
@@ -438,7 +442,7 @@ impl Change {
     /// Encodes the change for the log in memory. raft-rs stores bytes, and its own format cannot express every
     /// step.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let Change::Steps(steps) = self else { return vec![0] };
+        let Change::Steps(steps) = self else { return ENCODED_LEAVE.to_vec() };
         let mut bytes = Vec::with_capacity(steps.len() * STEP_BYTES);
         for step in steps {
             bytes.push(match step {
@@ -455,7 +459,7 @@ impl Change {
 
     /// Decodes the result of [`Change::encode`]. Returns `None` for any other bytes.
     pub(super) fn decode(bytes: &[u8]) -> Option<Change> {
-        if bytes == [0] {
+        if bytes == ENCODED_LEAVE {
             return Some(Change::Leave);
         }
         let (steps, trailing_bytes) = bytes.as_chunks::<STEP_BYTES>();
