@@ -68,15 +68,15 @@ pub(crate) enum Origin {
 
 /// The replicated part of a lineage, apart from the cluster ID: the recovery epoch, and how it began.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Descent {
+pub(crate) struct GenerationInfo {
     pub(crate) generation: Generation,
     pub(crate) origin: Origin,
-    pub(crate) loss: Option<Loss>,
+    pub(crate) loss: Option<ForcedRecovery>,
 }
 
 /// The nodes that the last recovery or restore has left behind.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Loss {
+pub(crate) struct ForcedRecovery {
     /// The node from whose data the cluster was recovered.
     pub(crate) survivor: NodeId,
     /// Cluster time of the recovery.
@@ -194,11 +194,11 @@ impl Coexistence {
     }
 }
 
-impl Descent {
+impl GenerationInfo {
     /// Returns the generation that a cluster gets with the entry at `index`. Only the index tells of an earlier loss.
-    pub(super) fn starting_at(index: LogIndex) -> Descent {
+    pub(super) fn starting_at(index: LogIndex) -> GenerationInfo {
         let seconds = seconds_of_leap(index);
-        Descent {
+        GenerationInfo {
             generation: Generation { seconds: seconds.unwrap_or_default(), nonce: 0 },
             origin: if seconds.is_some() { Origin::Restore } else { Origin::Bootstrap },
             loss: None,
@@ -213,21 +213,21 @@ impl Descent {
     }
 }
 
-impl Loss {
+impl ForcedRecovery {
     /// Records the members that are lost. Those of an earlier loss may still run, too.
     pub(super) fn new(
-        earlier_loss: Option<Loss>,
+        earlier_recovery: Option<ForcedRecovery>,
         survivor: NodeId,
         at: ClusterTime,
-        mut former: SortedMap<NodeId, PeerName>,
+        mut former_members: SortedMap<NodeId, PeerName>,
         last_assigned: Option<NodeId>,
-    ) -> Loss {
-        if let Some(earlier_loss) = earlier_loss {
-            let excess_count = earlier_loss.former.len().saturating_sub(MEMBERS_MAX);
-            former.extend(earlier_loss.former.into_iter().skip(excess_count));
+    ) -> ForcedRecovery {
+        if let Some(earlier_recovery) = earlier_recovery {
+            let excess_count = earlier_recovery.former.len().saturating_sub(MEMBERS_MAX);
+            former_members.extend(earlier_recovery.former.into_iter().skip(excess_count));
         }
-        former.remove(&survivor);
-        Loss { survivor, at, former, last_assigned }
+        former_members.remove(&survivor);
+        ForcedRecovery { survivor, at, former: former_members, last_assigned }
     }
 
     /// Returns the addresses at which `node` looks for former members.
@@ -279,10 +279,16 @@ mod tests {
     fn survivor_searches_for_former_members_for_a_limited_time() {
         let [survivor, lost] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let start = ClusterTime::default();
-        let former = SortedMap::from([(lost, "node2:1".parse().unwrap())]);
-        let loss = Loss::new(None, survivor, start, former, None);
-        assert_eq!(loss.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME / 2)).count(), 1);
-        assert_eq!(loss.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME)).count(), 0);
+        let former_members = SortedMap::from([(lost, "node2:1".parse().unwrap())]);
+        let forced_recovery = ForcedRecovery::new(None, survivor, start, former_members, None);
+        assert_eq!(
+            forced_recovery.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME / 2)).count(),
+            1
+        );
+        assert_eq!(
+            forced_recovery.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME)).count(),
+            0
+        );
     }
 
     #[test]

@@ -24,7 +24,7 @@ impl<'a> Effect<'a> {
     pub(crate) fn of(context: &Context, call: Call<'a>, version_before: u16) -> Option<Effect<'a>> {
         match call {
             Call::Execute(.., command) => Some(Effect::Command(command)),
-            Call::Ended(session) => Some(Effect::SessionEnd(session)),
+            Call::SessionEnded(session) => Some(Effect::SessionEnd(session)),
             Call::Control(ControlEntry::InForce(rules)) => {
                 let has_version_changed = context.version != version_before;
                 has_version_changed.then_some(Effect::Raise(rules))

@@ -32,7 +32,9 @@ use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
-use crate::cluster_state::lineage::{Coexistence, Descent, Lineage, Loss, Succession, last_id_before};
+use crate::cluster_state::lineage::{
+    Coexistence, ForcedRecovery, GenerationInfo, Lineage, Succession, last_id_before,
+};
 use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only, time_of_cluster_entry,
 };
@@ -61,7 +63,7 @@ pub struct ClusterState {
     id: Option<ClusterId>,
     policy: Policy,
     /// The current generation and how it began, from feature level 6 on.
-    descent: Option<Descent>,
+    descent: Option<GenerationInfo>,
     /// Later generations that have run at the same time as this one (split brain).
     coexistence: Coexistence,
     /// Number of virtual nodes on the hash ring, unless it is the default.
@@ -111,12 +113,12 @@ impl ClusterState {
         Some(Lineage::new(self.id?, self.descent.as_ref()?.generation))
     }
 
-    pub(crate) fn descent(&self) -> Option<&Descent> {
+    pub(crate) fn descent(&self) -> Option<&GenerationInfo> {
         self.descent.as_ref()
     }
 
     /// Returns the record of the last forced recovery or restore, if there was one.
-    pub(crate) fn loss(&self) -> Option<&Loss> {
+    pub(crate) fn loss(&self) -> Option<&ForcedRecovery> {
         self.descent.as_ref()?.loss.as_ref()
     }
 
@@ -215,7 +217,7 @@ impl ClusterState {
                 self.id.get_or_insert(*id);
             } else if let Call::Control(ControlEntry::BeginLineage(id)) = call {
                 self.id.get_or_insert(*id);
-                self.descent.get_or_insert_with(|| Descent::starting_at(at.index));
+                self.descent.get_or_insert_with(|| GenerationInfo::starting_at(at.index));
             } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = call {
                 self.coexistence.note(*generation, members.iter().copied());
             } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call {
@@ -275,18 +277,28 @@ impl ClusterState {
         if self.id.is_some() && succession.new_id.is_some() {
             self.id = succession.new_id;
         }
-        let Some(earlier_descent) = self.descent.take() else { return };
-        let generation = earlier_descent.next_generation(at, succession, nonce);
+        let Some(earlier_generation) = self.descent.take() else { return };
+        let generation = earlier_generation.next_generation(at, succession, nonce);
         let assigns_ids = self.enrollment != Enrollment::default()
-            || earlier_descent.loss.as_ref().is_some_and(|loss| loss.last_assigned.is_some());
+            || earlier_generation
+                .loss
+                .as_ref()
+                .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
         let last_assigned = if assigns_ids { last_id_before(at).max(self.enrollment.last) } else { None };
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
         let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
-        let mut loss = Loss::new(earlier_descent.loss, survivor, self.time(), former_members, last_assigned);
+        let mut forced_recovery = ForcedRecovery::new(
+            earlier_generation.loss,
+            survivor,
+            self.time(),
+            former_members,
+            last_assigned,
+        );
         if succession.new_id.is_some() {
-            loss.former.clear();
+            forced_recovery.former.clear();
         }
-        self.descent = Some(Descent { generation, origin: succession.origin, loss: Some(loss) });
+        self.descent =
+            Some(GenerationInfo { generation, origin: succession.origin, loss: Some(forced_recovery) });
         self.coexistence = Coexistence::default();
     }
 
@@ -308,7 +320,7 @@ impl ClusterState {
         let level = self.metadata.feature_level();
         let version = self.version();
         let on_session_end = &mut |time: ClusterTime, call: Call<'_>| {
-            if let Call::Ended(session) = call {
+            if let Call::SessionEnded(session) = call {
                 machine.session_ended(&context_at(at, level, version, time), session);
             }
             Bytes::new()
@@ -359,7 +371,7 @@ impl ClusterState {
         let enrollment = self.enrollment.clone();
         let id = self.id;
         let policy = self.policy.clone();
-        let descent = self.descent.clone();
+        let generation_info = self.descent.clone();
         let coexistence = self.coexistence.clone();
         let virtual_nodes = self.virtual_nodes;
         move |state| {
@@ -368,7 +380,7 @@ impl ClusterState {
                 enrollment: &enrollment,
                 id,
                 policy: &policy,
-                descent: descent.as_ref(),
+                descent: generation_info.as_ref(),
                 coexistence: &coexistence,
                 virtual_nodes,
             };
@@ -390,7 +402,7 @@ impl ClusterState {
         let mut rest = &cluster_state[decoded_bytes..];
         let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
         let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
-        let (descent, exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
+        let (generation_info, exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let coexistence = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let virtual_nodes =
             if rest.is_empty() { None } else { Some(codec::decode_state(rest).map_err(undecodable)?) };
@@ -404,7 +416,7 @@ impl ClusterState {
             enrollment,
             id,
             policy,
-            descent,
+            descent: generation_info,
             coexistence,
             virtual_nodes,
         };
@@ -479,7 +491,7 @@ struct OptionalParts<'a> {
     enrollment: &'a Enrollment,
     id: Option<ClusterId>,
     policy: &'a Policy,
-    descent: Option<&'a Descent>,
+    descent: Option<&'a GenerationInfo>,
     coexistence: &'a Coexistence,
     virtual_nodes: Option<u32>,
 }
@@ -492,7 +504,8 @@ fn encode_snapshot(
     optional_parts: OptionalParts<'_>,
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
-    let OptionalParts { enrollment, id, policy, descent, coexistence, virtual_nodes } = optional_parts;
+    let OptionalParts { enrollment, id, policy, descent: generation_info, coexistence, virtual_nodes } =
+        optional_parts;
     let mut bytes = vec![0; LENGTH_BYTES];
     if let Some(rules) = rules {
         codec::encode_into(rules, &mut bytes);
@@ -500,15 +513,15 @@ fn encode_snapshot(
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
     let (owners, exceptions) = sessions.owners.stored();
     let has_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
-    let has_descent = descent.is_some() || !exceptions.is_empty() || has_coexistence;
+    let has_generation_info = generation_info.is_some() || !exceptions.is_empty() || has_coexistence;
     let has_access = id.is_some() || !policy.is_empty() || !owners.is_empty();
-    if has_access || has_descent {
+    if has_access || has_generation_info {
         codec::encode_into(&(enrollment, id, policy, owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
     }
-    if has_descent {
-        codec::encode_into(&(descent, exceptions), &mut bytes);
+    if has_generation_info {
+        codec::encode_into(&(generation_info, exceptions), &mut bytes);
     }
     if has_coexistence {
         codec::encode_into(coexistence, &mut bytes);
@@ -676,8 +689,9 @@ mod tests {
         let [survivor, lost] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let [original, copy] = [7, 8].map(ClusterId::new);
         for (new_id, id, searched) in [(None, original, 1), (Some(copy), copy, 0)] {
-            let descent = Some(Descent::starting_at(LogIndex::new(2)));
-            let mut state = ClusterState { id: Some(original), descent, ..ClusterState::default() };
+            let generation_info = Some(GenerationInfo::starting_at(LogIndex::new(2)));
+            let mut state =
+                ClusterState { id: Some(original), descent: generation_info, ..ClusterState::default() };
             let listing = Listing { address: "node2:1".parse().unwrap(), token: Token::new(7), votes: true };
             state.directory.list(lost, listing);
             let after = Generation::default();

@@ -95,7 +95,7 @@ pub struct Ordered {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call<'a> {
     /// A session has ended.
-    Ended(LogIndex),
+    SessionEnded(LogIndex),
     /// A command must be applied, with its session and its caller if it has them.
     Execute(Option<LogIndex>, Option<&'a Principal>, &'a [u8]),
     /// The entry is a control entry.
@@ -108,7 +108,7 @@ pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnM
     move |_, call| match (call, execute.take()) {
         (Call::Execute(.., command), Some(execute)) => execute(command),
         (Call::Execute(..), None) => unreachable!("an entry has one command"),
-        (Call::Ended(_) | Call::Control(_), unused) => {
+        (Call::SessionEnded(_) | Call::Control(_), unused) => {
             execute = unused;
             Bytes::new()
         }
@@ -193,14 +193,14 @@ impl Sessions {
         self.apply_by(metadata::FEATURE_LEVEL_FIRST, at, entry, commands_only(execute), apply_metadata)
     }
 
-    /// Applies an entry with the semantics of feature level `level`. Passes each effect on the state machine to `call`,
+    /// Applies an entry with the semantics of feature level `level`. Passes each effect on the state machine to `on_call`,
     /// with the cluster time.
     pub(crate) fn apply_by(
         &mut self,
         level: u16,
         at: Position,
         entry: &[u8],
-        mut call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+        mut on_call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
         apply_metadata: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
         let Some((caller_info, record)) = Record::read(entry) else { return Applied::Malformed };
@@ -211,20 +211,20 @@ impl Sessions {
         | Record::Metadata(time, _)
         | Record::Time(time)
         | Record::Control(time, _)) = record;
-        self.advance_time(time, level, &mut call);
+        self.advance_time(time, level, &mut on_call);
         let now = self.time;
         let caller = caller_info.as_ref().map(|caller_info| &caller_info.caller);
         match record {
             Record::Command(_, command) => Applied::Answered {
                 at,
-                answer: call(now, Call::Execute(None, caller, command)),
+                answer: on_call(now, Call::Execute(None, caller, command)),
                 is_new: true,
             },
             Record::Once(_, ticket, command) => {
-                self.apply_once(at, ticket, caller_info.as_ref(), level, command, &mut call)
+                self.apply_once(at, ticket, caller_info.as_ref(), level, command, &mut on_call)
             }
             Record::Open(_, lifetime_ms) => {
-                self.open_session(at.index, caller_info.as_ref(), lifetime_ms, level, &mut call)
+                self.open_session(at.index, caller_info.as_ref(), lifetime_ms, level, &mut on_call)
             }
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
@@ -237,7 +237,7 @@ impl Sessions {
                 if let ControlEntry::EndSessions(termination) = &control {
                     self.terminate(termination);
                 }
-                call(now, Call::Control(&control));
+                on_call(now, Call::Control(&control));
                 Applied::without_command(at)
             }
         }
@@ -250,7 +250,7 @@ impl Sessions {
         caller_info: Option<&CallerInfo>,
         level: u16,
         command: &[u8],
-        call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+        on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let now = self.time;
         // An expired session may still be in the table because of `ENDED_AT_ONCE`. It must not be renewed.
@@ -282,7 +282,7 @@ impl Sessions {
         }
         if only_renews {
             if level >= SESSIONS_END && ticket.number == Ticket::END {
-                self.end_session(expires_at, ticket.session, level, call);
+                self.end_session(expires_at, ticket.session, level, on_call);
             }
             return Applied::without_command(at);
         }
@@ -293,7 +293,7 @@ impl Sessions {
             return Applied::Answered { at: *at, answer: answer.clone(), is_new: false };
         }
         let caller = caller_info.map(|caller_info| &caller_info.caller);
-        let answer = call(now, Call::Execute(Some(ticket.session), caller, command));
+        let answer = on_call(now, Call::Execute(Some(ticket.session), caller, command));
         session.cache_answer(ticket.number, at, answer.clone());
         Applied::Answered { at, answer, is_new: true }
     }
@@ -304,7 +304,7 @@ impl Sessions {
         caller_info: Option<&CallerInfo>,
         lifetime_ms: u64,
         level: u16,
-        call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+        on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let capacity = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
         let used_slots = self.open.len().saturating_sub(self.owners.ended_count());
@@ -320,7 +320,7 @@ impl Sessions {
             if level >= SESSIONS_END {
                 return Applied::Expired;
             }
-            self.end_first_to_expire(level, call);
+            self.end_first_to_expire(level, on_call);
         }
         let expires_at = self.time.after(Duration::from_millis(lifetime_ms));
         self.by_expiry.insert((expires_at, id), ());
@@ -338,7 +338,7 @@ impl Sessions {
         &mut self,
         time: ClusterTime,
         level: u16,
-        call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+        on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
         self.time = self.time.max(time);
         let expiries_max = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
@@ -346,15 +346,15 @@ impl Sessions {
             if self.next_expiry().is_none_or(|expires_at| expires_at > self.time) {
                 return;
             }
-            self.end_first_to_expire(level, call);
+            self.end_first_to_expire(level, on_call);
         }
     }
 
     /// Removes the session that expires first.
-    fn end_first_to_expire(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
+    fn end_first_to_expire(&mut self, level: u16, on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         let expiry_key = self.by_expiry.iter().next().map(|(expiry_key, ())| *expiry_key);
         if let Some((expires_at, id)) = expiry_key {
-            self.end_session(expires_at, id, level, call);
+            self.end_session(expires_at, id, level, on_call);
         }
     }
 
@@ -363,13 +363,13 @@ impl Sessions {
         expires_at: ClusterTime,
         id: LogIndex,
         level: u16,
-        call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+        on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
         self.by_expiry.remove(&(expires_at, id));
         self.open.remove(&id);
         self.owners.remove(id);
         if level >= LEASES {
-            call(self.time, Call::Ended(id));
+            on_call(self.time, Call::SessionEnded(id));
         }
     }
 
@@ -379,9 +379,9 @@ impl Sessions {
     }
 
     /// Ends all sessions after a forced recovery.
-    pub(crate) fn end_all(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
+    pub(crate) fn end_all(&mut self, level: u16, on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         while self.next_expiry().is_some() {
-            self.end_first_to_expire(level, call);
+            self.end_first_to_expire(level, on_call);
         }
     }
 

@@ -198,7 +198,7 @@ impl Leases {
             entry,
             |_, call| {
                 let (news, answer) = match call {
-                    Call::Ended(session) => (MachineCall::Ended(session), ""),
+                    Call::SessionEnded(session) => (MachineCall::Ended(session), ""),
                     Call::Execute(session, _, command) => {
                         (MachineCall::Executed(session, Bytes::copy_from_slice(command)), "executed")
                     }
