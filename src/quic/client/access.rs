@@ -5,7 +5,7 @@ use core::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Client, Wire};
+use super::{Client, Transport};
 use crate::application::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
 use crate::base::id::LogIndex;
 use crate::client::ClientError;
@@ -70,19 +70,19 @@ impl Client {
             let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
             requests.spawn(async move { client.request(&address, request.into()).await });
         }
-        let mut result = Ok(false);
-        while let Some(answered) = requests.join_next().await {
-            match answered {
+        let mut fallback_result = Ok(false);
+        while let Some(joined) = requests.join_next().await {
+            match joined {
                 Ok(Ok(Reply::Rejected(Rejection::Forbidden))) => return Err(Rejection::Forbidden.into()),
                 Ok(Ok(reply @ Reply::Answer { .. })) => match reply.node_answer() {
                     Some(AccessAnswer::HasSeen(true)) => return Ok(true),
                     Some(_) => {}
-                    None => result = Err(not_upgraded()),
+                    None => fallback_result = Err(not_upgraded_error()),
                 },
                 Ok(_) | Err(_) => {}
             }
         }
-        result
+        fallback_result
     }
 
     /// Returns the answer to a query, with the index that the node had applied.
@@ -92,7 +92,7 @@ impl Client {
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
-        Ok((applied, reply.access_answer().ok_or_else(not_upgraded)?))
+        Ok((applied, reply.access_answer().ok_or_else(not_upgraded_error)?))
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -142,15 +142,15 @@ impl Client {
     /// uses, or like [`Client::policy`].
     pub async fn revoke(&self, revocation: Revocation) -> Result<(), AccessError> {
         if let Revocation::Certificate(certificate) = revocation {
-            self.check_unused(certificate).await?;
+            self.check_not_used_by_member(certificate).await?;
         }
         self.change_policy(Change::Revoke(revocation)).await
     }
 
     /// Checks that no member presents a certificate, since cutting one off could cost the quorum. The log does not record
     /// the certificates of members, so the leader cannot check this.
-    async fn check_unused(&self, certificate: CertificateId) -> Result<(), AccessError> {
-        let Wire::Quic(connections) = &self.shared.wire else { return Ok(()) };
+    async fn check_not_used_by_member(&self, certificate: CertificateId) -> Result<(), AccessError> {
+        let Transport::Quic(connections) = &self.shared.transport else { return Ok(()) };
         for member in self.members_of_any_node().await?.members {
             let Some(address) = &member.address else { continue };
             if timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await == Ok(Some(certificate)) {
@@ -175,18 +175,22 @@ impl Client {
 
     /// Sends a request that appends an entry of this feature level.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-    pub(super) async fn change_access(&self, level: u16, request: Request) -> Result<(), AccessError> {
+    pub(super) async fn change_access(
+        &self,
+        required_level: u16,
+        request: Request,
+    ) -> Result<(), AccessError> {
         match self.call(|| request.clone()).await? {
             Reply::Done { .. } => Ok(()),
             // An earlier release passes the request to its state machine.
             reply @ Reply::Answer { .. } => {
-                Err(reply.policy_error().unwrap_or(PolicyError::below(level)).into())
+                Err(reply.policy_error().unwrap_or(PolicyError::below(required_level)).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }
     }
 }
 
-fn not_upgraded() -> ClientError {
+fn not_upgraded_error() -> ClientError {
     ClientError::NotUpgraded("it needs release 0.1.4 on all nodes".to_owned())
 }

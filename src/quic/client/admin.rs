@@ -20,7 +20,7 @@ use crate::raft::{ChangeError, Step};
 /// Interval between two checks whether a change has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between two attempts to remove a node with the only copy of a partition. The audit log has each of them.
-const ONLY_COPY_INTERVAL: Duration = Duration::from_secs(2);
+const ONLY_COPY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// # Administration
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
@@ -38,12 +38,12 @@ impl Client {
         loop {
             // Any node answers and names the leader. Only the leader knows the progress of the others.
             let members = self.members_of_any_node().await?;
-            let is_complete = members.members.iter().any(|member| member.matched.is_some());
-            if is_complete || Instant::now() >= deadline {
+            let is_from_leader = members.members.iter().any(|member| member.matched.is_some());
+            if is_from_leader || Instant::now() >= deadline {
                 return Ok(members);
             }
             let leader = members.members.iter().find(|member| Some(member.node) == members.leader);
-            self.prefer(leader.and_then(|leader| leader.address.clone()));
+            self.prefer_node(leader.and_then(|leader| leader.address.clone()));
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -75,8 +75,8 @@ impl Client {
         address: PeerName,
         votes: bool,
     ) -> Result<Members, ClientError> {
-        let request = || Request::AddMember { node, address: address.clone(), votes };
-        self.change(request, &|members| find(members, node).is_some()).await
+        let make_request = || Request::AddMember { node, address: address.clone(), votes };
+        self.change_membership(make_request, &|members| find_member(members, node).is_some()).await
     }
 
     /// Promotes, demotes and removes members in one change, and returns the new membership.
@@ -89,9 +89,9 @@ impl Client {
     /// Returns [`Rejection::OnlyCopy`] after the client's timeout if a node to be removed keeps running with the only complete
     /// copy of a partition. Otherwise fails like [`Client::add_member`].
     pub async fn change_members(&self, steps: Vec<Step>) -> Result<Members, ClientError> {
-        let is_done =
+        let is_applied =
             |members: &Members| !members.is_joint && steps.iter().all(|step| is_in_effect(members, *step));
-        self.change(|| Request::ChangeMembers(steps.clone()), &is_done).await
+        self.change_membership(|| Request::ChangeMembers(steps.clone()), &is_applied).await
     }
 
     /// Transfers Raft leadership to the voter `to`, or to the most up-to-date voter if that is `None`.
@@ -125,19 +125,19 @@ impl Client {
         }
     }
 
-    async fn change(
+    async fn change_membership(
         &self,
-        request: impl Fn() -> Request + Sync,
-        is_done: &(dyn Fn(&Members) -> bool + Sync),
+        make_request: impl Fn() -> Request + Sync,
+        is_applied: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
         let client = self.begin_operation().await?;
         let deadline = Instant::now() + self.request_timeout();
         loop {
-            let before = client.members().await?;
-            if is_done(&before) {
-                return Ok(before);
+            let members_before = client.members().await?;
+            if is_applied(&members_before) {
+                return Ok(members_before);
             }
-            let rejected = match client.call(&request).await {
+            let rejection = match client.call(&make_request).await {
                 Ok(Reply::Done { .. }) => None,
                 Ok(other) => return Err(ClientError::unexpected(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
@@ -145,22 +145,22 @@ impl Client {
             };
             // `OnlyCopy` can be transient, because the leader mistakes a node that has just stopped for a running one.
             let is_transient = matches!(
-                rejected,
+                rejection,
                 None | Some(
                     Rejection::Change(ChangeError::UnderWay)
                         | Rejection::NotCaughtUp(_)
                         | Rejection::OnlyCopy(_)
                 )
             );
-            let after = client.members().await?;
-            if is_done(&after) {
-                return Ok(after);
+            let members_after = client.members().await?;
+            if is_applied(&members_after) {
+                return Ok(members_after);
             }
-            match rejected {
+            match rejection {
                 Some(rejection) if !is_transient || Instant::now() >= deadline => {
                     return Err(rejection.into());
                 }
-                Some(Rejection::OnlyCopy(_)) => sleep(ONLY_COPY_INTERVAL).await,
+                Some(Rejection::OnlyCopy(_)) => sleep(ONLY_COPY_RETRY_DELAY).await,
                 _ => sleep(POLL_INTERVAL).await,
             }
         }
@@ -195,7 +195,7 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if a node does not support the level or has not reported its support in
     /// time, or if the certificate does not permit the change. Otherwise fails like [`Client::propose`].
     pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
-        self.raise_from(FEATURE_LEVEL_FIRST, level).await
+        self.raise_level_from(FEATURE_LEVEL_FIRST, level).await
     }
 
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
@@ -206,16 +206,16 @@ impl Client {
     }
 
     /// Checks that a feature level is in effect. While a node has not registered, the cluster refuses even such a level.
-    async fn has_level(&self, level: u16) -> bool {
+    async fn has_feature_level(&self, level: u16) -> bool {
         self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= level)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
-    async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
+    async fn raise_level_from(&self, mut current_level: u16, target_level: u16) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.request_timeout();
-        let mut unknown = None;
+        let mut unknown_outcome = None;
         loop {
-            let command = Box::new(Command::SetFeatureLevel { from, to });
+            let command = Box::new(Command::SetFeatureLevel { from: current_level, to: target_level });
             let request = || Request::Propose(Proposal::Metadata(command.clone()));
             let refusal = match self.call(request).await {
                 Ok(Reply::Ordered { answer, .. }) => match *answer {
@@ -223,7 +223,9 @@ impl Client {
                     Err(refusal) => refusal,
                 },
                 Ok(other) => return Err(ClientError::unexpected(&other)),
-                Err(ClientError::Rejected(Rejection::Unregistered(_))) if self.has_level(to).await => {
+                Err(ClientError::Rejected(Rejection::Unregistered(_)))
+                    if self.has_feature_level(target_level).await =>
+                {
                     return Ok(());
                 }
                 // A node that has just started may register in a moment.
@@ -233,23 +235,27 @@ impl Client {
                 }
                 // The command is idempotent, so a later answer can settle its outcome.
                 Err(error @ ClientError::Unknown(_)) if Instant::now() < deadline => {
-                    unknown = Some(error);
+                    unknown_outcome = Some(error);
                     self.shared.back_off(deadline).await;
                     continue;
                 }
                 Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_))))
-                    if unknown.is_none() || reason != Rejection::Forbidden =>
+                    if unknown_outcome.is_none() || reason != Rejection::Forbidden =>
                 {
                     return Err(ClientError::NotUpgraded(format!(
                         "cannot raise the feature level: {reason}"
                     )));
                 }
-                Err(error) => return Err(unknown.unwrap_or(error)),
+                Err(error) => return Err(unknown_outcome.unwrap_or(error)),
             };
             match refusal {
-                MetadataRefusal::FeatureLevel { current } if current >= to => return Ok(()),
-                MetadataRefusal::FeatureLevel { current } if current != from => from = current,
-                MetadataRefusal::NodeLacksFeatures { features: 0, .. } if self.has_level(to).await => {
+                MetadataRefusal::FeatureLevel { current } if current >= target_level => return Ok(()),
+                MetadataRefusal::FeatureLevel { current } if current != current_level => {
+                    current_level = current
+                }
+                MetadataRefusal::NodeLacksFeatures { features: 0, .. }
+                    if self.has_feature_level(target_level).await =>
+                {
                     return Ok(());
                 }
                 MetadataRefusal::NodeLacksFeatures { features: 0, .. } if Instant::now() < deadline => {
@@ -261,17 +267,17 @@ impl Client {
     }
 }
 
-fn find(members: &Members, node: NodeId) -> Option<&MemberStatus> {
+fn find_member(members: &Members, node: NodeId) -> Option<&MemberStatus> {
     members.members.iter().find(|member| member.node == node)
 }
 
 fn is_in_effect(members: &Members, step: Step) -> bool {
-    let part = find(members, step.node()).map(|member| member.part);
+    let role = find_member(members, step.node()).map(|member| member.part);
     match step {
-        Step::AddLearner(_) => part.is_some(),
-        Step::Promote(_) => part == Some(Part::Voter),
-        Step::Demote(_) => part == Some(Part::Learner),
-        Step::Remove(node) => members.removed.contains(&node) && part.is_none(),
+        Step::AddLearner(_) => role.is_some(),
+        Step::Promote(_) => role == Some(Part::Voter),
+        Step::Demote(_) => role == Some(Part::Learner),
+        Step::Remove(node) => members.removed.contains(&node) && role.is_none(),
         Step::Suspend(node) => members.suspended.contains(&node),
     }
 }

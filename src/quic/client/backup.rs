@@ -11,7 +11,7 @@ use tokio::io::AsyncWrite;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::{Client, Wire};
+use super::{Client, Transport};
 use crate::base::id::{ClusterName, LogIndex, PeerName};
 use crate::base::time::Instant;
 use crate::client::{ClientError, Failure, Nodes};
@@ -42,7 +42,7 @@ impl Client {
                 Err(error @ OnlineBackupError::Interrupted { .. }) => {
                     tracing::warn!("starting over: {error}")
                 }
-                ended => return ended,
+                result => return result,
             }
         }
         self.write_backup_file(path, on_gap).await
@@ -59,20 +59,20 @@ impl Client {
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
         let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
-        let write = async move {
+        let write_output = async move {
             while let Some(bytes) = receiver.recv().await {
-                let mut rest = &bytes[..];
-                while !rest.is_empty() {
-                    match poll_fn(|cx| Pin::new(&mut *out).poll_write(cx, rest)).await? {
+                let mut unwritten = &bytes[..];
+                while !unwritten.is_empty() {
+                    match poll_fn(|cx| Pin::new(&mut *out).poll_write(cx, unwritten)).await? {
                         0 => return Err(io::ErrorKind::WriteZero.into()),
-                        written => rest = &rest[written..],
+                        written => unwritten = &unwritten[written..],
                     }
                 }
             }
             poll_fn(|cx| Pin::new(&mut *out).poll_flush(cx)).await
         };
         let (report, written) =
-            tokio::join!(biased; self.unless_closed(self.copy_cluster(sender, on_gap)), write);
+            tokio::join!(biased; self.unless_closed(self.copy_cluster(sender, on_gap)), write_output);
         written?;
         report?
     }
@@ -82,14 +82,14 @@ impl Client {
         let mut file =
             spawn_blocking(move || BackupFile::create(&path)).await.map_err(io::Error::other)??;
         let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
-        let written = spawn_blocking(move || {
+        let write_task = spawn_blocking(move || {
             while let Some(bytes) = receiver.blocking_recv() {
                 file.write_all(&bytes)?;
             }
             io::Result::Ok(file)
         });
         let report = self.unless_closed(self.copy_cluster(sender, on_gap)).await;
-        let file = written.await.map_err(io::Error::other)??;
+        let file = write_task.await.map_err(io::Error::other)??;
         let report = report??;
         spawn_blocking(|| file.finish()).await.map_err(io::Error::other)??;
         Ok(report)
@@ -106,9 +106,9 @@ impl Client {
 
 impl Cluster for Client {
     fn name(&self) -> ClusterName {
-        match &self.shared.wire {
-            Wire::Quic(connections) => connections.cluster.clone(),
-            Wire::Simulated(_, credentials) => credentials.identity().cluster.clone(),
+        match &self.shared.transport {
+            Transport::Quic(connections) => connections.cluster.clone(),
+            Transport::Simulated(_, credentials) => credentials.identity().cluster.clone(),
         }
     }
 
@@ -125,11 +125,11 @@ impl Cluster for Client {
     }
 
     fn random_key(&self) -> u64 {
-        self.stream("export").draw()
+        self.random_stream("export").draw()
     }
 
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(time))
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
     }
 
     fn attempt<'a>(
@@ -158,9 +158,11 @@ impl Copier for Client {
     fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
         // The set cancels its task when it is dropped.
         let client = self.clone();
-        let mut task = JoinSet::new();
-        task.spawn(async move { copy.into_step(&client, replicas).await });
-        Box::pin(async move { task.join_next().await.expect("the set has a task").map_err(io::Error::other) })
+        let mut task_set = JoinSet::new();
+        task_set.spawn(async move { copy.into_step(&client, replicas).await });
+        Box::pin(
+            async move { task_set.join_next().await.expect("the set has a task").map_err(io::Error::other) },
+        )
     }
 }
 

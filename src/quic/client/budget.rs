@@ -19,7 +19,7 @@ const BUDGET_BYTES: usize = 32 * 1024 * 1024;
 const READ_BYTES_MIN: u32 = 16 * 1024;
 pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Factor by which a share may exceed the rest of the budget for records that have arrived already.
-const ARRIVED_FACTOR: usize = 3;
+const ARRIVED_RECORDS_FACTOR: usize = 3;
 
 /// The bytes that all shares of a manager hold. Its lock also guards their counters.
 #[derive(Clone, Default)]
@@ -34,7 +34,7 @@ struct Share {
     /// Size of a read, in bytes.
     read_bytes: u32,
     /// Bytes of all reservations.
-    held: AtomicUsize,
+    reserved_bytes: AtomicUsize,
     is_overdrawn: AtomicBool,
     /// Memory of the largest recent read.
     recent_read_bytes: AtomicUsize,
@@ -47,17 +47,17 @@ struct Share {
 pub struct Reservation {
     share: Arc<Share>,
     bytes: usize,
-    overdraws: bool,
+    holds_overdraft: bool,
 }
 
 impl Budget {
-    pub(super) fn share(&self, partitions: u32) -> MemoryShare {
+    pub(super) fn share(&self, partition_count: u32) -> MemoryShare {
         let read_bytes =
-            (saturating_u32(BUDGET_BYTES) / partitions.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+            (saturating_u32(BUDGET_BYTES) / partition_count.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         MemoryShare(Arc::new(Share {
             budget: self.clone(),
             read_bytes,
-            held: AtomicUsize::new(0),
+            reserved_bytes: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
             recent_read_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
             waiters: tokio::sync::Mutex::default(),
@@ -72,7 +72,7 @@ impl MemoryShare {
     }
 
     /// Returns the memory that the read of an unknown partition is expected to take.
-    pub(super) fn expected(&self) -> usize {
+    pub(super) fn expected_read_bytes(&self) -> usize {
         self.0.recent_read_bytes.load(Relaxed).max(to_usize(READ_BYTES_MIN))
     }
 
@@ -82,15 +82,15 @@ impl MemoryShare {
     }
 
     fn empty_reservation(&self) -> Reservation {
-        Reservation { share: Arc::clone(&self.0), bytes: 0, overdraws: false }
+        Reservation { share: Arc::clone(&self.0), bytes: 0, holds_overdraft: false }
     }
 
     /// Waits for room, behind the other reads of this share.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = self.empty_reservation();
         if bytes > 0 {
-            let _guard = self.0.waiters.lock().await;
-            while !reservation.resize_within(bytes, 1, true) {
+            let _queue_position = self.0.waiters.lock().await;
+            while !reservation.try_resize_within(bytes, 1, true) {
                 self.0.has_shrunk.notified().await;
             }
         }
@@ -98,10 +98,10 @@ impl MemoryShare {
     }
 
     /// Reserves room for reading ahead, if there is any that no other read waits for.
-    pub(super) fn reserve_ahead(&self, bytes: usize) -> Option<Reservation> {
-        let _guard = self.0.waiters.try_lock().ok()?;
+    pub(super) fn try_reserve_prefetch(&self, bytes: usize) -> Option<Reservation> {
+        let _queue_position = self.0.waiters.try_lock().ok()?;
         let mut reservation = self.empty_reservation();
-        reservation.resize_within(bytes, 1, false).then_some(reservation)
+        reservation.try_resize_within(bytes, 1, false).then_some(reservation)
     }
 }
 
@@ -111,20 +111,20 @@ impl Reservation {
     }
 
     /// Makes it as large as the records that have arrived. Returns `false` if there is no room for them.
-    pub(super) fn resize(&mut self, bytes: usize) -> bool {
-        let is_next = self.share.waiters.try_lock().is_ok();
-        self.resize_within(bytes, ARRIVED_FACTOR, is_next)
+    pub(super) fn try_resize(&mut self, new_bytes: usize) -> bool {
+        let has_no_waiters = self.share.waiters.try_lock().is_ok();
+        self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, has_no_waiters)
     }
 
     /// Changes its size, unless the share would grow beyond `factor` times the rest of the budget.
-    fn resize_within(&mut self, bytes: usize, factor: usize, may_overdraw: bool) -> bool {
+    fn try_resize_within(&mut self, new_bytes: usize, factor: usize, may_overdraw: bool) -> bool {
         let share = &self.share;
-        let mut used = lock(&self.share.budget.0);
-        let total = *used - self.bytes + bytes;
-        let held = share.held.load(Relaxed) - self.bytes + bytes;
-        let fits = bytes <= self.bytes
-            || held <= factor * Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(total);
-        if !fits && !self.overdraws {
+        let mut budget_used_bytes = lock(&self.share.budget.0);
+        let total_bytes = *budget_used_bytes - self.bytes + new_bytes;
+        let share_bytes = share.reserved_bytes.load(Relaxed) - self.bytes + new_bytes;
+        let fits = new_bytes <= self.bytes
+            || share_bytes <= factor * Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(total_bytes);
+        if !fits && !self.holds_overdraft {
             if !may_overdraw {
                 return false;
             }
@@ -132,16 +132,16 @@ impl Reservation {
             if was_overdrawn {
                 return false;
             }
-            self.overdraws = true;
+            self.holds_overdraft = true;
         }
-        if bytes == 0 && self.overdraws {
-            self.overdraws = false;
+        if new_bytes == 0 && self.holds_overdraft {
+            self.holds_overdraft = false;
             share.is_overdrawn.store(false, Relaxed);
         }
-        *used = total;
-        share.held.store(held, Relaxed);
-        let has_shrunk = bytes < self.bytes;
-        self.bytes = bytes;
+        *budget_used_bytes = total_bytes;
+        share.reserved_bytes.store(share_bytes, Relaxed);
+        let has_shrunk = new_bytes < self.bytes;
+        self.bytes = new_bytes;
         if has_shrunk {
             share.has_shrunk.notify_one();
         }
@@ -151,7 +151,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.resize(0);
+        self.try_resize(0);
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
             held.push(fill(&budget.share(1)).await);
         }
         assert_eq!(Vec::from_iter(held.iter().map(Vec::len)), [17, 8, 4, 2, 1, 1, 1]);
-        assert!(budget.share(1).reserve_ahead(1).is_none() && !held[0][0].resize(2 * MIB));
+        assert!(budget.share(1).try_reserve_prefetch(1).is_none() && !held[0][0].try_resize(2 * MIB));
         held.clear();
         assert_eq!(*lock(&budget.0), 0);
     }
@@ -191,14 +191,14 @@ mod tests {
         let budget = Budget::default();
         let share = budget.share(2);
         let mut paused = budget.share(1).reserve(1).await;
-        assert!(paused.resize(BUDGET_BYTES - MIB));
+        assert!(paused.try_resize(BUDGET_BYTES - MIB));
         let mut trickling = share.reserve(0).await;
-        assert!(trickling.resize(100));
+        assert!(trickling.try_resize(100));
         let first = timeout(Duration::from_secs(1), share.reserve(MIB)).await.expect("it may overdraw");
         let mut second = core::pin::pin!(share.reserve(MIB));
         assert!(timeout(Duration::from_secs(1), &mut second).await.is_err());
         drop(first);
-        assert!(!trickling.resize(MIB), "the turn belongs to the read that waits");
+        assert!(!trickling.try_resize(MIB), "the turn belongs to the read that waits");
         assert!(timeout(Duration::from_secs(1), second).await.is_ok());
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use super::connections::Connections;
 use super::lifecycle::Lifecycle;
 use super::simulated::SimulatedTransport;
-use super::{Client, ClientConfig, LOCAL_REQUESTS_MAX, LocalNode, Shared, TIMEOUT_MAX, Wire};
+use super::{Client, ClientConfig, LOCAL_REQUESTS_MAX, LocalNode, Shared, TIMEOUT_MAX, Transport};
 use crate::base::id::PeerName;
 use crate::base::primitives::lock;
 use crate::base::rng::Seed;
@@ -41,11 +41,16 @@ impl Client {
         let timeouts = Timeouts::of_client(config.timeout);
         let (endpoint, reloadable) =
             endpoint::open_with(environment, credentials, &EndpointRole::Client, timeouts)?;
-        let renewal = CertificateReloader::default();
-        renewal.add(reloadable);
+        let reloader = CertificateReloader::default();
+        reloader.add(reloadable);
         let connections =
-            Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, renewal.clone());
-        Ok(Client::with_wire(Wire::Quic(Box::new(connections)), renewal, config, environment.entropy))
+            Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, reloader.clone());
+        Ok(Client::with_transport(
+            Transport::Quic(Box::new(connections)),
+            reloader,
+            config,
+            environment.entropy,
+        ))
     }
 
     /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
@@ -57,22 +62,27 @@ impl Client {
         config: ClientConfig,
         seed: Seed,
     ) -> Client {
-        let wire = Wire::Simulated(transport, Box::new(credentials));
-        Client::with_wire(wire, CertificateReloader::default(), config, seed)
+        let wire = Transport::Simulated(transport, Box::new(credentials));
+        Client::with_transport(wire, CertificateReloader::default(), config, seed)
     }
 
-    fn with_wire(wire: Wire, renewal: CertificateReloader, config: ClientConfig, entropy: Seed) -> Client {
+    fn with_transport(
+        transport: Transport,
+        reloader: CertificateReloader,
+        config: ClientConfig,
+        entropy: Seed,
+    ) -> Client {
         let shared = Shared {
             local_node: OnceLock::new(),
             has_transactions: AtomicBool::new(false),
-            has_map: AtomicBool::new(false),
+            has_store: AtomicBool::new(false),
             #[cfg(feature = "config-base")]
             tasks: Mutex::default(),
-            wire,
-            renewal,
+            transport,
+            reloader,
             clock: TokioClock::start(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
-            next_discovery_at: 0.into(),
+            next_discovery_at_ns: 0.into(),
             jitter: Mutex::new(entropy.stream("client backoff", 0)),
             lifecycle: Lifecycle::default(),
         };
@@ -105,23 +115,23 @@ impl Client {
     ///
     /// A client from a file that names a lineage does so already. It treats any other node like one that rejects its certificate.
     pub fn expect_lineage(&self, lineage: Lineage) {
-        if let Wire::Quic(connections) = &self.shared.wire {
+        if let Transport::Quic(connections) = &self.shared.transport {
             lock(&connections.expectations).lineage = Some(lineage);
         }
     }
 
     /// Makes the client also dial the node on its own host where that listens.
     #[cfg(feature = "config-base")]
-    pub(crate) fn reach_locally(&self, local: super::expectations::LocalAddress) {
-        if let Wire::Quic(connections) = &self.shared.wire {
-            lock(&connections.expectations).local = Some(local);
+    pub(crate) fn reach_locally(&self, local_address: super::expectations::LocalAddress) {
+        if let Transport::Quic(connections) = &self.shared.transport {
+            lock(&connections.expectations).local_address = Some(local_address);
         }
     }
 
     /// Returns a handle that replaces the client's certificate for new connections.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
-        &self.shared.renewal
+        &self.shared.reloader
     }
 
     /// Routes requests for the node at `address` to the in-process `handle` instead of the network.
@@ -129,8 +139,8 @@ impl Client {
     /// The client then prefers this node for queries. Only the first call has an effect. The client of a
     /// [`RaftNode`](crate::RaftNode) is already attached.
     pub fn attach(&self, address: PeerName, handle: Handle) {
-        let in_progress = Semaphore::new(LOCAL_REQUESTS_MAX);
-        let local_node = LocalNode { address: address.clone(), handle, in_progress };
+        let request_permits = Semaphore::new(LOCAL_REQUESTS_MAX);
+        let local_node = LocalNode { address: address.clone(), handle, request_permits };
         if self.shared.local_node.set(local_node).is_ok() {
             self.shared.nodes().set_own(address);
         }

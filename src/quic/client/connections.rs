@@ -27,7 +27,7 @@ use crate::quic::signal::Signal;
 use crate::quic::{CertificateReloader, Credentials};
 
 /// Reason for the failure of an attempt of a closed client.
-pub(super) const CLOSED: &str = "the client was closed";
+pub(super) const CLOSED_REASON: &str = "the client was closed";
 /// Time for which a refusal still counts after the next dial has become due.
 const REFUSAL_GRACE: Duration = Duration::from_secs(2);
 
@@ -37,14 +37,14 @@ pub(super) struct Connections {
     endpoint: Mutex<Option<Endpoint>>,
     socket: Weak<dyn AsyncUdpSocket>,
     /// The credentials with which the client was opened.
-    initial: Credentials,
+    initial_credentials: Credentials,
     reloader: CertificateReloader,
-    generation: Signal<u64>,
+    certificate_generation: Signal<u64>,
     pub(super) cluster: ClusterName,
     pub(super) expectations: Mutex<Expectations>,
     node_connections: Mutex<SortedMap<PeerName, Arc<Slot>>>,
     /// The last failed dial of each address that was not reached since. Unlike its slot, it can be read during the next dial.
-    failures: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
+    failed_dials: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
 }
 
 impl Connections {
@@ -56,14 +56,14 @@ impl Connections {
     ) -> Connections {
         Connections {
             reloader,
-            generation: endpoint.generation.clone(),
+            certificate_generation: endpoint.generation.clone(),
             endpoint: Mutex::new(Some(endpoint)),
             socket,
-            initial: credentials.clone(),
+            initial_credentials: credentials.clone(),
             cluster: credentials.identity().cluster.clone(),
             expectations: Mutex::default(),
             node_connections: Mutex::default(),
-            failures: Arc::default(),
+            failed_dials: Arc::default(),
         }
     }
 
@@ -73,11 +73,11 @@ impl Connections {
     }
 
     pub(super) fn sender(&self) -> Sender {
-        lock(&self.endpoint).as_ref().map_or_else(|| self.initial.sender(), Endpoint::sender)
+        lock(&self.endpoint).as_ref().map_or_else(|| self.initial_credentials.sender(), Endpoint::sender)
     }
 
     pub(super) fn credentials(&self) -> Credentials {
-        lock(&self.endpoint).as_ref().map_or_else(|| self.initial.clone(), Endpoint::credentials)
+        lock(&self.endpoint).as_ref().map_or_else(|| self.initial_credentials.clone(), Endpoint::credentials)
     }
 
     /// Makes the next request to an address open a new connection.
@@ -88,7 +88,7 @@ impl Connections {
     /// Closes all connections. Only the first call returns the endpoint.
     pub(super) fn close(&self) -> Option<ClosedEndpoint> {
         let endpoint = lock(&self.endpoint).take()?;
-        endpoint.close(VarInt::from_u32(0), CLOSED.as_bytes());
+        endpoint.close(VarInt::from_u32(0), CLOSED_REASON.as_bytes());
         lock(&self.node_connections).clear();
         Some(ClosedEndpoint { endpoint, socket: self.socket.clone() })
     }
@@ -102,67 +102,72 @@ impl Connections {
             Ok(_) | Err(_) => false,
         };
         if is_refused {
-            Box::pin(self.check_current(stream.generation())).await?;
+            Box::pin(self.check_certificate_is_current(stream.generation())).await?;
         }
         outcome
     }
 
     /// Checks that a certificate which a node has refused is still the client's. Otherwise the request can be retried.
-    async fn check_current(&self, generation: u64) -> Result<(), Failure> {
-        if self.generation.get() == generation {
+    async fn check_certificate_is_current(&self, generation: u64) -> Result<(), Failure> {
+        if self.certificate_generation.get() == generation {
             self.reloader.refresh().await;
         }
-        if self.generation.get() == generation {
+        if self.certificate_generation.get() == generation {
             return Ok(());
         }
         Err(Failure::NotSent("the connection had the client's previous certificate".to_owned()))
     }
 
-    /// Returns a stream for a request to this address, unless there is no connection by `connected_by`.
+    /// Returns a stream for a request to this address, unless there is no connection by `connect_deadline`.
     ///
     /// At a node that has refused the client, it waits until `deadline`.
     pub(super) async fn stream_to(
         &self,
         address: &PeerName,
-        connected_by: Instant,
+        connect_deadline: Instant,
         deadline: Instant,
         traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
-        match self.open_stream(address, traffic) {
+        match self.existing_stream(address, traffic) {
             Some(request_stream) => Ok(request_stream),
             // The box keeps the state of a dial out of the future of every request.
-            None => Box::pin(self.new_stream(address, connected_by, deadline, traffic)).await,
+            None => {
+                Box::pin(self.connect_or_wait_for_redial(address, connect_deadline, deadline, traffic)).await
+            }
         }
     }
 
-    async fn new_stream(
+    async fn connect_or_wait_for_redial(
         &self,
         address: &PeerName,
-        mut connected_by: Instant,
+        mut connect_deadline: Instant,
         deadline: Instant,
         traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
         let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
-        let began = Instant::now();
-        let generation = self.generation.get();
-        let unconnected = |_| Failure::NotSent(self.why_unconnected(address));
-        let failure = timeout_at(connected_by, slot.lock()).await.map_err(unconnected)?.failure();
+        let requested_at = Instant::now();
+        let generation = self.certificate_generation.get();
+        let not_connected_failure = |_| Failure::NotSent(self.not_connected_reason(address));
+        let failure =
+            timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected_failure)?.failure();
         if let Some(failure) = failure
-            && let Some(refusal) = failure.refusal(generation, began)
+            && let Some(refusal) = failure.refusal(generation, requested_at)
         {
-            self.check_current(generation).await?;
-            let renewed = self.generation.wait_for(|current| (current != generation).then_some(()));
-            let is_renewed = timeout_at(refusal.redial_at.min(deadline), renewed).await.is_ok();
+            self.check_certificate_is_current(generation).await?;
+            let renewal = self
+                .certificate_generation
+                .wait_for(|current_generation| (current_generation != generation).then_some(()));
+            let is_renewed = timeout_at(refusal.redial_at.min(deadline), renewal).await.is_ok();
             if !is_renewed && refusal.redial_at >= deadline {
                 return Err(refusal.error.into());
             }
-            connected_by = deadline;
+            connect_deadline = deadline;
         }
-        let stream = timeout_at(connected_by, self.request_stream(slot, address, began, traffic))
+        let stream = timeout_at(connect_deadline, self.request_stream(slot, address, requested_at, traffic))
             .await
-            .map_err(unconnected)?;
+            .map_err(not_connected_failure)?;
         if matches!(stream, Err(Failure::Refused(_))) {
-            self.check_current(generation).await?;
+            self.check_certificate_is_current(generation).await?;
         }
         stream
     }
@@ -170,7 +175,7 @@ impl Connections {
     /// Returns the denial if most of the `nodes` have just refused the client, whichever request has dialled them.
     pub(super) fn denial(&self, nodes: &Nodes) -> Option<ClientError> {
         let now = Instant::now();
-        let generation = self.generation.get();
+        let generation = self.certificate_generation.get();
         let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
             let failure = match slot.try_lock() {
                 Ok(slot) => slot.failure(),
@@ -182,18 +187,18 @@ impl Connections {
         let refusals: SortedMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
         let (address, reason) = refusals.first_key_value()?;
         nodes
-            .is_majority(|it| refusals.contains_key(it))
+            .is_majority(|node_address| refusals.contains_key(node_address))
             .then(|| ClientError::refused(&reason_at(address, reason)))
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
-    pub(super) fn open_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
+    pub(super) fn existing_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
         let node_connections = lock(&self.node_connections);
         let node_connection = node_connections.get(address)?.try_lock().ok()?;
         let stream = match traffic {
             Traffic::Requests => node_connection.request_stream.as_ref(),
             Traffic::LongPolls => None,
-            Traffic::Exchanges(direction) => node_connection.exchanges.get(&direction),
+            Traffic::Exchanges(direction) => node_connection.exchange_streams.get(&direction),
         };
         stream.filter(|stream| stream.is_open()).cloned()
     }
@@ -201,16 +206,17 @@ impl Connections {
     /// Stops using the connections to former members, and to the wrong node for a member's address.
     ///
     /// Such a connection closes when its requests have been answered. The next request resolves the name again.
-    pub(super) fn check_against(&self, members: &Members) {
+    pub(super) fn drop_stale_connections(&self, members: &Members) {
         let mut node_connections = lock(&self.node_connections);
         node_connections.retain(|address, slot| {
-            let Some(found) = slot.try_lock().ok().and_then(|connection| connection.node) else {
+            let Some(connected_node) = slot.try_lock().ok().and_then(|connection| connection.node) else {
                 return true;
             };
-            let at_address =
+            let members_at_address =
                 || members.members.iter().filter(|member| member.address.as_ref() == Some(address));
-            let is_wrong = at_address().next().is_some() && at_address().all(|member| member.node != found);
-            !is_wrong && !members.removed.contains(&found)
+            let is_wrong_node = members_at_address().next().is_some()
+                && members_at_address().all(|member| member.node != connected_node);
+            !is_wrong_node && !members.removed.contains(&connected_node)
         });
     }
 
@@ -222,12 +228,13 @@ impl Connections {
     }
 
     /// Returns why there is no connection to this address yet.
-    fn why_unconnected(&self, address: &PeerName) -> String {
-        self.last_failure(address).map_or_else(|| "it does not answer".to_owned(), |it| it.error.reason)
+    fn not_connected_reason(&self, address: &PeerName) -> String {
+        self.last_failure(address)
+            .map_or_else(|| "it does not answer".to_owned(), |failure| failure.error.reason)
     }
 
     fn last_failure(&self, address: &PeerName) -> Option<FailedDial> {
-        lock(&self.failures).get(address).cloned()
+        lock(&self.failed_dials).get(address).cloned()
     }
 
     /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
@@ -235,7 +242,7 @@ impl Connections {
         &self,
         slot: Arc<Slot>,
         address: &PeerName,
-        began: Instant,
+        requested_at: Instant,
         traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
         let mut node_connection = slot.lock_owned().await;
@@ -244,29 +251,29 @@ impl Connections {
         }
         // A caller that waited for another caller's failed dial does not repeat the dial.
         if let Some(failure) = node_connection.failure()
-            && failure.generation == self.generation.get()
-            && failure.ended > began
+            && failure.generation == self.certificate_generation.get()
+            && failure.ended_at > requested_at
         {
             return Err(failure.error.into());
         }
         let dialer = Dialer {
-            endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED.to_owned()))?,
+            endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED_REASON.to_owned()))?,
             address: address.clone(),
             cluster: self.cluster.clone(),
             expectations: lock(&self.expectations).clone(),
         };
-        let failures = Arc::clone(&self.failures);
+        let failed_dials = Arc::clone(&self.failed_dials);
         let address = address.clone();
-        let publish = move |node_connection: &NodeConnection| match node_connection.failure() {
-            Some(failure) => lock(&failures).insert(address.clone(), failure),
-            None => lock(&failures).remove(&address),
+        let publish_last_failure = move |node_connection: &NodeConnection| match node_connection.failure() {
+            Some(failure) => lock(&failed_dials).insert(address.clone(), failure),
+            None => lock(&failed_dials).remove(&address),
         };
-        publish(&node_connection);
-        let connecting = tokio::spawn(async move {
-            let dialed = dialer.dial(&mut node_connection).await;
-            publish(&node_connection);
-            node_connection.stream_for(traffic, dialed?).await
+        publish_last_failure(&node_connection);
+        let dial_task = tokio::spawn(async move {
+            let dial_result = dialer.dial(&mut node_connection).await;
+            publish_last_failure(&node_connection);
+            node_connection.stream_for(traffic, dial_result?).await
         });
-        connecting.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
+        dial_task.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
     }
 }

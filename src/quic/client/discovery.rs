@@ -10,38 +10,40 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::node_connection::Traffic;
-use super::{Client, Wire};
+use super::{Client, Transport};
 use crate::base::id::PeerName;
 use crate::base::time;
 use crate::node::{Reply, Request};
 use crate::quic::task::spawn;
 
 /// Time between two requests, and the time limit for each.
-const INTERVAL: Duration = Duration::from_secs(3);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Client {
     /// Asks a node that has just answered for the members, unless one was asked recently.
-    pub(super) fn discover_if_due(&self, now: time::Instant, address: &PeerName) {
-        let next = &self.shared.next_discovery_at;
-        let due = next.load(Ordering::Relaxed);
-        let after = (now + INTERVAL).as_nanos();
-        if now.as_nanos() < due {
+    pub(super) fn discover_members_if_due(&self, now: time::Instant, address: &PeerName) {
+        let next_discovery_at_ns = &self.shared.next_discovery_at_ns;
+        let due_at_ns = next_discovery_at_ns.load(Ordering::Relaxed);
+        let following_due_at_ns = (now + DISCOVERY_INTERVAL).as_nanos();
+        if now.as_nanos() < due_at_ns {
             return;
         }
-        let is_claimed = next.compare_exchange(due, after, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        let is_claimed = next_discovery_at_ns
+            .compare_exchange(due_at_ns, following_due_at_ns, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok();
         if !is_claimed {
             return;
         }
         let shared = Arc::clone(&self.shared);
         let address = address.clone();
         spawn(async move {
-            let deadline = Instant::now() + INTERVAL;
+            let deadline = Instant::now() + DISCOVERY_INTERVAL;
             let reply =
                 shared.attempt(&address, Request::Members, deadline, deadline, Traffic::Requests).await;
             let Ok(Reply::Members(members)) = reply else { return };
             shared.nodes().set_members(&members);
-            if let Wire::Quic(connections) = &shared.wire {
-                connections.check_against(&members);
+            if let Transport::Quic(connections) = &shared.transport {
+                connections.drop_stale_connections(&members);
             }
         });
     }

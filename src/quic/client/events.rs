@@ -7,13 +7,13 @@ use tokio::sync::broadcast;
 use crate::base::primitives::lock;
 
 /// Maximum number of events that are buffered for a subscriber. A slower one misses the oldest.
-const BUFFERED_MAX: usize = 1024;
+const BUFFERED_EVENTS_MAX: usize = 1024;
 
 pub(super) struct Events<T>(Mutex<Option<broadcast::Sender<T>>>);
 
 impl<T: Clone> Events<T> {
     pub(super) fn new() -> Events<T> {
-        Events(Mutex::new(Some(broadcast::Sender::new(BUFFERED_MAX))))
+        Events(Mutex::new(Some(broadcast::Sender::new(BUFFERED_EVENTS_MAX))))
     }
 
     pub(super) fn send(&self, event: T) {

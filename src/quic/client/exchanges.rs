@@ -13,7 +13,7 @@ use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
 use super::node_connection::Traffic;
-use super::{Client, Compiled};
+use super::{BoxedFuture, Client};
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};
 use crate::base::sorted_map::SortedMap;
@@ -23,7 +23,7 @@ use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::Addressed;
 
 /// Time after which a node that keeps its connection alive, but does not reply, counts as lost. No transfer takes that long.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The channels of one manager.
 pub(super) struct Exchanges {
@@ -41,11 +41,11 @@ struct RunningLink {
 
 /// A channel, and the callers that wait for it.
 pub(super) struct Link {
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
     wake_task: Notify,
 }
 
-struct State {
+struct LinkState {
     channel: Channel,
     callers: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Time at which the node has last sent records.
@@ -60,8 +60,8 @@ pub(super) struct Ticket {
 }
 
 enum Delivery {
-    Tagged(u64),
-    Alone(AbortHandle),
+    InExchange(u64),
+    Standalone(AbortHandle),
 }
 
 impl Exchanges {
@@ -72,20 +72,20 @@ impl Exchanges {
     /// Returns the channel to a node, and starts its task if there is none.
     pub(super) fn link(&self, direction: Direction, address: &PeerName) -> Arc<Link> {
         let mut links = lock(&self.links);
-        let start = || {
-            let channel = Channel::new(direction, self.client.stream("exchanges"));
-            let state = Mutex::new(State { channel, callers: SortedMap::new(), last_progress_at: None });
+        let start_link = || {
+            let channel = Channel::new(direction, self.client.random_stream("exchanges"));
+            let state = Mutex::new(LinkState { channel, callers: SortedMap::new(), last_progress_at: None });
             let link = Arc::new(Link { state, wake_task: Notify::new() });
-            let run = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
-            RunningLink { link, task: self.client.spawn(&self.runtime, run) }
+            let task = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
+            RunningLink { link, task: self.client.spawn(&self.runtime, task) }
         };
-        Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).link)
+        Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start_link).link)
     }
 
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
     pub(super) fn last_progress_at(&self, address: &PeerName) -> Option<Instant> {
         let last_reply_at = lock(&self.link(Direction::Read, address).state).last_progress_at;
-        last_reply_at.max(self.client.progressed_at(address, Traffic::Exchanges(Direction::Read)))
+        last_reply_at.max(self.client.last_progress_at(address, Traffic::Exchanges(Direction::Read)))
     }
 
     /// Sends a request to a node once, in an exchange or alone.
@@ -94,12 +94,12 @@ impl Exchanges {
         address: &PeerName,
         addressed: Addressed,
         payload: Option<Payload>,
-        is_alone: bool,
+        is_standalone: bool,
     ) -> Ticket {
         let direction = if addressed.question.is_of_producer() { Direction::Write } else { Direction::Read };
         let link = self.link(direction, address);
         let (caller, outcome) = oneshot::channel();
-        let delivery = if is_alone {
+        let delivery = if is_standalone {
             let Addressed { partition, epoch, mut question } = addressed;
             if let Some(payload) = payload {
                 payload.fill(&mut question);
@@ -109,16 +109,16 @@ impl Exchanges {
             let address = address.clone();
             let link = Arc::clone(&link);
             let task = self.runtime.spawn(async move {
-                let outcome = client.attempt(&address, request, Instant::now() + SILENCE_MAX).await;
+                let outcome = client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
                 lock(&link.state).deliver(caller, (None, outcome));
             });
-            Delivery::Alone(task.abort_handle())
+            Delivery::Standalone(task.abort_handle())
         } else {
             let mut state = lock(&link.state);
             let tag = state.channel.submit(addressed, payload);
             state.callers.insert(tag, caller);
             link.wake_task.notify_one();
-            Delivery::Tagged(tag)
+            Delivery::InExchange(tag)
         };
         Ticket { link, outcome, delivery: Some(delivery) }
     }
@@ -126,13 +126,13 @@ impl Exchanges {
 
 impl Drop for Exchanges {
     fn drop(&mut self) {
-        for running in unpoisoned(self.links.get_mut()).values() {
-            running.task.abort();
+        for running_link in unpoisoned(self.links.get_mut()).values() {
+            running_link.task.abort();
         }
     }
 }
 
-impl State {
+impl LinkState {
     fn deliver(&mut self, caller: oneshot::Sender<Outcome>, outcome: Outcome) {
         let (_, result) = &outcome;
         if result.as_ref().is_ok_and(|reply| reply.bulk() > 0) {
@@ -155,19 +155,19 @@ impl Link {
     }
 
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
-        let mut calls = JoinSet::new();
-        let mut dial = None::<Compiled<'_, Result<(), Failure>>>;
+        let mut exchanges_in_flight = JoinSet::new();
+        let mut pending_dial = None::<BoxedFuture<'_, Result<(), Failure>>>;
         loop {
             let wake_at = lock(&self.state).channel.deadline(client.now());
-            let mut is_dialed = false;
+            let mut has_just_connected = false;
             tokio::select! {
                 biased;
-                Some(Ok((number, outcome))) = calls.join_next() => self.answered(&client, number, outcome),
-                Some(dialed) = async { Some(dial.as_mut()?.await) } => {
-                    dial = None;
-                    match dialed {
-                        Ok(()) => is_dialed = true,
-                        Err(failure) => self.change(|channel| channel.fail_queued(&failure)),
+                Some(Ok((exchange_number, outcome))) = exchanges_in_flight.join_next() => self.answered(&client, exchange_number, outcome),
+                Some(dial_result) = async { Some(pending_dial.as_mut()?.await) } => {
+                    pending_dial = None;
+                    match dial_result {
+                        Ok(()) => has_just_connected = true,
+                        Err(failure) => self.update_channel(|channel| channel.fail_queued(&failure)),
                     }
                 }
                 () = self.wake_task.notified() => {}
@@ -176,35 +176,41 @@ impl Link {
             // Callers that were woken together share an exchange.
             yield_now().await;
             // Requests wait for a connection in the queue, from which they can still be withdrawn.
-            if dial.is_none() && !is_dialed && lock(&self.state).channel.has_queued() {
-                dial = client.dial(&address, Traffic::Exchanges(direction));
+            if pending_dial.is_none() && !has_just_connected && lock(&self.state).channel.has_queued() {
+                pending_dial = client.dial(&address, Traffic::Exchanges(direction));
             }
-            while dial.is_none() {
-                let Some((number, request)) = lock(&self.state).channel.next_exchange(client.now()) else {
+            while pending_dial.is_none() {
+                let Some((exchange_number, request)) = lock(&self.state).channel.next_exchange(client.now())
+                else {
                     break;
                 };
-                let own = client.clone();
+                let task_client = client.clone();
                 let address = address.clone();
-                let mut call = Box::pin(async move {
-                    (number, own.attempt(&address, request, Instant::now() + SILENCE_MAX).await)
+                let mut exchange = Box::pin(async move {
+                    (
+                        exchange_number,
+                        task_client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await,
+                    )
                 });
                 // The first poll queues the request at its stream. Tasks might do that in another order.
-                match core::future::poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await {
-                    Poll::Ready((number, outcome)) => self.answered(&client, number, outcome),
-                    Poll::Pending => drop(calls.spawn(call)),
+                match core::future::poll_fn(|context| Poll::Ready(exchange.as_mut().poll(context))).await {
+                    Poll::Ready((exchange_number, outcome)) => {
+                        self.answered(&client, exchange_number, outcome)
+                    }
+                    Poll::Pending => drop(exchanges_in_flight.spawn(exchange)),
                 }
             }
         }
     }
 
-    fn answered(&self, client: &Client, number: u64, outcome: Result<Reply, Failure>) {
-        self.change(|channel| channel.answered(client.now(), number, outcome));
+    fn answered(&self, client: &Client, exchange_number: u64, outcome: Result<Reply, Failure>) {
+        self.update_channel(|channel| channel.answered(client.now(), exchange_number, outcome));
     }
 
     /// Changes the channel, and passes the outcomes to their callers.
-    fn change(&self, change: impl FnOnce(&mut Channel)) {
+    fn update_channel(&self, update: impl FnOnce(&mut Channel)) {
         let mut state = lock(&self.state);
-        change(&mut state.channel);
+        update(&mut state.channel);
         while let Some((tag, outcome)) = state.channel.poll() {
             if let Some(caller) = state.callers.remove(&tag) {
                 state.deliver(caller, outcome);
@@ -214,12 +220,12 @@ impl Link {
 }
 
 impl Ticket {
-    /// Drops all but the last `kept` records of a batch, unless it was sent. Returns whether it was not.
-    pub(super) fn keep_last(&self, kept: usize) -> bool {
-        let Some(Delivery::Tagged(tag)) = self.delivery else { return false };
+    /// Drops all but the last `kept_count` records of a batch, unless it was sent. Returns whether it was not.
+    pub(super) fn keep_last(&self, kept_count: usize) -> bool {
+        let Some(Delivery::InExchange(tag)) = self.delivery else { return false };
         let mut state = lock(&self.link.state);
         let Some(payload) = state.channel.unsent_payload(tag) else { return false };
-        payload.keep_last(kept);
+        payload.keep_last(kept_count);
         true
     }
 
@@ -233,12 +239,12 @@ impl Ticket {
     /// Withdraws the request. Returns whether it certainly was not sent.
     pub(super) fn withdraw(&mut self) -> bool {
         match self.delivery.take() {
-            Some(Delivery::Tagged(tag)) => {
+            Some(Delivery::InExchange(tag)) => {
                 let mut state = lock(&self.link.state);
                 state.callers.remove(&tag);
                 return state.channel.withdraw(tag);
             }
-            Some(Delivery::Alone(task)) => task.abort(),
+            Some(Delivery::Standalone(task)) => task.abort(),
             None => {}
         }
         false

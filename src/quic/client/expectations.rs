@@ -16,12 +16,12 @@ use crate::quic::connection::identify;
 use crate::quic::connection::timeouts::DIAL_TIMEOUT;
 
 /// Time for which only the advertised address of the local node is dialed.
-const HEAD_START: Duration = Duration::from_millis(200);
+const ADVERTISED_HEAD_START: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expectations {
     pub(super) lineage: Option<Lineage>,
-    pub(super) local: Option<LocalAddress>,
+    pub(super) local_address: Option<LocalAddress>,
 }
 
 /// The two addresses of a node on this host. Behind NAT, the host may not reach the advertised one.
@@ -40,30 +40,32 @@ impl Expectations {
         address: &PeerName,
         cluster: &ClusterName,
     ) -> Result<Connection, DialError> {
-        let Some(local) = self.local.as_ref().filter(|local| local.advertised == *address) else {
+        let Some(local_address) =
+            self.local_address.as_ref().filter(|local_address| local_address.advertised == *address)
+        else {
             return dial(endpoint, address, cluster).await;
         };
-        let mut failure = DialError::from(String::new());
-        let advertised =
-            async { dial(endpoint, address, cluster).await.map_err(|error| failure = error).ok() };
-        let listening = async {
-            sleep(HEAD_START).await;
-            let connection = dial(endpoint, &local.listening, cluster).await.ok()?;
+        let mut advertised_error = DialError::from(String::new());
+        let dial_advertised =
+            async { dial(endpoint, address, cluster).await.map_err(|error| advertised_error = error).ok() };
+        let dial_listening = async {
+            sleep(ADVERTISED_HEAD_START).await;
+            let connection = dial(endpoint, &local_address.listening, cluster).await.ok()?;
             let identity = identify(&connection, cluster).ok()?;
-            (identity.caller == Caller::Node(local.node)).then_some(connection)
+            (identity.caller == Caller::Node(local_address.node)).then_some(connection)
         };
         let connection = tokio::select! {
             biased;
-            Some(connection) = advertised => Some(connection),
-            Some(connection) = listening => Some(connection),
+            Some(connection) = dial_advertised => Some(connection),
+            Some(connection) = dial_listening => Some(connection),
             else => None,
         };
-        connection.ok_or(failure)
+        connection.ok_or(advertised_error)
     }
 
     /// Checks that a node serves a new connection, and has the expected lineage. A node that does not know its own yet passes.
     pub(super) async fn check(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let found = match timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await {
+        let node_lineage = match timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await {
             Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
                 return Err(rejection.to_string().into());
             }
@@ -72,14 +74,14 @@ impl Expectations {
             Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(reason.into()),
             Ok(Err(Failure::TooLarge(_))) | Err(_) => return Err("it does not answer".to_owned().into()),
         };
-        let Some(expected) = self.lineage else { return Ok(()) };
-        let Some(found) = found else { return Ok(()) };
-        if found.continues(&expected) {
+        let Some(expected_lineage) = self.lineage else { return Ok(()) };
+        let Some(node_lineage) = node_lineage else { return Ok(()) };
+        if node_lineage.continues(&expected_lineage) {
             return Ok(());
         }
         let reason = format!(
-            "it belongs to another cluster of the same name and CA: its lineage is {found}, and this client was started \
-             with {expected}; check the address, or get the files of that cluster and restart the client"
+            "it belongs to another cluster of the same name and CA: its lineage is {node_lineage}, and this client was started \
+             with {expected_lineage}; check the address, or get the files of that cluster and restart the client"
         );
         Err(DialError { reason, is_refused: true })
     }

@@ -37,19 +37,20 @@ impl GroupPositions {
     /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = client.namespace.name("");
-        let within = Grant::new(Access::Read, Resource::Group, prefix.clone());
-        let denied = match GroupPositions::list_within(client, &within).await {
+        let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
+        let denial = match GroupPositions::list_within(client, &namespace_grant).await {
             Err(error) if error.denial() == Some(DenialKind::Permission) => error,
-            listed => return listed,
+            result => return result,
         };
         let grants = match client.own_grants().await {
-            Ok(grants) => grants.unwrap_or_else(|| vec![within]),
-            Err(ClientError::NotUpgraded(_)) => return Err(denied),
+            Ok(grants) => grants.unwrap_or_else(|| vec![namespace_grant]),
+            Err(ClientError::NotUpgraded(_)) => return Err(denial),
             Err(error) => return Err(error),
         };
         let mut groups = BTreeSet::new();
-        for grant in
-            grants.iter().filter(|it| it.resource == Resource::Group && it.prefix.starts_with(&prefix))
+        for grant in grants
+            .iter()
+            .filter(|grant| grant.resource == Resource::Group && grant.prefix.starts_with(&prefix))
         {
             groups.extend(GroupPositions::list_within(client, grant).await?);
         }
@@ -63,13 +64,14 @@ impl GroupPositions {
         let mut range = Range::prefix(system::groups("position", grant));
         loop {
             let page = client.without_prefix().scan(Scan::of(range.clone())).await?;
-            let found = page.entries.iter().filter_map(|(key, _)| GroupKeys::parse(key));
+            let parsed_keys = page.entries.iter().filter_map(|(key, _)| GroupKeys::parse(key));
             groups.extend(
-                found.filter_map(|(group, topic, _)| Some((group.strip_prefix(&prefix)?.to_owned(), topic))),
+                parsed_keys
+                    .filter_map(|(group, topic, _)| Some((group.strip_prefix(&prefix)?.to_owned(), topic))),
             );
             groups.dedup();
-            let Some(next) = page.next else { return Ok(groups) };
-            range = range.starting_at(next);
+            let Some(next_key) = page.next else { return Ok(groups) };
+            range = range.starting_at(next_key);
         }
     }
 
@@ -81,12 +83,14 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::list`].
     pub async fn committed(&self) -> Result<BTreeMap<u32, Option<RecordPosition>>, ClientError> {
-        let entries = self.map().range(self.keys.positions()).await?;
-        let numbered = entries.iter().filter_map(|(key, entry)| {
-            let (_, _, number) = GroupKeys::parse(key)?;
-            Some((number, entry))
+        let entries = self.unprefixed_client().range(self.keys.positions()).await?;
+        let entries_by_partition = entries.iter().filter_map(|(key, entry)| {
+            let (_, _, partition) = GroupKeys::parse(key)?;
+            Some((partition, entry))
         });
-        numbered.map(|(number, entry)| Ok((number, self.keys.decode_position(&entry.value)?))).collect()
+        entries_by_partition
+            .map(|(partition, entry)| Ok((partition, self.keys.decode_position(&entry.value)?)))
+            .collect()
     }
 
     /// Returns the current members of the group, with their partitions.
@@ -95,7 +99,7 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::list`].
     pub async fn members(&self) -> Result<Vec<GroupMember>, ClientError> {
-        let entries = self.map().range(self.keys.members()).await?;
+        let entries = self.unprefixed_client().range(self.keys.members()).await?;
         entries.iter().map(|(_, entry)| self.keys.decode_member(&entry.value)).collect()
     }
 
@@ -107,10 +111,10 @@ impl GroupPositions {
     ///
     /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
-        let map = self.map().begin_operation().await?;
+        let client = self.unprefixed_client().begin_operation().await?;
         for chunk in positions.chunks(OPERATIONS_MAX - 1) {
-            let stores = chunk.iter().map(|position| self.keys.store(position));
-            map.transact(&stores.fold(self.keys.fence(), Transaction::then)).await?;
+            let writes = chunk.iter().map(|position| self.keys.store(position));
+            client.transact(&writes.fold(self.keys.fence(), Transaction::then)).await?;
         }
         Ok(())
     }
@@ -142,36 +146,36 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::store`].
     pub async fn delete(&self) -> Result<bool, ClientError> {
-        let map = self.map().begin_operation().await?;
-        let entries = map.range(self.keys.positions()).await?;
+        let client = self.unprefixed_client().begin_operation().await?;
+        let entries = client.range(self.keys.positions()).await?;
         for chunk in entries.chunks(OPERATIONS_MAX - 1) {
             let deletions = chunk.iter().map(|(key, _)| Operation::delete(key.clone()));
-            map.transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
+            client.transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
         }
         Ok(!entries.is_empty())
     }
 
     /// Stores the end of each partition, unless the group exists.
-    pub(super) async fn begin_at_end(&self) -> Result<(), ConsumeFailure> {
-        if self.map().count(self.keys.positions()).await.map_err(PartitionError::from)? > 0 {
+    pub(super) async fn initialize_at_end(&self) -> Result<(), ConsumeFailure> {
+        if self.unprefixed_client().count(self.keys.positions()).await.map_err(PartitionError::from)? > 0 {
             return Ok(());
         }
-        let mut ends = Vec::new();
-        for number in 0..self.partitions.partitions(&self.topic)? {
-            ends.push((self.keys.position(number), self.find(number, StartAt::Latest).await?));
+        let mut end_positions = Vec::new();
+        for partition in 0..self.partitions.partitions(&self.topic)? {
+            end_positions.push((self.keys.position(partition), self.find(partition, StartAt::Latest).await?));
         }
-        let map = self.map().begin_operation().await.map_err(PartitionError::from)?;
-        for chunk in ends.chunks(OPERATIONS_MAX) {
-            let all = chunk.iter().fold(Transaction::new(), |all, (key, end)| {
-                all.when(key.clone(), Test::Absent).then(self.keys.store(end))
+        let client = self.unprefixed_client().begin_operation().await.map_err(PartitionError::from)?;
+        for chunk in end_positions.chunks(OPERATIONS_MAX) {
+            let transaction = chunk.iter().fold(Transaction::new(), |transaction, (key, end)| {
+                transaction.when(key.clone(), Test::Absent).then(self.keys.store(end))
             });
-            map.transact(&all).await.map_err(PartitionError::from)?;
+            client.transact(&transaction).await.map_err(PartitionError::from)?;
         }
         Ok(())
     }
 
     /// Returns a client without a prefix.
-    pub(super) fn map(&self) -> Client {
+    pub(super) fn unprefixed_client(&self) -> Client {
         self.partitions.client().without_prefix()
     }
 }

@@ -18,9 +18,9 @@ use crate::partition::spread::{Crowding, Racks};
 use crate::quic::{Client, ClientError};
 
 /// Time after which a member counts as not answering.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Difference between the wall clocks of two members from which a cluster is unhealthy, in seconds.
-const CLOCK_SKEW_MAX: u64 = 300;
+const CLOCK_SKEW_SECONDS_MAX: u64 = 300;
 
 /// The health of a cluster, as returned by [`Client::cluster_health`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -130,7 +130,7 @@ pub enum StopObstacle {
 struct MemberView {
     pending_joins: Vec<PendingJoin>,
     /// The nodes to which it has a connection.
-    reached: BTreeSet<NodeId>,
+    connected_nodes: BTreeSet<NodeId>,
     /// The voters, if it has applied every entry that it knows to be committed.
     voters: Option<Vec<NodeId>>,
     /// Time at which its health has arrived.
@@ -147,8 +147,9 @@ impl ClusterHealth {
     /// [`tolerated_failures`](Self::tolerated_failures).
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let is_healthy =
-            |it: &MemberHealth| it.not_ready.is_none() && it.problems.is_empty() && it.alarms.is_empty();
+        let is_healthy = |member: &MemberHealth| {
+            member.not_ready.is_none() && member.problems.is_empty() && member.alarms.is_empty()
+        };
         let are_members_healthy =
             self.members.iter().all(is_healthy) && self.suspended.is_empty() && !self.has_clock_skew();
         let are_partitions_healthy = self.leaderless == 0 && self.under_replicated == 0;
@@ -160,7 +161,7 @@ impl ClusterHealth {
     pub fn has_clock_skew(&self) -> bool {
         let clocks = || self.members.iter().filter_map(|member| member.vitals()?.wall_clock);
         let Some(earliest) = clocks().min() else { return false };
-        clocks().any(|clock| clock - earliest >= CLOCK_SKEW_MAX)
+        clocks().any(|clock| clock - earliest >= CLOCK_SKEW_SECONDS_MAX)
     }
 }
 
@@ -171,10 +172,10 @@ impl MemberHealth {
         self.health.as_ref()?.vitals.as_ref()
     }
 
-    fn advance_clock(&mut self, time: Duration) {
+    fn advance_clock(&mut self, elapsed: Duration) {
         let vitals = self.health.as_mut().and_then(|health| health.vitals.as_mut());
         if let Some(clock) = vitals.and_then(|vitals| vitals.wall_clock.as_mut()) {
-            *clock = clock.saturating_add(time.as_secs());
+            *clock = clock.saturating_add(elapsed.as_secs());
         }
     }
 }
@@ -194,47 +195,51 @@ impl Client {
         let mut requests = JoinSet::new();
         for member in member_list.members.iter().cloned() {
             let client = self.clone();
-            requests.spawn(async move { client.examine(member).await });
+            requests.spawn(async move { client.examine_member(member).await });
         }
-        let mut answers = requests.join_all().await;
-        answers.sort_by_key(|(member, _)| member.node);
+        let mut reports = requests.join_all().await;
+        reports.sort_by_key(|(member, _)| member.node);
         let has_leader = is_from_leader(&member_list);
         // This read comes last, so that no answer is newer than the ISRs.
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
         let leader = if metadata.is_some() { member_list.leader } else { None };
         let mut members = Vec::new();
         let mut pending_joins = Vec::new();
-        let mut ready = ReadyMembers::new();
+        let mut ready_members = ReadyMembers::new();
         let mut is_list_current = false;
         let mut answer_times = Vec::new();
-        for (member, view) in answers {
+        for (member, view) in reports {
             answer_times.push(view.answered_at);
             if Some(member.node) == member_list.leader {
                 pending_joins = view.pending_joins;
                 is_list_current = view.voters == Some(voters_of(&member_list));
             }
             if member.not_ready.is_none() {
-                ready.insert(member.node, view.reached);
+                ready_members.insert(member.node, view.connected_nodes);
             }
             members.push(member);
         }
         for member in &mut members {
-            member.stop_obstacle = stop_obstacle(member.node, &ready, &member_list, metadata.as_ref());
+            member.stop_obstacle =
+                stop_obstacle(member.node, &ready_members, &member_list, metadata.as_ref());
         }
         // A leader lists a committed change only once it has applied it. The read of the metadata has waited for that.
-        let allows_stop = members.iter().any(|member| member.stop_obstacle.is_none());
-        if allows_stop && !is_list_current && !confirms_voters(&self.members().await?, &member_list) {
+        let may_stop_some_member = members.iter().any(|member| member.stop_obstacle.is_none());
+        if may_stop_some_member && !is_list_current && !confirms_voters(&self.members().await?, &member_list)
+        {
             for member in &mut members {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
         }
         for (member, answered_at) in members.iter_mut().zip(answer_times) {
-            member.advance_clock(answered_at.map(|at| at.elapsed()).unwrap_or_default());
+            member.advance_clock(answered_at.map(|answered_at| answered_at.elapsed()).unwrap_or_default());
         }
         set_lags(&mut members, &member_list);
-        let can_spare_any = members.iter().all(|member| member.stop_obstacle.is_none());
+        let may_stop_each_member = members.iter().all(|member| member.stop_obstacle.is_none());
         let tolerated_failures = match &metadata {
-            Some(metadata) if can_spare_any => spare_nodes(&ready, &member_list, metadata).max(1),
+            Some(metadata) if may_stop_each_member => {
+                spare_node_count(&ready_members, &member_list, metadata).max(1)
+            }
             Some(_) | None => 0,
         };
         let (under_replicated, crowded) = metadata.as_ref().map(examine_partitions).unwrap_or_default();
@@ -256,11 +261,11 @@ impl Client {
     async fn metadata_unless_down(&self) -> Result<Option<Metadata>, ClientError> {
         match self.metadata().await {
             Err(error @ ClientError::Rejected(Rejection::Denied(_) | Rejection::Forbidden)) => Err(error),
-            read => Ok(read.ok().map(|(_, metadata)| metadata)),
+            result => Ok(result.ok().map(|(_, metadata)| metadata)),
         }
     }
 
-    async fn examine(&self, member: MemberStatus) -> (MemberHealth, MemberView) {
+    async fn examine_member(&self, member: MemberStatus) -> (MemberHealth, MemberView) {
         let MemberStatus { node, part, address, .. } = member;
         let mut report = MemberHealth {
             node,
@@ -275,7 +280,7 @@ impl Client {
             machine: None,
             health: None,
         };
-        let reason = match timeout(ANSWER_TIMEOUT, self.request_health(&mut report)).await {
+        let reason = match timeout(MEMBER_TIMEOUT, self.request_health(&mut report)).await {
             Ok(Ok(view)) => return (report, view),
             Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
             Ok(Err(error)) => error.to_string(),
@@ -293,16 +298,16 @@ impl Client {
         if status.node != report.node {
             return Err(unavailable(format!("node {} has its address", status.node)));
         }
-        let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
-        let reached = up.filter_map(|peer| peer.node).collect();
-        let caught_up = status.raft.as_ref().filter(|raft| raft.indexes.applied >= raft.indexes.commit);
-        let voters = caught_up.map(|raft| raft.voters.clone());
+        let connected_peers = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
+        let connected_nodes = connected_peers.filter_map(|peer| peer.node).collect();
+        let caught_up_raft = status.raft.as_ref().filter(|raft| raft.indexes.applied >= raft.indexes.commit);
+        let voters = caught_up_raft.map(|raft| raft.voters.clone());
         report.alarms.extend(status.refusal.iter().map(ToString::to_string));
         if let Ok(Some(machine)) = self.state_machine_status(&address).await {
             report.alarms.extend(machine.difference.iter().map(ToString::to_string));
             report.machine = Some(machine);
         }
-        let mut view = MemberView { reached, voters, ..MemberView::default() };
+        let mut view = MemberView { connected_nodes, voters, ..MemberView::default() };
         report.health = self.health(&address).await?;
         if let Some(health) = &report.health {
             report.alarms.extend(health.alarms());
@@ -312,8 +317,8 @@ impl Client {
             view.answered_at = Some(Instant::now());
         } else {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
-            let ready = status.check_ready();
-            report.not_ready = ready.err().map(|reason| reason.to_string());
+            let readiness = status.check_ready();
+            report.not_ready = readiness.err().map(|reason| reason.to_string());
         }
         report.status = Some(status);
         Ok(view)
@@ -325,8 +330,8 @@ fn is_from_leader(members: &Members) -> bool {
     members.members.iter().any(|member| member.matched.is_some())
 }
 
-fn confirms_voters(later: &Members, earlier: &Members) -> bool {
-    is_from_leader(later) && !later.is_joint && voters_of(later) == voters_of(earlier)
+fn confirms_voters(later_list: &Members, earlier_list: &Members) -> bool {
+    is_from_leader(later_list) && !later_list.is_joint && voters_of(later_list) == voters_of(earlier_list)
 }
 
 fn voters_of(members: &Members) -> Vec<NodeId> {
@@ -335,26 +340,33 @@ fn voters_of(members: &Members) -> Vec<NodeId> {
 
 fn set_lags(members: &mut [MemberHealth], member_list: &Members) {
     let indexes = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
-    let Some(commit) = members.iter().filter_map(indexes).map(|indexes| indexes.commit).max() else { return };
+    let Some(commit_index) = members.iter().filter_map(indexes).map(|indexes| indexes.commit).max() else {
+        return;
+    };
     for member in members {
         let status = member_list.members.iter().find(|status| status.node == member.node);
         // A new leader starts at 0 for each member, until that member has answered.
-        let matched = status.and_then(|status| status.matched).filter(|matched| matched.value() > 0);
-        let position = indexes(member).map(|indexes| indexes.applied).or(matched);
-        member.lag = position.map(|position| commit.value().saturating_sub(position.value()));
+        let match_index =
+            status.and_then(|status| status.matched).filter(|match_index| match_index.value() > 0);
+        let reached_index = indexes(member).map(|indexes| indexes.applied).or(match_index);
+        member.lag =
+            reached_index.map(|reached_index| commit_index.value().saturating_sub(reached_index.value()));
     }
 }
 
 /// Returns how many nodes the quorum and each partition can spare. It counts only what the worst connected of them reaches.
-fn spare_nodes(ready: &ReadyMembers, members: &Members, metadata: &Metadata) -> usize {
-    let spare = |nodes: &[NodeId], needed: usize| {
-        reachable_counts(nodes, ready).min().unwrap_or(0).saturating_sub(needed)
+fn spare_node_count(ready_members: &ReadyMembers, members: &Members, metadata: &Metadata) -> usize {
+    let spare_count = |nodes: &[NodeId], needed: usize| {
+        reachable_counts(nodes, ready_members).min().unwrap_or(0).saturating_sub(needed)
     };
     let voters = voters_of(members);
-    let mut spare_min = spare(&voters, voters.len() / 2 + 1);
+    let mut spare_min = spare_count(&voters, voters.len() / 2 + 1);
     for (_, topic) in metadata.topics() {
-        for record in &topic.partitions {
-            spare_min = spare_min.min(spare(&record.in_sync, record.min_in_sync(topic.spec.min_in_sync)));
+        for partition_state in &topic.partitions {
+            spare_min = spare_min.min(spare_count(
+                &partition_state.in_sync,
+                partition_state.min_in_sync(topic.spec.min_in_sync),
+            ));
         }
     }
     spare_min
@@ -366,11 +378,11 @@ fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
     let mut under_replicated = 0;
     let mut crowded = Vec::new();
     for (_, topic) in metadata.topics() {
-        for (partition, record) in (0..).zip(&topic.partitions) {
-            if racks.is_under_replicated(record, topic.spec.replicas) {
+        for (partition, partition_state) in (0..).zip(&topic.partitions) {
+            if racks.is_under_replicated(partition_state, topic.spec.replicas) {
                 under_replicated += 1;
             }
-            if let Some(Crowding { rack, replicas }) = racks.crowding(record.settled()) {
+            if let Some(Crowding { rack, replicas }) = racks.crowding(partition_state.settled()) {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
             }
@@ -380,16 +392,20 @@ fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
 }
 
 /// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.
-fn reachable_counts<'a>(nodes: &'a [NodeId], ready: &'a ReadyMembers) -> impl Iterator<Item = usize> + 'a {
-    let reaches =
-        |from: &NodeId, to: &NodeId| ready.get(from).is_some_and(|all| from == to || all.contains(to));
+fn reachable_counts<'a>(
+    nodes: &'a [NodeId],
+    ready_members: &'a ReadyMembers,
+) -> impl Iterator<Item = usize> + 'a {
+    let reaches = |from: &NodeId, to: &NodeId| {
+        ready_members.get(from).is_some_and(|connected_nodes| from == to || connected_nodes.contains(to))
+    };
     let count = move |one| nodes.iter().filter(|other| reaches(one, other) && reaches(other, one)).count();
-    nodes.iter().filter(|node| ready.contains_key(node)).map(count)
+    nodes.iter().filter(|node| ready_members.contains_key(node)).map(count)
 }
 
 fn stop_obstacle(
     node: NodeId,
-    ready: &ReadyMembers,
+    ready_members: &ReadyMembers,
     members: &Members,
     metadata: Option<&Metadata>,
 ) -> Option<StopObstacle> {
@@ -397,24 +413,31 @@ fn stop_obstacle(
     if members.is_joint {
         return Some(StopObstacle::MembershipChanges);
     }
-    let others =
-        |nodes: &[NodeId]| -> Vec<NodeId> { nodes.iter().copied().filter(|it| *it != node).collect() };
+    let without_node = |nodes: &[NodeId]| -> Vec<NodeId> {
+        nodes.iter().copied().filter(|other_node| *other_node != node).collect()
+    };
     let voters = voters_of(members);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
-    let reachable_voters = reachable_counts(&others(&voters), ready).max().unwrap_or(0);
+    let reachable_voters = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
     let needed = voters.len() / 2 + 1;
     // This holds for a learner, too. The metadata proves no quorum, because the leader may have read it under its lease.
     if reachable_voters < needed {
         return Some(StopObstacle::Quorum { ready: reachable_voters, needed });
     }
-    let mut endangered = metadata.partitions_of(node).filter_map(|id| {
-        let record = metadata.partition(id)?;
+    let mut endangered_partitions = metadata.partitions_of(node).filter_map(|id| {
+        let partition_state = metadata.partition(id)?;
         let topic = &metadata.topic(id.topic)?.spec;
-        let reachable = reachable_counts(&others(&record.in_sync), ready).min().unwrap_or(0);
-        (reachable < record.min_in_sync(topic.min_in_sync)).then_some((&topic.name, id.number))
+        let reachable_replicas =
+            reachable_counts(&without_node(&partition_state.in_sync), ready_members).min().unwrap_or(0);
+        (reachable_replicas < partition_state.min_in_sync(topic.min_in_sync))
+            .then_some((&topic.name, id.number))
     });
-    let (topic, partition) = endangered.next()?;
-    Some(StopObstacle::Partitions { count: endangered.count() + 1, topic: topic.clone(), partition })
+    let (topic, partition) = endangered_partitions.next()?;
+    Some(StopObstacle::Partitions {
+        count: endangered_partitions.count() + 1,
+        topic: topic.clone(),
+        partition,
+    })
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::connections::CLOSED;
+use super::connections::CLOSED_REASON;
 use super::exchanges::Ticket;
 use super::lifecycle::Stage;
-use super::partition_manager::NO_METADATA;
+use super::partition_manager::NO_METADATA_REASON;
 use crate::base::backoff::Backoff;
 use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
@@ -33,27 +33,27 @@ use crate::quic::{PartitionManager, Route, RouteBy};
 /// Delay before the next attempt.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(30), Duration::from_secs(1));
 /// Size in bytes up to which a refused batch is sent again without asking first.
-const SMALL_BYTES: usize = 1024;
+const UNPROBED_BATCH_BYTES_MAX: usize = 1024;
 /// Interval at which an attempt checks that its node is still the leader.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reason for the failure of an attempt whose node no longer leads.
-const LEADER_CHANGED: &str = "no answer before the leader changed";
+const LEADER_CHANGED_REASON: &str = "no answer before the leader changed";
 
 /// A partition, by the name of its topic.
-pub(super) struct Target {
+pub(super) struct TargetPartition {
     pub(super) partitions: Arc<PartitionManager>,
     pub(super) topic: String,
     pub(super) number: u32,
 }
 
-impl Target {
+impl TargetPartition {
     pub(super) fn route(&self) -> Result<Route, PartitionError> {
         self.partitions.route(&self.topic, RouteBy::Partition(self.number))
     }
 
     /// Returns the error of a write with `acks=all`, if the metadata shows too few in-sync replicas.
-    fn shortage(&self) -> Option<PartitionRequestError> {
+    fn isr_shortage(&self) -> Option<PartitionRequestError> {
         self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let partition = topic.partitions.get(to_usize(self.number))?;
@@ -65,7 +65,7 @@ impl Target {
     }
 
     fn view(&self) -> PartitionView {
-        PartitionView { route: self.route().ok(), lacks_replicas: self.shortage().is_some() }
+        PartitionView { route: self.route().ok(), is_below_min_isr: self.isr_shortage().is_some() }
     }
 }
 
@@ -75,21 +75,21 @@ struct PartitionView {
     /// `None` without a leader.
     route: Option<Route>,
     /// Whether too few replicas are in sync.
-    lacks_replicas: bool,
+    is_below_min_isr: bool,
 }
 
 /// The log for which a request is meant. By default, that is the current log of the topic, under any leader.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Expected {
+pub(super) struct ExpectedLog {
     /// ID of the partition. The request fails with [`PartitionError::TopicReplaced`] if it has another one.
     pub(super) partition: Option<PartitionId>,
     /// The leader epoch. The request fails with [`PartitionRequestError::EpochFenced`] in any other.
     pub(super) epoch: Option<LeaderEpoch>,
 }
 
-impl Expected {
-    pub(super) fn partition(partition: Option<PartitionId>) -> Expected {
-        Expected { partition, epoch: None }
+impl ExpectedLog {
+    pub(super) fn partition(partition: Option<PartitionId>) -> ExpectedLog {
+        ExpectedLog { partition, epoch: None }
     }
 }
 
@@ -107,18 +107,18 @@ pub(super) struct LeaderRequest {
     question: Question,
     /// The records, if the request appends a batch.
     payload: Option<Payload>,
-    expected: Expected,
+    expected: ExpectedLog,
     call: PartitionCall,
     route: Option<Route>,
     state: State,
     /// Time at which the attempt next checks its leader. It outlasts a wait that is cancelled.
-    next_check_at: Instant,
+    next_leader_check_at: Instant,
     /// Length of the last backoff; zero until an attempt has failed.
     backoff: Duration,
     /// Whether the leader has refused the batch, and has not admitted it since.
-    is_refused: bool,
+    is_batch_refused: bool,
     /// Time at which the request began, until it has refreshed the metadata.
-    unconfirmed_since: Option<Instant>,
+    refresh_needed_since: Option<Instant>,
 }
 
 enum State {
@@ -136,47 +136,47 @@ enum State {
 pub(super) struct NewBatch {
     pub(super) payload: Payload,
     /// The batch in flight that it must follow.
-    pub(super) before: Option<Stamp>,
+    pub(super) predecessor: Option<Stamp>,
     /// Time during which it may be sent again once a node may have written it.
-    pub(super) repeats_for: Duration,
+    pub(super) retry_window: Duration,
     /// Whether the partition has refused the last batch.
-    pub(super) is_refused: bool,
+    pub(super) is_batch_refused: bool,
 }
 
 impl LeaderRequest {
     /// Sends the first attempt of a request that is safe to repeat.
     pub(super) fn begin(
-        target: &Target,
-        expected: Expected,
+        target: &TargetPartition,
+        expected: ExpectedLog,
         question: Question,
-        until: time::Instant,
+        deadline: time::Instant,
     ) -> LeaderRequest {
-        let mut request = LeaderRequest::new(expected, question, until, Duration::MAX);
+        let mut request = LeaderRequest::new(expected, question, deadline, Duration::MAX);
         request.attempt(target, None);
         request
     }
 
     /// Sends the first attempt of a request that appends a batch.
     pub(super) fn begin_batch(
-        target: &Target,
+        target: &TargetPartition,
         question: Question,
-        until: time::Instant,
+        deadline: time::Instant,
         batch: NewBatch,
     ) -> LeaderRequest {
-        let mut request = LeaderRequest::new(Expected::default(), question, until, batch.repeats_for);
+        let mut request = LeaderRequest::new(ExpectedLog::default(), question, deadline, batch.retry_window);
         request.payload = Some(batch.payload);
-        request.is_refused = batch.is_refused && batch.before.is_none();
-        request.attempt(target, batch.before);
+        request.is_batch_refused = batch.is_batch_refused && batch.predecessor.is_none();
+        request.attempt(target, batch.predecessor);
         request
     }
 
     fn new(
-        expected: Expected,
+        expected: ExpectedLog,
         question: Question,
-        until: time::Instant,
-        repeats_for: Duration,
+        deadline: time::Instant,
+        retry_window: Duration,
     ) -> LeaderRequest {
-        let call = PartitionCall::new(&question.plain(), until, repeats_for);
+        let call = PartitionCall::new(&question.plain(), deadline, retry_window);
         let now = Instant::now();
         LeaderRequest {
             question,
@@ -185,10 +185,10 @@ impl LeaderRequest {
             call,
             route: None,
             state: State::BackingOff(now, PartitionView::default()),
-            next_check_at: now,
+            next_leader_check_at: now,
             backoff: Duration::ZERO,
-            is_refused: false,
-            unconfirmed_since: Some(now),
+            is_batch_refused: false,
+            refresh_needed_since: Some(now),
         }
     }
 
@@ -198,7 +198,7 @@ impl LeaderRequest {
 
     /// Returns whether an attempt has failed.
     pub(super) fn has_failed(&self) -> bool {
-        !self.backoff.is_zero() || self.is_refused || matches!(self.result(), Some(Err(_)))
+        !self.backoff.is_zero() || self.is_batch_refused || matches!(self.result(), Some(Err(_)))
     }
 
     /// Returns the number of records in the batch.
@@ -206,45 +206,47 @@ impl LeaderRequest {
         self.payload.as_ref().map_or(0, Payload::count)
     }
 
-    /// Makes an attempt. A batch must follow the one `before` it, if that is still in flight.
-    fn attempt(&mut self, target: &Target, before: Option<Stamp>) {
+    /// Makes an attempt. A batch must follow the one `predecessor` it, if that is still in flight.
+    fn attempt(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) {
         if target.partitions.client().has_reached(Stage::Stopping) {
             let result = self.call.not_sent(ClientError::Closed.into()).map(Err);
-            return self.continue_with(target, None, result);
+            return self.finish_or_back_off(target, None, result);
         }
         if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
             self.state = State::Ended(None, Err(unanswered));
             return;
         }
-        let is_alone = !target.partitions.has_exchanges();
+        let is_standalone = !target.partitions.has_exchanges();
         let error = match target.route() {
-            Ok(route) if self.bound_to().is_some_and(|partition| partition != route.partition) => {
+            Ok(route) if self.bound_partition().is_some_and(|partition| partition != route.partition) => {
                 PartitionError::TopicReplaced(target.topic.clone())
             }
             Ok(route) if self.expected.epoch.is_some_and(|epoch| epoch != route.epoch) => {
-                let fenced = PartitionRequestError::EpochFenced { current: route.epoch };
-                return self.continue_with(target, None, Some(Err(Unanswered::Refused(fenced))));
+                let fenced_error = PartitionRequestError::EpochFenced { current: route.epoch };
+                return self.finish_or_back_off(target, None, Some(Err(Unanswered::Refused(fenced_error))));
             }
-            Ok(_) if is_alone && before.is_some() => return self.continue_with(target, None, None),
-            Ok(_) if is_alone && matches!(self.question, Question::Delete(_)) => {
+            Ok(_) if is_standalone && predecessor.is_some() => {
+                return self.finish_or_back_off(target, None, None);
+            }
+            Ok(_) if is_standalone && matches!(self.question, Question::Delete(_)) => {
                 ClientError::NotUpgraded("deleting records needs feature level 5".to_owned()).into()
             }
-            Ok(route) => return self.send(target, route, before, is_alone),
+            Ok(route) => return self.send(target, route, predecessor, is_standalone),
             Err(error) => error,
         };
         if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
-            && let Some(began) = self.unconfirmed_since.take()
+            && let Some(began_at) = self.refresh_needed_since.take()
         {
             self.backoff = self.backoff.max(BACKOFF.min);
-            self.state = State::Refreshing(began);
+            self.state = State::Refreshing(began_at);
             return;
         }
         let result = self.call.not_sent(error).map(Err);
-        self.continue_with(target, None, result);
+        self.finish_or_back_off(target, None, result);
     }
 
     /// Returns the partition to which the request is bound: by its caller, or by an attempt that may have changed it.
-    fn bound_to(&self) -> Option<PartitionId> {
+    fn bound_partition(&self) -> Option<PartitionId> {
         let tried = self.route.as_ref().and_then(|route| {
             let is_deletion = matches!(self.question, Question::Delete(_));
             let may_have_written = self.payload.is_some() && self.call.certain_failure().is_none();
@@ -254,36 +256,44 @@ impl LeaderRequest {
     }
 
     /// Sends the request to a leader, unless that would refuse it.
-    fn send(&mut self, target: &Target, route: Route, before: Option<Stamp>, is_alone: bool) {
+    fn send(
+        &mut self,
+        target: &TargetPartition,
+        route: Route,
+        predecessor: Option<Stamp>,
+        is_standalone: bool,
+    ) {
         let acks = self.question.produce().map(|produce| produce.acks);
         // The leader can still confirm a batch that it has committed.
         if acks == Some(Acks::All)
-            && let Some(shortage) = target.shortage()
+            && let Some(shortage) = target.isr_shortage()
             && self.call.certain_failure().is_some()
         {
             self.call.record_not_attempted(&shortage);
-            return self.continue_with(target, None, None);
+            return self.finish_or_back_off(target, None, None);
         }
-        self.is_refused &= self.route.as_ref().is_none_or(|last| *last == route);
-        let bytes = self.payload.as_ref().map_or(0, Payload::bytes);
-        let send = |question, payload| {
+        self.is_batch_refused &= self.route.as_ref().is_none_or(|last_route| *last_route == route);
+        let batch_bytes = self.payload.as_ref().map_or(0, Payload::bytes);
+        let send_question = |question, payload| {
             let addressed = Addressed { partition: route.partition, epoch: route.epoch, question };
-            target.partitions.exchanges().send(&route.address, addressed, payload, is_alone)
+            target.partitions.exchanges().send(&route.address, addressed, payload, is_standalone)
         };
-        let needs_probe = self.is_refused && bytes > SMALL_BYTES && target.partitions.has_fencing();
+        let needs_probe = self.is_batch_refused
+            && batch_bytes > UNPROBED_BATCH_BYTES_MAX
+            && target.partitions.has_fencing();
         self.state = if needs_probe && let Some(acks) = acks {
-            State::Probing(send(Question::Admits(acks, saturating_u32(bytes)), None))
+            State::Probing(send_question(Question::Admits(acks, saturating_u32(batch_bytes)), None))
         } else {
-            State::Waiting(send(self.question.clone().after(before), self.payload.clone()))
+            State::Waiting(send_question(self.question.clone().after(predecessor), self.payload.clone()))
         };
-        self.next_check_at = Instant::now() + CHECK_INTERVAL;
+        self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
         self.route = Some(route);
     }
 
     /// Ends the request with its result, or prepares the next attempt.
-    fn continue_with(
+    fn finish_or_back_off(
         &mut self,
-        target: &Target,
+        target: &TargetPartition,
         cluster: Option<ClusterId>,
         result: Option<Result<Answer, Unanswered>>,
     ) {
@@ -293,7 +303,7 @@ impl LeaderRequest {
                 let view = target.view();
                 // The metadata may have named another leader while the attempt was on its way.
                 let has_new_leader = view.route.is_some() && self.route.is_some() && view.route != self.route;
-                self.backoff = if has_new_leader && !view.lacks_replicas {
+                self.backoff = if has_new_leader && !view.is_below_min_isr {
                     BACKOFF.min
                 } else {
                     BACKOFF.after(self.backoff)
@@ -303,12 +313,12 @@ impl LeaderRequest {
         };
     }
 
-    fn answered(&mut self, target: &Target, outcome: Outcome) {
+    fn answered(&mut self, target: &TargetPartition, outcome: Outcome) {
         let (cluster, mut outcome) = outcome;
         if matches!(self.state, State::Probing(_)) {
             outcome = match outcome {
                 Ok(Reply::Told(Ok(_))) => {
-                    self.is_refused = false;
+                    self.is_batch_refused = false;
                     return self.attempt(target, None);
                 }
                 Err(Failure::Lost(reason)) => Err(Failure::NotSent(reason)),
@@ -319,19 +329,23 @@ impl LeaderRequest {
         if matches!(outcome, Err(Failure::Refused(_)))
             && let Some(denial) = target.partitions.client().denial()
         {
-            return self.continue_with(target, cluster, Some(Err(self.call.failed(denial))));
+            return self.finish_or_back_off(target, cluster, Some(Err(self.call.failed(denial))));
         }
-        let is_answer = outcome.is_ok();
+        let has_reply = outcome.is_ok();
         let result = self.route.as_ref().and_then(|route| self.call.answered(&route.address, outcome));
-        self.is_refused |= is_answer && result.is_none();
-        self.continue_with(target, cluster, result);
+        self.is_batch_refused |= has_reply && result.is_none();
+        self.finish_or_back_off(target, cluster, result);
     }
 
     /// Waits until the request has ended. This is cancel safe.
     ///
     /// The request must be a read. It may take `read_timeout` from now, and from the last records that its node has sent. After that
     /// it fails, but stays in progress, so that a later call can still get the answer.
-    pub(super) async fn wait(&mut self, target: &Target, read_timeout: Duration) -> Result<(), Unanswered> {
+    pub(super) async fn wait(
+        &mut self,
+        target: &TargetPartition,
+        read_timeout: Duration,
+    ) -> Result<(), Unanswered> {
         self.call.extend(target.partitions.client().now() + read_timeout);
         while self.result().is_none() {
             self.advance(target, Some(read_timeout)).await?;
@@ -342,7 +356,7 @@ impl LeaderRequest {
     /// Waits for the next event of the request, such as an answer or the end of a backoff. This is cancel safe.
     pub(super) async fn advance(
         &mut self,
-        target: &Target,
+        target: &TargetPartition,
         read_timeout: Option<Duration>,
     ) -> Result<(), Unanswered> {
         let client = target.partitions.client();
@@ -350,12 +364,13 @@ impl LeaderRequest {
         let ticket = match &mut self.state {
             State::Ended(..) => return Ok(()),
             State::Waiting(ticket) | State::Probing(ticket) => ticket,
-            State::Refreshing(began) => {
-                match timeout_at(deadline, Box::pin(target.partitions.confirm_miss(*began))).await {
+            State::Refreshing(began_at) => {
+                match timeout_at(deadline, Box::pin(target.partitions.refresh_after_miss(*began_at))).await {
                     Ok(Ok(())) => self.attempt(target, None),
                     Ok(Err(error)) => self.state = State::Ended(None, Err(self.call.failed(error))),
                     Err(_) => {
-                        self.state = State::Ended(None, Err(self.call.timed_out(NO_METADATA.to_owned())))
+                        self.state =
+                            State::Ended(None, Err(self.call.timed_out(NO_METADATA_REASON.to_owned())))
                     }
                 }
                 return Ok(());
@@ -372,13 +387,13 @@ impl LeaderRequest {
             }
         };
         if let Ok(outcome) =
-            timeout_at(deadline.min(self.next_check_at), client.unless_closed(&mut *ticket)).await
+            timeout_at(deadline.min(self.next_leader_check_at), client.unless_closed(&mut *ticket)).await
         {
-            let outcome = outcome.unwrap_or_else(|_| withdraw_attempt(ticket, CLOSED));
+            let outcome = outcome.unwrap_or_else(|_| withdraw_attempt(ticket, CLOSED_REASON));
             self.answered(target, outcome);
             return Ok(());
         }
-        self.next_check_at = Instant::now() + CHECK_INTERVAL;
+        self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
         let progressed = |route: &Route| target.partitions.exchanges().last_progress_at(&route.address);
         // A deletion does not wait behind other records, but for its replicas.
         let is_deletion = matches!(self.question, Question::Delete(_));
@@ -392,12 +407,12 @@ impl LeaderRequest {
         if has_same_leader && client.now() < self.call.deadline() {
             return Ok(());
         }
-        let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED };
+        let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED_REASON };
         if read_timeout.is_some()
             && self.call.deadline() <= client.now()
             && let Some(route) = &self.route
         {
-            let reason = if is_deletion && let Some(shortage) = target.shortage() {
+            let reason = if is_deletion && let Some(shortage) = target.isr_shortage() {
                 shortage.to_string()
             } else {
                 reason.to_owned()
@@ -409,27 +424,27 @@ impl LeaderRequest {
         Ok(())
     }
 
-    /// Sends a batch again at once if its attempt has failed, behind the one `before` it. Returns whether it is now on its way, or
+    /// Sends a batch again at once if its attempt has failed, behind the one `predecessor` it. Returns whether it is now on its way, or
     /// written.
-    pub(super) fn resume(&mut self, target: &Target, before: Option<Stamp>) -> bool {
+    pub(super) fn resume(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) -> bool {
         if let State::Waiting(ticket) = &mut self.state {
-            let is_outdated = target.route().ok() != self.route;
+            let has_leader_changed = target.route().ok() != self.route;
             if let Some(outcome) = ticket.outcome() {
                 self.answered(target, outcome);
-            } else if is_outdated {
-                let outcome = withdraw_attempt(ticket, LEADER_CHANGED);
+            } else if has_leader_changed {
+                let outcome = withdraw_attempt(ticket, LEADER_CHANGED_REASON);
                 self.answered(target, outcome);
             }
         }
         if matches!(self.state, State::BackingOff(..)) {
-            self.is_refused = false;
-            self.attempt(target, before);
+            self.is_batch_refused = false;
+            self.attempt(target, predecessor);
         }
         matches!(self.state, State::Waiting(_) | State::Ended(_, Ok(_)))
     }
 
-    /// Drops all but the last `kept` records of the batch if no leader can have written it, and returns why none has.
-    pub(super) fn keep_last(&mut self, target: &Target, kept: usize) -> Option<String> {
+    /// Drops all but the last `kept_count` records of the batch if no leader can have written it, and returns why none has.
+    pub(super) fn keep_last(&mut self, target: &TargetPartition, kept_count: usize) -> Option<String> {
         if let State::Waiting(ticket) = &mut self.state
             && let Some(outcome) = ticket.outcome()
         {
@@ -438,7 +453,7 @@ impl LeaderRequest {
         let reason = self.call.certain_failure()?;
         match &self.state {
             State::Waiting(ticket) => {
-                let is_unsent = ticket.keep_last(kept);
+                let is_unsent = ticket.keep_last(kept_count);
                 if !is_unsent {
                     return None;
                 }
@@ -446,7 +461,7 @@ impl LeaderRequest {
             State::Ended(..) => return None,
             State::Probing(_) | State::BackingOff(..) | State::Refreshing(_) => {}
         }
-        self.payload.as_mut()?.keep_last(kept);
+        self.payload.as_mut()?.keep_last(kept_count);
         Some(if self.backoff.is_zero() { "the batch was not sent in time".to_owned() } else { reason })
     }
 

@@ -71,9 +71,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub struct Lease {
     session: ClientSession,
     /// Whether the lease is no longer renewed.
-    stopped: Signal<bool>,
+    renewal_stopped: Signal<bool>,
     /// For the lease of a guard: whether the guard's key was deleted, which counts as a loss of the lease.
-    place: Option<Signal<bool>>,
+    key_deleted: Option<Signal<bool>>,
     /// Maximum time to wait in the queue of a lock or another recipe; `None` waits indefinitely.
     wait_timeout: Option<Duration>,
     shared: Arc<Shared>,
@@ -81,16 +81,16 @@ pub struct Lease {
 
 /// State that all clones of a lease share. The last one stops the renewal.
 struct Shared {
-    renewal: AbortHandle,
+    renewal_task: AbortHandle,
     /// Number of queue entries that were created with this lease.
-    places: AtomicU64,
+    entry_count: AtomicU64,
     /// Runtime of the renewal task. Guards are released on it, whichever thread drops them.
     runtime: Handle,
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.renewal.abort();
+        self.renewal_task.abort();
     }
 }
 
@@ -109,47 +109,57 @@ impl Client {
     /// [`Client::open_session`].
     pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
         self.raise_feature_level().await?;
-        let until = self.now() + self.request_timeout();
+        let deadline = self.now() + self.request_timeout();
         let mut session = self.open_session(lifetime).await?;
         // A lease protects nothing if the answer took almost its whole lifetime.
-        while session.time().until().is_none_or(|ends| ends <= self.now()) && self.now() < until {
+        while session.time().until().is_none_or(|valid_until| valid_until <= self.now())
+            && self.now() < deadline
+        {
             session = self.open_session(lifetime).await?;
         }
-        let stopped = Signal::new(false);
+        let renewal_stopped = Signal::new(false);
         let runtime = Handle::current();
-        let renewal = self.spawn(&runtime, renew(session.clone(), stopped.set_on_drop(true)));
-        let shared = Shared { renewal, places: AtomicU64::new(0), runtime };
+        let renewal_task = self.spawn(&runtime, renew(session.clone(), renewal_stopped.set_on_drop(true)));
+        let shared = Shared { renewal_task, entry_count: AtomicU64::new(0), runtime };
         let session = session.with_end_on_drop();
-        Ok(Lease { session, stopped, place: None, wait_timeout: None, shared: Arc::new(shared) })
+        Ok(Lease {
+            session,
+            renewal_stopped,
+            key_deleted: None,
+            wait_timeout: None,
+            shared: Arc::new(shared),
+        })
     }
 }
 
 /// Renews a session until it is lost.
-async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
+async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
     let client = session.client();
     // A slow renewal stays in flight beside the next one, which may be just as slow.
-    let mut renewals = Vec::new();
+    let mut renewals_in_flight = Vec::new();
     let mut next_renewal_at = client.now();
-    while let Some(until) = session.time().until()
-        && client.now() < until
+    while let Some(valid_until) = session.time().until()
+        && client.now() < valid_until
     {
         // Each command of the session renews it, too.
-        let time = session.time();
-        if client.now() < time.due() {
-            renewals.clear();
-            sleep_until(client.wake_at(time.due())).await;
+        let lease_time = session.time();
+        if client.now() < lease_time.due() {
+            renewals_in_flight.clear();
+            sleep_until(client.wake_at(lease_time.due())).await;
             continue;
         }
-        if renewals.is_empty() || next_renewal_at <= client.now() {
-            renewals.push(Box::pin(session.renew_lease()));
-            next_renewal_at = client.now() + time.patience();
+        if renewals_in_flight.is_empty() || next_renewal_at <= client.now() {
+            renewals_in_flight.push(Box::pin(session.renew_lease()));
+            next_renewal_at = client.now() + lease_time.patience();
         }
-        match timeout_at(client.wake_at(until.min(next_renewal_at)), first_of(&mut renewals)).await {
+        match timeout_at(client.wake_at(valid_until.min(next_renewal_at)), first_of(&mut renewals_in_flight))
+            .await
+        {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(RETRY_DELAY).await,
             // The node may be gone, which its connection shows only later.
-            Err(_) => client.prefer(None),
+            Err(_) => client.prefer_node(None),
         }
     }
 }
@@ -173,7 +183,7 @@ impl Lease {
     /// Fails like [`ClientSession::end`]. The lease is not renewed again, so it expires after its lifetime.
     #[doc(alias = "revoke")]
     pub async fn end(self) -> Result<(), ClientError> {
-        self.shared.renewal.abort();
+        self.shared.renewal_task.abort();
         self.session.end().await
     }
 
@@ -194,13 +204,13 @@ impl Lease {
     }
 
     /// Returns a clone of the lease that is also lost when the key of a guard is deleted.
-    pub(super) fn with_place(&self, place: Signal<bool>) -> Lease {
-        Lease { place: Some(place), ..self.clone() }
+    pub(super) fn with_key_deleted(&self, key_deleted: Signal<bool>) -> Lease {
+        Lease { key_deleted: Some(key_deleted), ..self.clone() }
     }
 
     /// Returns a number for a queue entry that is unique within this lease.
-    pub(super) fn next_place(&self) -> u64 {
-        self.shared.places.fetch_add(1, Ordering::Relaxed)
+    pub(super) fn next_entry_number(&self) -> u64 {
+        self.shared.entry_count.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns the runtime on which the lease is renewed.
@@ -211,18 +221,18 @@ impl Lease {
     /// Returns how long the lease remains valid without another renewal, or `None` if it is lost.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
-        let remaining = self.valid_for()?;
+        let remaining = self.remaining_ignoring_shutdown()?;
         let is_draining = self.session.client().has_reached(Stage::Draining);
         if is_draining { None } else { Some(remaining) }
     }
 
     /// Returns the same, but ignores a shutdown.
-    fn valid_for(&self) -> Option<Duration> {
-        if self.place.as_ref().is_some_and(Signal::get) {
+    fn remaining_ignoring_shutdown(&self) -> Option<Duration> {
+        if self.key_deleted.as_ref().is_some_and(Signal::get) {
             return None;
         }
-        let until = self.session.time().until()?;
-        let remaining = until.saturating_since(self.session.client().now());
+        let valid_until = self.session.time().until()?;
+        let remaining = valid_until.saturating_since(self.session.client().now());
         (!remaining.is_zero()).then_some(remaining)
     }
 
@@ -240,21 +250,21 @@ impl Lease {
 
     /// Waits until the lease is lost or ended, but ignores a drain.
     pub(super) async fn expired(&self) {
-        while let Some(remaining) = self.valid_for() {
+        while let Some(remaining) = self.remaining_ignoring_shutdown() {
             tokio::select! {
                 biased;
                 () = sleep(remaining) => {}
-                () = self.stopped.raised() => return,
-                () = key_deleted(self.place.as_ref()) => return,
+                () = self.renewal_stopped.raised() => return,
+                () = key_deleted(self.key_deleted.as_ref()) => return,
             }
         }
     }
 }
 
 /// Waits until the key of a guard is deleted. Never completes for a guard that was released.
-async fn key_deleted(place: Option<&Signal<bool>>) {
-    match place {
-        Some(place) => place.raised().await,
+async fn key_deleted(key_deleted: Option<&Signal<bool>>) {
+    match key_deleted {
+        Some(key_deleted) => key_deleted.raised().await,
         None => pending().await,
     }
 }

@@ -19,11 +19,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 /// Time in which the application can drop the guards and leases that were reported as lost.
-const RELEASE_TIME: Duration = Duration::from_millis(500);
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which writes and releases are no longer retried. It covers a failover.
-const RETRY_TIME: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which their last attempts are abandoned.
-const DRAIN_TIME: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far a client has come in its shutdown.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -35,7 +35,7 @@ pub(super) enum Stage {
 
 impl Stage {
     /// Returns its position. That of an open client is 0.
-    fn number(self) -> u8 {
+    fn rank(self) -> u8 {
         match self {
             Stage::Draining => 1,
             Stage::Stopping => 2,
@@ -46,8 +46,8 @@ impl Stage {
 
 #[derive(Default)]
 pub(super) struct Lifecycle {
-    stage: AtomicU8,
-    has_advanced: Notify,
+    stage_rank: AtomicU8,
+    stage_advanced: Notify,
     /// The writes, records and releases that have not ended.
     pub(super) writes: PendingCounter,
     /// The leases that the application has not dropped.
@@ -56,20 +56,20 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     pub(super) fn has_reached(&self, stage: Stage) -> bool {
-        self.stage.load(SeqCst) >= stage.number()
+        self.stage_rank.load(SeqCst) >= stage.rank()
     }
 
     pub(super) async fn reached(&self, stage: Stage) {
-        wait_until(&self.has_advanced, || self.has_reached(stage)).await;
+        wait_until(&self.stage_advanced, || self.has_reached(stage)).await;
     }
 
     pub(super) fn advance(&self, stage: Stage) {
-        self.stage.fetch_max(stage.number(), SeqCst);
-        self.has_advanced.notify_waiters();
+        self.stage_rank.fetch_max(stage.rank(), SeqCst);
+        self.stage_advanced.notify_waiters();
     }
 
     /// Counts a new write, unless the shutdown has begun.
-    pub(super) fn admit(&self) -> Option<Pending> {
+    pub(super) fn admit_write(&self) -> Option<PendingGuard> {
         // In this order, a shutdown either waits for the write or is seen by it.
         let write = self.writes.begin();
         (!self.has_reached(Stage::Draining)).then_some(write)
@@ -86,12 +86,12 @@ impl Lifecycle {
 
     /// Refuses new writes, and waits for the others.
     pub(super) async fn drain(&self) {
-        let began = Instant::now();
+        let began_at = Instant::now();
         self.advance(Stage::Draining);
-        let _ = timeout_at(began + RELEASE_TIME, self.leases.ended()).await;
-        let _ = timeout_at(began + RETRY_TIME, self.writes.ended()).await;
+        let _ = timeout_at(began_at + RELEASE_TIMEOUT, self.leases.wait_for_zero()).await;
+        let _ = timeout_at(began_at + RETRY_TIMEOUT, self.writes.wait_for_zero()).await;
         self.advance(Stage::Stopping);
-        let _ = timeout_at(began + DRAIN_TIME, self.writes.ended()).await;
+        let _ = timeout_at(began_at + DRAIN_TIMEOUT, self.writes.wait_for_zero()).await;
     }
 }
 
@@ -101,36 +101,36 @@ pub(super) struct PendingCounter(Arc<CounterState>);
 
 #[derive(Default)]
 struct CounterState {
-    pending: AtomicUsize,
-    is_zero: Notify,
+    count: AtomicUsize,
+    reached_zero: Notify,
 }
 
 /// Counts in a [`PendingCounter`] until it is dropped.
-pub(super) struct Pending(Arc<CounterState>);
+pub(super) struct PendingGuard(Arc<CounterState>);
 
 impl PendingCounter {
-    pub(super) fn begin(&self) -> Pending {
-        self.0.pending.fetch_add(1, SeqCst);
-        Pending(Arc::clone(&self.0))
+    pub(super) fn begin(&self) -> PendingGuard {
+        self.0.count.fetch_add(1, SeqCst);
+        PendingGuard(Arc::clone(&self.0))
     }
 
-    async fn ended(&self) {
-        wait_until(&self.0.is_zero, || self.0.pending.load(SeqCst) == 0).await;
+    async fn wait_for_zero(&self) {
+        wait_until(&self.0.reached_zero, || self.0.count.load(SeqCst) == 0).await;
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingGuard {
     fn drop(&mut self) {
-        if self.0.pending.fetch_sub(1, SeqCst) == 1 {
-            self.0.is_zero.notify_waiters();
+        if self.0.count.fetch_sub(1, SeqCst) == 1 {
+            self.0.reached_zero.notify_waiters();
         }
     }
 }
 
-async fn wait_until(changes: &Notify, holds: impl Fn() -> bool) {
+async fn wait_until(notify: &Notify, condition: impl Fn() -> bool) {
     loop {
-        let changed = changes.notified();
-        if holds() {
+        let changed = notify.notified();
+        if condition() {
             return;
         }
         changed.await;

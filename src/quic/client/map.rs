@@ -81,8 +81,8 @@ impl Client {
     ///
     /// Fails like [`Client::transact`].
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
-        let done = self.transact(&Transaction::new().then(Operation::delete(key))).await?;
-        Ok(matches!(done.outcomes[..], [Outcome::Deleted(count)] if count > 0))
+        let result = self.transact(&Transaction::new().then(Operation::delete(key))).await?;
+        Ok(matches!(result.outcomes[..], [Outcome::Deleted(count)] if count > 0))
     }
 
     /// Reads all keys of a range with their entries, in key order.
@@ -97,10 +97,10 @@ impl Client {
     pub async fn range(&self, range: Range) -> Result<Vec<(Bytes, Entry)>, ClientError> {
         let mut page = self.scan(Scan::of(range.clone())).await?;
         let mut entries = page.entries;
-        while let Some(next) = page.next {
+        while let Some(next_key) = page.next {
             // Below feature level 5, the store has no history until its first transaction.
-            let at = (page.at > LogIndex::default()).then_some(page.at);
-            let scan = Scan { at, ..Scan::of(range.clone().starting_at(next)) };
+            let revision = (page.at > LogIndex::default()).then_some(page.at);
+            let scan = Scan { at: revision, ..Scan::of(range.clone().starting_at(next_key)) };
             page = self.scan(scan).await?;
             entries.append(&mut page.entries);
         }
@@ -169,14 +169,14 @@ impl Client {
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         self.require_store().await?;
         let command = self.namespace.transaction(transaction.clone()).encode();
-        let done = match transacted(self.propose(command.clone()).await?)? {
-            Some(done) => done,
+        let result = match decode_transacted(self.propose(command.clone()).await?)? {
+            Some(result) => result,
             None => {
                 self.raise_feature_level_again().await?;
-                require_support(transacted(self.propose(command).await?)?)?
+                require_support(decode_transacted(self.propose(command).await?)?)?
             }
         };
-        Ok(self.namespace.transacted(done))
+        Ok(self.namespace.transacted(result))
     }
 
     pub(super) async fn query_store<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
@@ -203,19 +203,19 @@ impl ClientSession {
     pub(super) async fn execute(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         self.client().require_store().await?;
         let command = transaction.encode();
-        if let Some(done) = transacted(self.propose(command.clone()).await?)? {
-            return Ok(done);
+        if let Some(result) = decode_transacted(self.propose(command.clone()).await?)? {
+            return Ok(result);
         }
         self.client().raise_feature_level_again().await?;
-        require_support(transacted(self.propose(command).await?)?)
+        require_support(decode_transacted(self.propose(command).await?)?)
     }
 }
 
 /// Returns the result of a transaction; `None` if the feature level is too low, or the leader does not know
 /// transactions.
-fn transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
+fn decode_transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
     match kv::decode_answer(&committed.answer) {
-        Ok(Ok(done)) => Ok(Some(done)),
+        Ok(Ok(result)) => Ok(Some(result)),
         Ok(Err(Refusal::FeatureLevel { .. })) => Ok(None),
         Ok(Err(refusal)) => Err(refusal.into()),
         Err(_) if Answer::decode(&committed.answer) == Ok(Answer::Malformed) => Ok(None),
@@ -223,8 +223,8 @@ fn transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
     }
 }
 
-fn require_support(done: Option<Transacted>) -> Result<Transacted, ClientError> {
-    done.ok_or_else(|| {
+fn require_support(result: Option<Transacted>) -> Result<Transacted, ClientError> {
+    result.ok_or_else(|| {
         ClientError::NotUpgraded(
             "the leader runs a release without transactions; upgrade all nodes".to_owned(),
         )

@@ -36,9 +36,9 @@ pub(super) enum Traffic {
 
 impl Traffic {
     pub(super) fn of(request: &Request) -> Traffic {
-        let is_single = matches!(request, Request::Ask { .. });
+        let is_standalone = matches!(request, Request::Ask { .. });
         match request.direction() {
-            Some(direction) if !is_single => Traffic::Exchanges(direction),
+            Some(direction) if !is_standalone => Traffic::Exchanges(direction),
             Some(Direction::Read) => Traffic::LongPolls,
             _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
             _ => Traffic::Requests,
@@ -56,12 +56,12 @@ pub(super) struct NodeConnection {
     pub(super) request_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
     long_poll_streams: Vec<RequestStream>,
-    pub(super) exchanges: SortedMap<Direction, RequestStream>,
+    pub(super) exchange_streams: SortedMap<Direction, RequestStream>,
     last_dial: Option<LastDial>,
 }
 
 struct LastDial {
-    ended: Instant,
+    ended_at: Instant,
     /// Generation of the client's certificate.
     generation: u64,
     error: Option<DialError>,
@@ -70,7 +70,7 @@ struct LastDial {
 /// A dial that has failed, or whose connection the node has refused since.
 #[derive(Clone)]
 pub(super) struct FailedDial {
-    pub(super) ended: Instant,
+    pub(super) ended_at: Instant,
     /// Generation of the client's certificate.
     pub(super) generation: u64,
     pub(super) error: DialError,
@@ -85,53 +85,55 @@ pub(super) struct Refusal {
 
 impl FailedDial {
     /// Returns the refusal, if the node has refused this generation before a time.
-    pub(super) fn refusal(self, generation: u64, before: Instant) -> Option<Refusal> {
-        let is_refused = self.error.is_refused && self.generation == generation && self.ended <= before;
-        is_refused.then_some(Refusal { redial_at: self.ended + REDIAL_DELAY, error: self.error })
+    pub(super) fn refusal(self, generation: u64, not_after: Instant) -> Option<Refusal> {
+        let is_refused = self.error.is_refused && self.generation == generation && self.ended_at <= not_after;
+        is_refused.then_some(Refusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
     }
 }
 
 impl NodeConnection {
     /// Returns the last dial if it has failed.
     pub(super) fn failure(&self) -> Option<FailedDial> {
-        let LastDial { ended, generation, error } = self.last_dial.as_ref()?;
+        let LastDial { ended_at, generation, error } = self.last_dial.as_ref()?;
         let error = error.clone().or_else(|| self.request_stream.as_ref()?.refusal())?;
-        Some(FailedDial { ended: *ended, generation: *generation, error })
+        Some(FailedDial { ended_at: *ended_at, generation: *generation, error })
     }
 
-    /// Returns a stream of the connection of `first` for this traffic.
+    /// Returns a stream of the connection of `main_stream` for this traffic.
     pub(super) async fn stream_for(
         &mut self,
         traffic: Traffic,
-        first: RequestStream,
+        main_stream: RequestStream,
     ) -> Result<RequestStream, Failure> {
         match traffic {
-            Traffic::Requests => Ok(first),
-            Traffic::LongPolls => self.long_poll_stream(&first).await,
-            Traffic::Exchanges(direction) => match self.exchanges.get(&direction).filter(|it| it.is_open()) {
-                Some(open) => Ok(open.clone()),
-                None => {
-                    let opened = first.open_another(BULK_PRIORITY).await?;
-                    self.exchanges.insert(direction, opened.clone());
-                    Ok(opened)
+            Traffic::Requests => Ok(main_stream),
+            Traffic::LongPolls => self.long_poll_stream(&main_stream).await,
+            Traffic::Exchanges(direction) => {
+                match self.exchange_streams.get(&direction).filter(|stream| stream.is_open()) {
+                    Some(stream) => Ok(stream.clone()),
+                    None => {
+                        let new_stream = main_stream.open_another(BULK_PRIORITY).await?;
+                        self.exchange_streams.insert(direction, new_stream.clone());
+                        Ok(new_stream)
+                    }
                 }
-            },
+            }
         }
     }
 
     /// Picks the least loaded stream for long polls, or opens another one.
-    async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
+    async fn long_poll_stream(&mut self, main_stream: &RequestStream) -> Result<RequestStream, Failure> {
         self.long_poll_streams.retain(RequestStream::is_open);
         let least_loaded =
-            self.long_poll_streams.iter().min_by_key(|request_stream| request_stream.waiting());
+            self.long_poll_streams.iter().min_by_key(|request_stream| request_stream.pending_request_count());
         if let Some(stream) = least_loaded
-            && (self.long_poll_streams.len() >= LONG_POLL_STREAMS_MAX || stream.waiting() == 0)
+            && (self.long_poll_streams.len() >= LONG_POLL_STREAMS_MAX || stream.pending_request_count() == 0)
         {
             return Ok(stream.clone());
         }
-        let next = first.open_another(0).await?;
-        self.long_poll_streams.push(next.clone());
-        Ok(next)
+        let new_stream = main_stream.open_another(0).await?;
+        self.long_poll_streams.push(new_stream.clone());
+        Ok(new_stream)
     }
 }
 
@@ -160,7 +162,8 @@ impl Dialer {
         // A refusal stands until the node has answered a request.
         let was_refused = slot.failure().is_some_and(|failure| failure.error.is_refused);
         let (node, stream) = self.connect(was_refused).await.inspect_err(|error| {
-            slot.last_dial = Some(LastDial { ended: Instant::now(), generation, error: Some(error.clone()) });
+            slot.last_dial =
+                Some(LastDial { ended_at: Instant::now(), generation, error: Some(error.clone()) });
         })?;
         self.install(slot, node, stream.clone());
         Ok(stream)
@@ -170,21 +173,21 @@ impl Dialer {
     fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
         let connection = stream.connection().clone();
         let generation = stream.generation();
-        let weak = Arc::downgrade(OwnedMutexGuard::mutex(slot));
+        let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(slot));
         stream.spawn(async move {
             rotation::outdated(&self.endpoint, generation, &connection).await;
-            self.replace(weak).await;
+            self.replace_connection(weak_slot).await;
         });
         **slot = NodeConnection {
             node: Some(node),
             request_stream: Some(stream),
-            last_dial: Some(LastDial { ended: Instant::now(), generation, error: None }),
+            last_dial: Some(LastDial { ended_at: Instant::now(), generation, error: None }),
             ..NodeConnection::default()
         };
     }
 
     /// Opens the successor of a connection, which stays in use until then.
-    async fn replace(self, slot: Weak<Slot>) {
+    async fn replace_connection(self, slot: Weak<Slot>) {
         let (node, stream) = loop {
             match self.connect(true).await {
                 Ok(connected) => break connected,
@@ -196,7 +199,7 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self, awaits_answer: bool) -> Result<(NodeId, RequestStream), DialError> {
+    async fn connect(&self, must_confirm: bool) -> Result<(NodeId, RequestStream), DialError> {
         let Dialer { endpoint, address, cluster, expectations } = self;
         let generation = endpoint.generation.get();
         let connection = expectations.dial(endpoint, address, cluster).await?;
@@ -206,13 +209,13 @@ impl Dialer {
             close_reason.close(&connection);
             return Err(close_reason.to_string().into());
         };
-        let trusted = endpoint
+        let trusted_peer = endpoint
             .trust
             .admit(&connection)
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
-        let stream = RequestStream::open(connection, trusted, generation).await?;
+        let stream = RequestStream::open(connection, trusted_peer, generation).await?;
         // A node can still refuse a connection whose handshake has completed on this side.
-        if awaits_answer || expectations.lineage.is_some() {
+        if must_confirm || expectations.lineage.is_some() {
             expectations.check(&stream).await?;
         }
         Ok((node, stream))

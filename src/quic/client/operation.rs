@@ -4,35 +4,35 @@
 
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::lifecycle::Pending;
+use super::lifecycle::PendingGuard;
 use crate::client::ClientError;
 use crate::node::Rejection;
 
 pub(super) struct Operation {
-    _write: Pending,
-    has_changed: AtomicBool,
+    _write: PendingGuard,
+    may_have_changed: AtomicBool,
 }
 
 impl Operation {
-    pub(super) fn new(write: Pending) -> Operation {
-        Operation { _write: write, has_changed: AtomicBool::new(false) }
+    pub(super) fn new(write: PendingGuard) -> Operation {
+        Operation { _write: write, may_have_changed: AtomicBool::new(false) }
     }
 
     /// Records the result of one request, and returns what it means for the whole call.
-    pub(super) fn conclude<T>(
+    pub(super) fn record_result<T>(
         &self,
         is_read: bool,
         result: Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         if !is_read && matches!(result, Ok(_) | Err(ClientError::Unknown(_))) {
-            self.has_changed.store(true, Relaxed);
+            self.may_have_changed.store(true, Relaxed);
         }
         match result {
-            Err(ClientError::Closed) if self.has_changed.load(Relaxed) => {
+            Err(ClientError::Closed) if self.may_have_changed.load(Relaxed) => {
                 Err(ClientError::Unknown("the client was closed before the change was confirmed".to_owned()))
             }
             Err(ClientError::Unavailable(reason) | ClientError::Rejected(Rejection::Denied(reason)))
-                if self.has_changed.load(Relaxed) =>
+                if self.may_have_changed.load(Relaxed) =>
             {
                 Err(ClientError::Unknown(reason))
             }

@@ -76,7 +76,7 @@ impl Client {
     pub async fn sessions(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = self.read_session_table(selector).await?;
         match self.require_store().await {
-            Ok(()) => self.without_prefix().read_held(&mut sessions).await?,
+            Ok(()) => self.without_prefix().read_ephemeral_keys(&mut sessions).await?,
             Err(ClientError::NoMap) => {}
             Err(error) => return Err(error),
         }
@@ -102,9 +102,9 @@ impl Client {
         for chunk in ids.chunks(SESSIONS_PER_PAGE) {
             client.change_access(ACCESS_CHANGES, Request::end_sessions(chunk.to_vec(), release)).await?;
             if matches!(release, Release::UnsafeImmediate)
-                && let Some(last) = chunk.last()
+                && let Some(last_id) = chunk.last()
             {
-                client.wait_for_release(*last).await?;
+                client.wait_for_release(*last_id).await?;
             }
         }
         Ok(ids)
@@ -126,14 +126,14 @@ impl Client {
 
     async fn read_session_table(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = Vec::new();
-        let mut next = Some(LogIndex::default());
-        let mut last = None;
-        while let Some(from) = next {
-            let (applied, answer) = self.query_access(AccessQuery::Sessions(selector, from)).await?;
+        let mut next_id = Some(LogIndex::default());
+        let mut newest_id = None;
+        while let Some(first_id) = next_id {
+            let (applied, answer) = self.query_access(AccessQuery::Sessions(selector, first_id)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
             // A client that keeps opening sessions must not keep this from ending.
-            let last = *last.get_or_insert(applied);
-            next = page.next.filter(|next| *next <= last);
+            let newest_id = *newest_id.get_or_insert(applied);
+            next_id = page.next.filter(|next_id| *next_id <= newest_id);
             sessions.extend(page.rows.into_iter().map(|row| SessionStatus {
                 id: row.id,
                 owner: row.owner,
@@ -149,25 +149,26 @@ impl Client {
     }
 
     /// Adds the ephemeral keys to sessions.
-    async fn read_held(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
+    async fn read_ephemeral_keys(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
         let mut cursor = KeyCursor::default();
         let mut holders = Holders::new();
-        while let Some(first) = sessions.first()
-            && let Some(last) = sessions.last()
+        while let Some(first_session) = sessions.first()
+            && let Some(last_session) = sessions.last()
         {
-            let start = cursor.max(KeyCursor { session: first.id, key: Bytes::new() });
-            let page: Vec<(LogIndex, Bytes)> =
-                self.query_store(&Query::Held { sessions: start.session..=last.id, from: start.key }).await?;
+            let start = cursor.max(KeyCursor { session: first_session.id, key: Bytes::new() });
+            let page: Vec<(LogIndex, Bytes)> = self
+                .query_store(&Query::Held { sessions: start.session..=last_session.id, from: start.key })
+                .await?;
             let Some((id, key)) = page.last() else { break };
             // A key followed by a zero byte is its immediate successor.
             cursor = KeyCursor { session: *id, key: [key, &[0][..]].concat().into() };
             for (id, key) in page {
-                if let Ok(position) = sessions.binary_search_by_key(&id, |session| session.id) {
-                    self.add_key(&mut sessions[position], key, &mut holders).await?;
+                if let Ok(index) = sessions.binary_search_by_key(&id, |session| session.id) {
+                    self.add_key(&mut sessions[index], key, &mut holders).await?;
                 }
             }
-            let done = sessions.partition_point(|session| session.id < cursor.session);
-            sessions = &mut sessions[done..];
+            let finished_count = sessions.partition_point(|session| session.id < cursor.session);
+            sessions = &mut sessions[finished_count..];
         }
         Ok(())
     }
@@ -184,7 +185,7 @@ impl Client {
             let prefix = queue.prefix(name);
             let has_holders = matches!(queue, Queue::Lock | Queue::Election);
             if has_holders && !holders.contains_key(&prefix) {
-                holders.insert(prefix.clone(), self.holders(queue, name).await?);
+                holders.insert(prefix.clone(), self.holder_keys(queue, name).await?);
             }
             let is_waiting = has_holders && !holders[&prefix].contains(&key);
             session.places.push(SessionPlace { queue, name: name.to_owned(), is_waiting });
@@ -194,13 +195,13 @@ impl Client {
         Ok(())
     }
 
-    async fn holders(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
+    async fn holder_keys(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
         let entries = self.read_queue(queue, name).await?;
-        let sharing = if queue == Queue::Lock {
+        let shared_holder_count = if queue == Queue::Lock {
             entries.iter().take_while(|(key, entry)| is_shared_entry(key, entry)).count()
         } else {
             0
         };
-        Ok(entries.into_iter().take(sharing.max(1)).map(|(key, _)| key).collect())
+        Ok(entries.into_iter().take(shared_holder_count.max(1)).map(|(key, _)| key).collect())
     }
 }

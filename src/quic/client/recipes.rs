@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::lease::Lease;
 use super::lifecycle::Stage;
-use super::session::{Held, RETRY_DELAY};
+use super::session::{RETRY_DELAY, Releasable};
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
@@ -127,15 +127,17 @@ impl LockGuard {
     pub async fn set_value(&self, value: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = self.key_guard.place.key();
         let session = self.key_guard.lease.session();
-        let is_own = || Transaction::new().when(key.clone(), Test::CreatedAt(self.token));
-        let done = session
-            .execute(&is_own().then(Operation::hold(key.clone(), value)))
+        let if_still_held = || Transaction::new().when(key.clone(), Test::CreatedAt(self.token));
+        let transacted = session
+            .execute(&if_still_held().then(Operation::hold(key.clone(), value)))
             .await
             .map_err(expired_as_lease_lost)?;
-        match &done.outcomes[..] {
-            [Outcome::Put(Some(before))] if is_queue_entry(before) => return Ok(()),
+        match &transacted.outcomes[..] {
+            [Outcome::Put(Some(previous_entry))] if is_queue_entry(previous_entry) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. Do not revive it.
-            [Outcome::Put(_)] => _ = session.execute(&is_own().then(Operation::delete(key.clone()))).await,
+            [Outcome::Put(_)] => {
+                _ = session.execute(&if_still_held().then(Operation::delete(key.clone()))).await
+            }
             _ => {}
         }
         Err(ClientError::LeaseLost)
@@ -162,7 +164,7 @@ impl LockGuard {
     pub async fn leave(self) -> Result<(), ClientError> {
         let lease = self.key_guard.lease.clone();
         // A request that waits for the others can outlast the lease by far.
-        let expires = async {
+        let lease_expiry = async {
             lease.expired().await;
             if lease.session().client().has_reached(Stage::Closed) {
                 // The call reports that itself.
@@ -172,12 +174,13 @@ impl LockGuard {
         tokio::select! {
             biased;
             result = self.remove_entry(true) => result,
-            () = expires => Err(ClientError::LeaseLost),
+            () = lease_expiry => Err(ClientError::LeaseLost),
         }
     }
 
-    async fn remove_entry(mut self, waits: bool) -> Result<(), ClientError> {
-        let existed = self.key_guard.lease.session().leave(self.key_guard.place.clone(), waits).await?;
+    async fn remove_entry(mut self, waits_for_others: bool) -> Result<(), ClientError> {
+        let existed =
+            self.key_guard.lease.session().leave(self.key_guard.place.clone(), waits_for_others).await?;
         self.key_guard.is_released = true;
         if existed { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
@@ -195,7 +198,7 @@ async fn watch_key(client: Client, mut holding: Holding, key_deleted: Signal<boo
     loop {
         let query = holding.query();
         let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
-        match client.query_store_with(&query, answer).await {
+        match client.query_or_watch_store(&query, answer).await {
             Ok(()) => {}
             Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
                 return key_deleted.set(true);
@@ -229,7 +232,7 @@ impl Drop for QueueKeyGuard {
         let place = self.place.clone();
         // This task keeps the lease alive until the key is removed, the lease is lost, or the removal is denied.
         self.lease.session().client().spawn_release(self.lease.runtime(), async move {
-            lease.session().release(Held::Place(Box::new(place))).await;
+            lease.session().release(Releasable::Place(Box::new(place))).await;
         });
     }
 }
@@ -324,18 +327,18 @@ impl Lease {
         value: Option<Bytes>,
     ) -> Result<LockGuard, ClientError> {
         let session = self.session();
-        let number = self.next_place();
+        let entry_number = self.next_entry_number();
         session.client().fail_if_reached(Stage::Draining).await?;
-        let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
+        let place = Place::new(queue, &session.client().name(name), rule, session.id(), entry_number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut key_guard = QueueKeyGuard { lease: self.clone(), place, is_released: false };
         let wait_for_turn = async {
-            let entered = session.execute(&key_guard.place.entry(value)).await;
+            let result = session.execute(&key_guard.place.entry(value)).await;
             // A denied command has written no key.
-            key_guard.is_released = entered.as_ref().is_err_and(|error| error.denial().is_some());
-            let token = entered?.at;
+            key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
+            let token = result?.at;
             key_guard.place.entered(token);
-            session.follow(&mut key_guard.place, self.wait_timeout()).await?;
+            session.wait_for_turn(&mut key_guard.place, self.wait_timeout()).await?;
             Ok::<LogIndex, ClientError>(token)
         };
         let token = tokio::select! {
@@ -351,7 +354,7 @@ impl Lease {
         let client = session.client();
         let key_watcher =
             client.spawn(self.runtime(), watch_key(client.clone(), holding, key_deleted.clone()));
-        Ok(LockGuard { lease: self.with_place(key_deleted), key_guard, token, key_watcher })
+        Ok(LockGuard { lease: self.with_key_deleted(key_deleted), key_guard, token, key_watcher })
     }
 
     /// Sets a text that identifies the owner of this lease, such as its host and process ID.
@@ -388,15 +391,15 @@ impl Client {
     #[doc(alias = "lock_holders")]
     pub async fn lock_places(&self, lock: &str) -> Result<Vec<LockPlace>, ClientError> {
         let mut places = Vec::new();
-        let mut all_shared = true;
+        let mut are_all_shared_so_far = true;
         for (key, entry) in self.read_queue(Queue::Lock, lock).await? {
             let is_shared = is_shared_entry(&key, &entry);
-            all_shared &= is_shared;
+            are_all_shared_so_far &= is_shared;
             let description = match entry.session {
                 Some(session) => self.without_prefix().get(system::description(session)).await?,
                 None => None,
             };
-            let holds = places.is_empty() || all_shared;
+            let holds = places.is_empty() || are_all_shared_so_far;
             places.push(LockPlace { holds, is_shared, token: entry.created.value(), description });
         }
         Ok(places)

@@ -31,10 +31,10 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// One request stream to one node. A separate task writes to it, so a caller that gives up in the middle of a frame
 /// does not leave half a frame in the stream.
 #[derive(Clone)]
-pub(in crate::quic) struct RequestStream(Arc<Owner>);
+pub(in crate::quic) struct RequestStream(Arc<StreamOwner>);
 
 /// Ends the stream when its last user is dropped.
-struct Owner {
+struct StreamOwner {
     shared_connection: Arc<SharedConnection>,
     shared: Arc<Shared>,
 }
@@ -54,13 +54,13 @@ struct SharedConnection {
 struct Shared {
     pending: Mutex<PendingRequests>,
     /// Wakes the writer.
-    has_frames: Notify,
+    frames_queued: Notify,
     /// The queue of the callers that wait for room in the buffer.
     waiters: tokio::sync::Mutex<()>,
     /// Wakes the first of them.
-    has_space: Notify,
+    space_freed: Notify,
     /// Time at which more of a long answer has last arrived.
-    progressed_at: Arc<Mutex<Option<Instant>>>,
+    last_progress_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// Requests that wait for their answers.
@@ -69,7 +69,7 @@ struct PendingRequests {
     /// Whether the stream accepts no more requests.
     is_closed: bool,
     /// Whether the node has announced that it has not read the requests that it has not answered.
-    has_goodbye: bool,
+    has_received_goodbye: bool,
     last_id: u64,
     /// Encoded requests that wait for the writer.
     frames: Vec<u8>,
@@ -80,7 +80,7 @@ impl RequestStream {
     /// Opens the first stream of a connection, which is closed as soon as its node is no longer trusted.
     pub(super) async fn open(
         connection: Connection,
-        mut node: TrustedPeer,
+        mut trusted_peer: TrustedPeer,
         generation: u64,
     ) -> Result<RequestStream, DialError> {
         let writer_queue = WriterQueue::default();
@@ -88,7 +88,7 @@ impl RequestStream {
         let shared_connection =
             SharedConnection { connection: connection.clone(), writer_queue, generation, is_unused };
         let stream = RequestStream::open_on(Arc::new(shared_connection), 0).await?;
-        stream.spawn(async move { node.lost().await.close(&connection) });
+        stream.spawn(async move { trusted_peer.lost().await.close(&connection) });
         Ok(stream)
     }
 
@@ -124,18 +124,21 @@ impl RequestStream {
         shared_connection: Arc<SharedConnection>,
         priority: i32,
     ) -> Result<RequestStream, DialError> {
-        let (stream, replies) =
+        let (send_stream, replies) =
             shared_connection.connection.open_bi().await.map_err(|error| dial_error(&error))?;
-        let _ = stream.set_priority(priority);
+        let _ = send_stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
         spawn(Arc::clone(&shared).write_frames(FrameWriter::new(
-            stream,
+            send_stream,
             shared_connection.writer_queue.clone(),
             None,
         )));
         let replies = FrameReader::new(replies, CHUNK_TIMEOUT, FRAME_BYTES_MAX);
-        spawn(Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.progressed_at))));
-        Ok(RequestStream(Arc::new(Owner { shared_connection, shared })))
+        spawn(
+            ReplyReader(Arc::clone(&shared))
+                .deliver(replies.with_progress(Arc::clone(&shared.last_progress_at))),
+        );
+        Ok(RequestStream(Arc::new(StreamOwner { shared_connection, shared })))
     }
 
     /// Opens another stream on the same connection.
@@ -144,13 +147,13 @@ impl RequestStream {
     }
 
     /// Returns the number of requests that wait for an answer.
-    pub(in crate::quic) fn waiting(&self) -> usize {
+    pub(in crate::quic) fn pending_request_count(&self) -> usize {
         lock(&self.0.shared.pending).reply_senders.len()
     }
 
     /// Returns the time at which more of a long answer has last arrived.
-    pub(super) fn progressed_at(&self) -> Option<Instant> {
-        *lock(&self.0.shared.progressed_at)
+    pub(super) fn last_progress_at(&self) -> Option<Instant> {
+        *lock(&self.0.shared.last_progress_at)
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
@@ -164,28 +167,28 @@ impl RequestStream {
             Box::pin(shared.wait_for_space()).await;
         }
         let (reply_sender, reply) = oneshot::channel();
-        let pending = PendingRequest { shared, id: self.queue(request, reply_sender)? };
+        let guard = PendingRequestGuard { shared, id: self.enqueue(request, reply_sender)? };
         let reply = reply.await;
         // The task that has answered or dropped the request has also removed it.
-        core::mem::forget(pending);
+        core::mem::forget(guard);
         reply.map_err(|_| {
-            let closed = self.connection().close_reason();
-            let is_unread =
-                lock(&shared.pending).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
-            if is_unread { self.unsent() } else { Failure::Lost(self.why_lost()) }
+            let close_reason = self.connection().close_reason();
+            let is_unread = lock(&shared.pending).has_received_goodbye
+                || close_reason.as_ref().is_some_and(was_rejected_before_request);
+            if is_unread { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
         })
     }
 
     /// Passes a request to the writer, and returns its ID.
-    fn queue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
+    fn enqueue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
         let shared = &self.0.shared;
         let mut pending = lock(&shared.pending);
         if pending.is_closed {
-            return Err(self.unsent());
+            return Err(self.unsent_failure());
         }
         pending.last_id += 1;
         let id = pending.last_id;
-        let is_first = pending.frames.is_empty();
+        let was_buffer_empty = pending.frames.is_empty();
         // A node closes the connection on a longer request, and all other requests on it would be lost.
         if let Err(error) =
             (Frame::Request { id, request }).encode_into(&mut pending.frames, REQUEST_BYTES_MAX)
@@ -197,21 +200,21 @@ impl RequestStream {
             return Err(Failure::TooLarge(HEADER_BYTES + length));
         }
         pending.reply_senders.insert(id, reply_sender);
-        if is_first {
-            shared.has_frames.notify_one();
+        if was_buffer_empty {
+            shared.frames_queued.notify_one();
         }
         Ok(id)
     }
 
     /// Returns the failure of a request that the node has not read.
-    fn unsent(&self) -> Failure {
+    fn unsent_failure(&self) -> Failure {
         match self.refusal() {
             Some(refusal) => Failure::Refused(refusal.reason),
-            None => Failure::NotSent(self.why_lost()),
+            None => Failure::NotSent(self.loss_reason()),
         }
     }
 
-    fn why_lost(&self) -> String {
+    fn loss_reason(&self) -> String {
         match self.connection().close_reason() {
             Some(error) => format!("the connection was lost: {error}"),
             None => "the connection was lost".to_owned(),
@@ -223,19 +226,19 @@ fn dial_error(error: &ConnectionError) -> DialError {
     DialError { reason: error.to_string(), is_refused: was_rejected_for_certificate(error) }
 }
 
-impl Drop for Owner {
+impl Drop for StreamOwner {
     fn drop(&mut self) {
         self.shared.close();
     }
 }
 
 /// Removes a request from the pending ones if its caller stops waiting.
-struct PendingRequest<'a> {
+struct PendingRequestGuard<'a> {
     shared: &'a Shared,
     id: u64,
 }
 
-impl Drop for PendingRequest<'_> {
+impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
         lock(&self.shared.pending).reply_senders.remove(&self.id);
     }
@@ -254,30 +257,30 @@ impl Shared {
 
     /// Waits until the buffer has room, behind the callers that wait already.
     async fn wait_for_space(&self) {
-        let _guard = self.waiters.lock().await;
+        let _queue_position = self.waiters.lock().await;
         while self.is_full() {
-            self.has_space.notified().await;
+            self.space_freed.notified().await;
         }
     }
 
     fn close(&self) {
         lock(&self.pending).is_closed = true;
-        self.has_frames.notify_one();
-        self.has_space.notify_one();
+        self.frames_queued.notify_one();
+        self.space_freed.notify_one();
     }
 
-    async fn write_frames(self: Arc<Shared>, mut stream: FrameWriter) {
+    async fn write_frames(self: Arc<Shared>, mut writer: FrameWriter) {
         let mut batch = Vec::new();
         let mut is_closed = false;
         while !is_closed {
-            self.has_frames.notified().await;
+            self.frames_queued.notified().await;
             {
                 let mut pending = lock(&self.pending);
                 core::mem::swap(&mut batch, &mut pending.frames);
                 is_closed = pending.is_closed;
             }
-            self.has_space.notify_one();
-            if stream.write_batch(&mut batch).await != Ok(true) {
+            self.space_freed.notify_one();
+            if writer.write_batch(&mut batch).await != Ok(true) {
                 return self.close();
             }
         }
@@ -285,25 +288,25 @@ impl Shared {
 }
 
 /// The task that completes requests. When it ends or is dropped, all waiting calls fail.
-struct Reader(Arc<Shared>);
+struct ReplyReader(Arc<Shared>);
 
-impl Reader {
+impl ReplyReader {
     /// Delivers each reply to its caller, until the stream ends.
     async fn deliver(self, mut replies: FrameReader) {
         while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
             if id == GOODBYE_ID {
-                lock(&self.0.pending).has_goodbye = true;
+                lock(&self.0.pending).has_received_goodbye = true;
                 break;
             }
-            let caller = lock(&self.0.pending).reply_senders.remove(&id);
-            if let Some(reply_sender) = caller {
+            let waiting_caller = lock(&self.0.pending).reply_senders.remove(&id);
+            if let Some(reply_sender) = waiting_caller {
                 let _ = reply_sender.send(reply);
             }
         }
     }
 }
 
-impl Drop for Reader {
+impl Drop for ReplyReader {
     fn drop(&mut self) {
         self.0.close();
         lock(&self.0.pending).reply_senders.clear();
@@ -324,7 +327,7 @@ mod tests {
         let mut callers = [(); 3].map(|()| Box::pin(shared.wait_for_space()));
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
         lock(&shared.pending).frames.clear();
-        shared.has_space.notify_one();
+        shared.space_freed.notify_one();
         let [canceled, others @ ..] = callers;
         drop(canceled);
         for mut caller in others {

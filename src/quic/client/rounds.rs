@@ -15,7 +15,7 @@ use crate::base::primitives::lock;
 use crate::quic::signal::{SetOnDrop, Signal};
 
 /// Maximum time that a round waits for the one before, in which a partition may be far away or unable to commit.
-const WAIT_MAX: Duration = Duration::from_millis(20);
+const PREVIOUS_ROUND_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The last round.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct Rounds(Mutex<Weak<Round>>);
 pub(super) struct Round {
     is_complete: SetOnDrop<bool>,
     /// Whether the previous round is complete.
-    previous: Option<Signal<bool>>,
+    is_previous_complete: Option<Signal<bool>>,
     send_deadline: Instant,
     is_sent: AtomicBool,
 }
@@ -34,7 +34,7 @@ impl Rounds {
     /// Waits until the next round leaves.
     pub(super) async fn wait(&self) -> Arc<Round> {
         let round = self.join();
-        if let Some(previous) = &round.previous {
+        if let Some(previous) = &round.is_previous_complete {
             let _ = timeout_at(round.send_deadline, previous.raised()).await;
         }
         // The callers that were just acknowledged queue their next records, and then their writers join.
@@ -45,15 +45,20 @@ impl Rounds {
     }
 
     fn join(&self) -> Arc<Round> {
-        let mut last = lock(&self.0);
-        let previous = match last.upgrade() {
-            Some(open) if !open.is_sent.load(Ordering::Relaxed) => return open,
+        let mut last_round = lock(&self.0);
+        let previous = match last_round.upgrade() {
+            Some(open_round) if !open_round.is_sent.load(Ordering::Relaxed) => return open_round,
             previous => previous.map(|previous| previous.is_complete.signal.clone()),
         };
         let is_complete = Signal::new(false).set_on_drop(true);
-        let send_deadline = Instant::now() + WAIT_MAX;
-        let round = Arc::new(Round { is_complete, previous, send_deadline, is_sent: AtomicBool::new(false) });
-        *last = Arc::downgrade(&round);
+        let send_deadline = Instant::now() + PREVIOUS_ROUND_TIMEOUT;
+        let round = Arc::new(Round {
+            is_complete,
+            is_previous_complete: previous,
+            send_deadline,
+            is_sent: AtomicBool::new(false),
+        });
+        *last_round = Arc::downgrade(&round);
         round
     }
 }
@@ -71,6 +76,6 @@ mod tests {
         let (first, second) = tokio::join!(rounds.wait(), rounds.wait());
         assert!(Arc::ptr_eq(&first, &second));
         tokio::join!(rounds.wait(), async { drop((first, second)) });
-        assert_eq!(began.elapsed(), WAIT_MAX);
+        assert_eq!(began.elapsed(), PREVIOUS_ROUND_TIMEOUT);
     }
 }

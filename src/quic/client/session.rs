@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
-use super::lifecycle::{Pending, Stage};
+use super::lifecycle::{PendingGuard, Stage};
 use super::{RequestKind, committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
@@ -25,7 +25,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 const DENIED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that a client releases in the background.
-pub(super) enum Held {
+pub(super) enum Releasable {
     Session,
     Place(Box<Place>),
 }
@@ -69,7 +69,7 @@ pub struct ClientSession {
     /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
     numbering_lock: Arc<AsyncMutex<()>>,
     /// Notified when a command has completed.
-    freed: Arc<Notify>,
+    number_freed: Arc<Notify>,
     /// Whether the commands of this clone release something, so that a draining client still sends them.
     is_releasing: bool,
 }
@@ -78,14 +78,14 @@ pub struct ClientSession {
 struct SessionGuard {
     session: ClientSession,
     runtime: Handle,
-    _lease: Pending,
+    _lease_guard: PendingGuard,
 }
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         let session = self.session.clone();
         self.session.client.spawn_release(&self.runtime, async move {
-            session.release(Held::Session).await;
+            session.release(Releasable::Session).await;
         });
     }
 }
@@ -93,8 +93,8 @@ impl Drop for SessionGuard {
 impl ClientSession {
     /// Returns the session with a guard that ends it.
     pub(super) fn with_end_on_drop(self) -> ClientSession {
-        let _lease = self.client.shared.lifecycle.leases.begin();
-        let end_on_drop = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease };
+        let _lease_guard = self.client.shared.lifecycle.leases.begin();
+        let end_on_drop = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease_guard };
         ClientSession { end_on_drop: Some(Arc::new(end_on_drop)), ..self }
     }
 
@@ -107,9 +107,9 @@ impl ClientSession {
     ///
     /// After a denial or the loss of the lease, this returns, and another task retries for as long as the session may be open. That task does not
     /// keep the lease alive, and a shutdown does not wait for it.
-    pub(super) async fn release(&self, held: Held) {
+    pub(super) async fn release(&self, releasable: Releasable) {
         loop {
-            match self.try_release(&held).await {
+            match self.try_release(&releasable).await {
                 Ok(()) | Err(ClientError::Closed) => return,
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) if self.is_valid() => {
                     sleep(RETRY_DELAY).await
@@ -123,7 +123,7 @@ impl ClientSession {
                 if session.time().has_certainly_expired(session.client.now()) {
                     return;
                 }
-                if session.try_release(&held).await.is_ok() {
+                if session.try_release(&releasable).await.is_ok() {
                     return;
                 }
                 sleep(DENIED_RETRY_DELAY).await;
@@ -131,15 +131,15 @@ impl ClientSession {
         });
     }
 
-    async fn try_release(&self, held: &Held) -> Result<(), ClientError> {
-        match held {
-            Held::Session => self.end().await,
-            Held::Place(place) => self.leave(Place::clone(place), false).await.map(drop),
+    async fn try_release(&self, releasable: &Releasable) -> Result<(), ClientError> {
+        match releasable {
+            Releasable::Session => self.end().await,
+            Releasable::Place(place) => self.leave(Place::clone(place), false).await.map(drop),
         }
     }
 
     fn is_valid(&self) -> bool {
-        self.time().until().is_some_and(|until| self.client.now() < until)
+        self.time().until().is_some_and(|valid_until| self.client.now() < valid_until)
     }
 
     /// Ends the session, which deletes its ephemeral keys. Later commands in the session fail.
@@ -158,10 +158,10 @@ impl ClientSession {
         if lock(&self.numbers).is_finished() {
             return Ok(());
         }
-        let until = self.client.now() + self.client.request_timeout();
-        self.send(Ticket::END, &Bytes::new(), until).await?;
+        let deadline = self.client.now() + self.client.request_timeout();
+        self.send(Ticket::END, &Bytes::new(), deadline).await?;
         lock(&self.numbers).finish();
-        self.freed.notify_waiters();
+        self.number_freed.notify_waiters();
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl ClientSession {
     /// - The other errors of [`Client::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_length(&command)?;
-        self.propose_any(command).await
+        self.propose_unchecked(command).await
     }
 
     /// Renews the session without applying a command.
@@ -202,10 +202,10 @@ impl ClientSession {
     ///
     /// Fails like [`ClientSession::propose`].
     pub async fn renew(&self) -> Result<(), ClientError> {
-        self.propose_any(Bytes::new()).await.map(drop)
+        self.propose_unchecked(Bytes::new()).await.map(drop)
     }
 
-    async fn propose_any(&self, command: Bytes) -> Result<Committed, ClientError> {
+    async fn propose_unchecked(&self, command: Bytes) -> Result<Committed, ClientError> {
         let _write =
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
         let mut is_retry = false;
@@ -222,17 +222,22 @@ impl ClientSession {
 
     /// Renews a lease. Waits for no other command.
     pub(super) async fn renew_lease(&self) -> Result<(), ClientError> {
-        let until = self.client.now() + self.client.request_timeout();
-        self.send(Numbers::RENEWAL, &Bytes::new(), until).await.map(drop)
+        let deadline = self.client.now() + self.client.request_timeout();
+        self.send(Numbers::RENEWAL, &Bytes::new(), deadline).await.map(drop)
     }
 
     /// Sends a command until it is answered. Returns `None` if it has to be sent again under another number.
-    async fn send(&self, number: u64, command: &Bytes, until: Instant) -> Result<Option<Reply>, ClientError> {
-        let request = || {
+    async fn send(
+        &self,
+        number: u64,
+        command: &Bytes,
+        deadline: Instant,
+    ) -> Result<Option<Reply>, ClientError> {
+        let make_request = || {
             let ticket = lock(&self.numbers).ticket(number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
-        let (reply, call) = self.client.call_until(until, &request, RequestKind::Admitted).await?;
+        let (reply, call) = self.client.call_until(deadline, &make_request, RequestKind::Admitted).await?;
         lock(&self.numbers).answered(self.client.now(), number, reply, &call)
     }
 
@@ -240,40 +245,40 @@ impl ClientSession {
     async fn begin(&self, is_retry: bool) -> Result<InFlightGuard<'_>, ClientError> {
         let _guard = self.numbering_lock.lock().await;
         loop {
-            let freed = self.freed.notified();
+            let number_freed = self.number_freed.notified();
             let number = lock(&self.numbers).begin(is_retry)?;
             if let Some(number) = number {
                 return Ok(InFlightGuard { session: self, number });
             }
-            freed.await;
+            number_freed.await;
         }
     }
 
-    /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits`, a barrier participant then
+    /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits_for_others`, a barrier participant then
     /// waits until the others have left. Returns whether the entry still existed.
-    pub(super) async fn leave(&self, mut place: Place, waits: bool) -> Result<bool, ClientError> {
+    pub(super) async fn leave(&self, mut place: Place, waits_for_others: bool) -> Result<bool, ClientError> {
         self.client.fail_if_reached(Stage::Stopping).await?;
         let session = self.releasing();
         place.leave(&lock(&self.numbers));
         let removal = loop {
-            let freed = self.freed.notified();
+            let number_freed = self.number_freed.notified();
             let removal = place.removal(&lock(&self.numbers));
             match removal {
                 Some(removal) => break removal,
-                None => freed.await,
+                None => number_freed.await,
             }
         };
-        let done = match session.execute(&removal).await {
+        let transacted = match session.execute(&removal).await {
             Err(ClientError::SessionExpired) => return Ok(false),
-            done => done?,
+            transacted => transacted?,
         };
-        let existed = place.removed(&done, waits).is_ok();
-        match session.follow(&mut place, None).await {
-            Err(ClientError::Closed) if waits => Err(ClientError::Unknown(
+        let existed = place.removed(&transacted, waits_for_others).is_ok();
+        match session.wait_for_turn(&mut place, None).await {
+            Err(ClientError::Closed) if waits_for_others => Err(ClientError::Unknown(
                 "the participant has left the barrier, but its client was closed before the others had"
                     .to_owned(),
             )),
-            Err(error) if waits => Err(error),
+            Err(error) if waits_for_others => Err(error),
             // Without a wait, the remaining steps are only cleanup.
             Ok(()) | Err(_) => Ok(existed),
         }
@@ -281,7 +286,7 @@ impl ClientSession {
 
     /// Runs the queries and transactions of a queue entry until it may proceed. Waits at most `wait_timeout` for other
     /// participants.
-    pub(super) async fn follow(
+    pub(super) async fn wait_for_turn(
         &self,
         place: &mut Place,
         wait_timeout: Option<Duration>,
@@ -289,10 +294,10 @@ impl ClientSession {
         let mut deadline = None;
         loop {
             let answered = if let Some(change) = place.change() {
-                self.execute(&change).await.map(|done| place.changed(&done))
+                self.execute(&change).await.map(|transacted| place.changed(&transacted))
             } else if let Some(query) = place.query() {
                 let answer = |answer: &Answered| Ok(((), place.answered(answer.applied, &answer.answer)?));
-                let answered = self.client.query_store_with(&query, answer);
+                let answered = self.client.query_or_watch_store(&query, answer);
                 if matches!(query, Query::Watch { .. })
                     && let Some(wait_timeout) = wait_timeout
                 {
@@ -337,7 +342,7 @@ struct InFlightGuard<'a> {
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         lock(&self.session.numbers).end(self.number);
-        self.session.freed.notify_waiters();
+        self.session.number_freed.notify_waiters();
     }
 }
 
@@ -353,9 +358,9 @@ impl Client {
     /// quota. Otherwise fails like [`Client::propose`]. A session whose reply was lost expires by itself. See
     /// `docs/operate/access.md#sessions`.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
-        let until = self.now() + self.request_timeout();
-        let request = || Request::Propose(Proposal::Open { lifetime });
-        match self.call_until(until, &request, RequestKind::Plain).await? {
+        let deadline = self.now() + self.request_timeout();
+        let make_request = || Request::Propose(Proposal::Open { lifetime });
+        match self.call_until(deadline, &make_request, RequestKind::Plain).await? {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
@@ -365,7 +370,7 @@ impl Client {
                     id,
                     numbers: Arc::new(Mutex::new(numbers)),
                     numbering_lock: Arc::default(),
-                    freed: Arc::default(),
+                    number_freed: Arc::default(),
                     is_releasing: false,
                 })
             }

@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, yield_now};
 
-use super::lifecycle::{Pending, Stage};
+use super::lifecycle::{PendingGuard, Stage};
 use super::operation::Operation;
-use super::{Client, Shared, Wire};
+use super::{Client, Shared, Transport};
 use crate::client::{ClientError, Namespace};
 use crate::quic::connection::closing::ClosedEndpoint;
 use crate::quic::task::boxed;
@@ -51,12 +51,12 @@ impl Client {
 
     fn close_now(&self) -> Option<ClosedEndpoint> {
         self.shared.lifecycle.advance(Stage::Closed);
-        self.shared.renewal.end();
+        self.shared.reloader.end();
         #[cfg(feature = "config-base")]
         crate::base::primitives::lock(&self.shared.tasks).abort_all();
-        match &self.shared.wire {
-            Wire::Quic(connections) => connections.close(),
-            Wire::Simulated(transport, _) => {
+        match &self.shared.transport {
+            Transport::Quic(connections) => connections.close(),
+            Transport::Simulated(transport, _) => {
                 transport.close();
                 None
             }
@@ -77,8 +77,8 @@ impl Client {
     }
 
     /// Admits a new write. A shutdown waits until the result is dropped.
-    pub(super) async fn begin_write(&self) -> Result<Pending, ClientError> {
-        match self.shared.lifecycle.admit() {
+    pub(super) async fn begin_write(&self) -> Result<PendingGuard, ClientError> {
+        match self.shared.lifecycle.admit_write() {
             Some(write) => Ok(write),
             None => closed_error().await,
         }
@@ -94,7 +94,7 @@ impl Client {
     }
 
     /// Counts a write that releases something, and that a draining client therefore still sends.
-    pub(super) fn begin_release(&self) -> Pending {
+    pub(super) fn begin_release(&self) -> PendingGuard {
         self.shared.lifecycle.writes.begin()
     }
 
@@ -115,11 +115,11 @@ impl Client {
 
     /// Spawns a task that releases something. A shutdown waits for it.
     pub(super) fn spawn_release(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
-        let release = self.begin_release();
+        let release_guard = self.begin_release();
         self.spawn(runtime, async move {
             // The task may hold the last clone of a lease, whose own release has to begin before this one ends.
             task.await;
-            drop(release);
+            drop(release_guard);
         });
     }
 

@@ -11,12 +11,12 @@ use crate::wire::{HEADER_BYTES, REQUEST_BYTES_MAX};
 
 /// Carries the requests of a [`Client`](super::Client) in the simulator.
 pub trait SimulatedTransport: Send + Sync {
-    /// Sends a request once. It fails with [`Failure::NotSent`] if there is no connection by `connected_by`.
+    /// Sends a request once. It fails with [`Failure::NotSent`] if there is no connection by `connect_deadline`.
     fn ask(
         &self,
         to: &PeerName,
         request: Request,
-        connected_by: Instant,
+        connect_deadline: Instant,
     ) -> BoxFuture<Result<Reply, Failure>>;
 
     /// Fails all later requests.

@@ -75,19 +75,19 @@ impl Client {
     /// [`ClientError::StateUnreadable`] if its state machine cannot decode the snapshot. Otherwise fails like
     /// [`Client::status`].
     pub async fn snapshot(&self, address: &PeerName) -> Result<LogIndex, ClientError> {
-        let outdated =
+        let not_upgraded =
             || ClientError::NotUpgraded(format!("{address} does not support snapshot requests; upgrade it"));
         let mut request = NodeRequest::Snapshot;
         let mut wanted = None;
         loop {
             let reply = self.request(address, request.into()).await?;
-            let unreadable = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
-            let status = machine_status_of(reply)?.ok_or_else(outdated)?;
+            let unreadable_index = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
+            let status = machine_status_of(reply)?.ok_or_else(not_upgraded)?;
             let wanted = *wanted.get_or_insert(status.applied);
             if status.snapshot >= wanted {
                 return Ok(status.snapshot);
             }
-            if let Some(index) = unreadable
+            if let Some(index) = unreadable_index
                 && index >= wanted
             {
                 return Err(ClientError::StateUnreadable(index));
@@ -146,17 +146,17 @@ impl Client {
 
     /// Checks that the cluster has the key-value store, so that its commands never reach another state machine.
     pub(super) async fn require_store(&self) -> Result<(), ClientError> {
-        if self.shared.has_map.load(Ordering::Relaxed) {
+        if self.shared.has_store.load(Ordering::Relaxed) {
             return Ok(());
         }
         let answer = self.query(Query::Count(Range::key("")).encode()).await?.answer;
         // The store of 0.1.0 interprets the query as a key.
-        let is_map = decode_answer::<u64>(&answer).is_ok()
+        let has_store = decode_answer::<u64>(&answer).is_ok()
             || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));
-        if !is_map {
+        if !has_store {
             return Err(ClientError::NoMap);
         }
-        self.shared.has_map.store(true, Ordering::Relaxed);
+        self.shared.has_store.store(true, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -5,8 +5,8 @@ use core::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connections::CLOSED;
-use super::{Client, Wire};
+use super::connections::CLOSED_REASON;
+use super::{Client, Transport};
 use crate::base::id::{NodeId, PeerName};
 use crate::client::ClientError;
 use crate::cluster_state::enrollment::{
@@ -78,8 +78,12 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn tokens(&self) -> Result<Vec<TokenStatus>, TokenError> {
-        let answer = self.enroll(EnrollmentRequest::Tokens).await?;
-        if let EnrollmentResponse::Tokens(all) = answer { Ok(all) } else { Err(unexpected(&answer)) }
+        let response = self.enroll(EnrollmentRequest::Tokens).await?;
+        if let EnrollmentResponse::Tokens(tokens) = response {
+            Ok(tokens)
+        } else {
+            Err(unexpected(&response))
+        }
     }
 
     /// Returns the IDs of the tokens that pin a CA which this client does not trust, as after a replacement of the CA.
@@ -88,14 +92,14 @@ impl Client {
     ///
     /// Fails like [`Client::own_grants`], and without an operator certificate.
     pub async fn stale_tokens(&self) -> Result<Vec<String>, TokenError> {
-        let (_, answer) = self.query_access(AccessQuery::TokenAuthorities).await?;
-        let AccessAnswer::TokenAuthorities(tokens) = answer else { return Err(unexpected(&answer)) };
+        let (_, response) = self.query_access(AccessQuery::TokenAuthorities).await?;
+        let AccessAnswer::TokenAuthorities(tokens) = response else { return Err(unexpected(&response)) };
         let credentials = self.credentials();
-        let trusted: Vec<_> =
+        let trusted_hashes: Vec<_> =
             credentials.authorities.iter().chain(&credentials.chain).filter_map(authority_hash).collect();
         Ok(tokens
             .into_iter()
-            .filter(|(_, authority)| !trusted.contains(authority))
+            .filter(|(_, pinned_hash)| !trusted_hashes.contains(pinned_hash))
             .map(|(id, _)| id)
             .collect())
     }
@@ -122,24 +126,26 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request, if a certificate cannot be signed, or if nodes wait
     /// only for other CAs. It is safe to retry.
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
-        let answer = self.enroll(EnrollmentRequest::Uncertified).await?;
-        let EnrollmentResponse::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
-        let first = waiting.first().map(|(node, _)| *node);
+        let response = self.enroll(EnrollmentRequest::Uncertified).await?;
+        let EnrollmentResponse::Uncertified(mut uncertified_joins) = response else {
+            return Err(unexpected(&response));
+        };
+        let first_node = uncertified_joins.first().map(|(node, _)| *node);
         let credentials = self.credentials();
-        waiting.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
-        if waiting.is_empty()
-            && let Some(node) = first
+        uncertified_joins.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
+        if uncertified_joins.is_empty()
+            && let Some(node) = first_node
         {
             return Err(TokenError::OtherAuthority(node));
         }
         let client = self.begin_operation().await?;
-        for (node, join) in &waiting {
+        for (node, join) in &uncertified_joins {
             let root =
                 authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
             let chain = authority.certify(*node, &credentials.identity().cluster, join.joiner.key, root)?;
             client.enroll(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
-        Ok(waiting.into_iter().map(|(node, _)| node).collect())
+        Ok(uncertified_joins.into_iter().map(|(node, _)| node).collect())
     }
 
     /// Returns the joins and replacements that are not complete. A leader of a release before 0.1.3 reports none.
@@ -163,10 +169,12 @@ impl Client {
     ///
     /// Fails like [`Client::change_members`]. It is safe to retry.
     pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
-        let pending = self.pending_joins().await?.into_iter().find(|join| join.node == node);
+        let pending_join = self.pending_joins().await?.into_iter().find(|join| join.node == node);
         let client = self.begin_operation().await?;
         // Only a member can be removed.
-        if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) = pending {
+        if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
+            pending_join
+        {
             client.add_member(node, address, false).await?;
         }
         client.change_members(vec![Step::Remove(node)]).await
@@ -184,7 +192,7 @@ impl Client {
             .await?;
         let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
         match reply.node_answer() {
-            Some(EnrollmentResponse::Preview(former)) => Ok(former),
+            Some(EnrollmentResponse::Preview(replaced_member)) => Ok(replaced_member),
             Some(EnrollmentResponse::Refused(refusal)) => Err(refusal.into()),
             other => Err(unexpected(&other)),
         }
@@ -192,39 +200,41 @@ impl Client {
 
     /// Resolves a name as this client's connections do.
     pub(in crate::quic) async fn resolve(&self, name: &PeerName) -> Result<Vec<SocketAddr>, String> {
-        let Wire::Quic(connections) = &self.shared.wire else { return Err("it has no resolver".to_owned()) };
-        let found = connections.endpoint().ok_or(CLOSED)?.names().resolve(name).await;
+        let Transport::Quic(connections) = &self.shared.transport else {
+            return Err("it has no resolver".to_owned());
+        };
+        let found = connections.endpoint().ok_or(CLOSED_REASON)?.names().resolve(name).await;
         found.map(|found| found.addresses).map_err(|error| format!("it cannot resolve the name: {error}"))
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
-        match &self.shared.wire {
-            Wire::Quic(connections) => connections.credentials(),
-            Wire::Simulated(_, credentials) => Credentials::clone(credentials),
+        match &self.shared.transport {
+            Transport::Quic(connections) => connections.credentials(),
+            Transport::Simulated(_, credentials) => Credentials::clone(credentials),
         }
     }
 
     /// Generates a token that pins the CA of this client's certificate.
     fn random_token(&self) -> Result<JoinToken, TokenError> {
-        let failed = |reason: &str| CredentialsError::Tls(reason.to_owned());
+        let tls_error = |reason: &str| CredentialsError::Tls(reason.to_owned());
         let credentials = self.credentials();
         let mut secret = Secret::default();
-        let authority = match &self.shared.wire {
-            Wire::Quic(connections) => {
+        let pinned_hash = match &self.shared.transport {
+            Transport::Quic(connections) => {
                 let endpoint = connections.endpoint().ok_or(ClientError::Closed)?;
                 endpoint
                     .fill_randomly(&mut secret)
-                    .map_err(|_| failed("the system has no random numbers"))?;
+                    .map_err(|_| tls_error("the system has no random numbers"))?;
                 endpoint.own_authority()
             }
-            Wire::Simulated(..) => {
-                self.stream("join token").fill(&mut secret);
+            Transport::Simulated(..) => {
+                self.random_stream("join token").fill(&mut secret);
                 credentials.authorities.first().and_then(authority_hash)
             }
         };
-        let authority =
-            authority.ok_or_else(|| failed("none of the trusted CAs has signed this certificate"))?;
-        Ok(JoinToken::new(credentials.identity().cluster.clone(), authority, secret))
+        let pinned_hash =
+            pinned_hash.ok_or_else(|| tls_error("none of the trusted CAs has signed this certificate"))?;
+        Ok(JoinToken::new(credentials.identity().cluster.clone(), pinned_hash, secret))
     }
 
     pub(in crate::quic) async fn enroll(
@@ -234,26 +244,26 @@ impl Client {
         let is_change = matches!(enrollment, EnrollmentRequest::Change(_));
         let client = if is_change { self.begin_operation().await? } else { self.clone() };
         let request = Request::from(NodeRequest::Enroll(enrollment));
-        let until = Instant::now() + self.request_timeout();
-        while Instant::now() < until {
+        let deadline = Instant::now() + self.request_timeout();
+        while Instant::now() < deadline {
             let reply = client.call(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the request to its state machine.
             match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(POLL_INTERVAL).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),
-                answer @ (EnrollmentResponse::Done
+                response @ (EnrollmentResponse::Done
                 | EnrollmentResponse::Admitted(..)
                 | EnrollmentResponse::Tokens(_)
                 | EnrollmentResponse::Uncertified(_)
                 | EnrollmentResponse::Preview(_)
-                | EnrollmentResponse::NeedsProof) => return Ok(answer),
+                | EnrollmentResponse::NeedsProof) => return Ok(response),
             }
         }
         Err(ClientError::Unknown("the leader has not applied the change in time".to_owned()).into())
     }
 }
 
-fn unexpected(answer: &impl core::fmt::Debug) -> TokenError {
-    ClientError::unexpected(answer).into()
+fn unexpected(response: &impl core::fmt::Debug) -> TokenError {
+    ClientError::unexpected(response).into()
 }

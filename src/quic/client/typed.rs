@@ -125,7 +125,7 @@ impl Client {
     ///
     /// A query changes nothing, so it never fails with [`ClientError::Unknown`].
     pub async fn query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_for(self.request_timeout(), query, RequestKind::Plain).await
+        self.query_with_timeout(self.request_timeout(), query, RequestKind::Plain).await
     }
 
     /// Runs an encoded query as a long poll.
@@ -138,7 +138,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_for(LONG_POLL_MAX + self.request_timeout(), query, RequestKind::LongPoll).await
+        self.query_with_timeout(LONG_POLL_MAX + self.request_timeout(), query, RequestKind::LongPoll).await
     }
 
     /// Waits until the node in this process has applied the log up to `index`, such as that of a [`Committed`] write.
@@ -166,7 +166,10 @@ impl Client {
     }
 
     /// Repeats a read at the node in this process until that answers it.
-    async fn request_local(&self, request: impl Fn() -> Request + Sync) -> Result<Answered, ClientError> {
+    async fn request_local(
+        &self,
+        make_request: impl Fn() -> Request + Sync,
+    ) -> Result<Answered, ClientError> {
         let unavailable = |reason: &str| ClientError::Unavailable(reason.to_owned());
         let local_node = self
             .shared
@@ -177,7 +180,7 @@ impl Client {
         loop {
             self.fail_if_reached(Stage::Stopping).await?;
             match self
-                .unless_closed(local_node.request(self.shared.sender(), request(), deadline, true))
+                .unless_closed(local_node.request(self.shared.sender(), make_request(), deadline, true))
                 .await?
             {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
@@ -195,16 +198,16 @@ impl Client {
         }
     }
 
-    async fn query_for(
+    async fn query_with_timeout(
         &self,
         timeout: Duration,
         query: Bytes,
         kind: RequestKind,
     ) -> Result<Answered, ClientError> {
         check_length(&query)?;
-        let until = self.now() + timeout;
-        let request = || Request::Query { query: query.clone() };
-        match self.call_until(until, &request, kind).await? {
+        let deadline = self.now() + timeout;
+        let make_request = || Request::Query { query: query.clone() };
+        match self.call_until(deadline, &make_request, kind).await? {
             (Reply::Answer { applied, answer }, _) => Ok(Answered { applied, answer }),
             (other, _) => Err(ClientError::unexpected(&other)),
         }
@@ -253,7 +256,7 @@ impl<T: Messages> TypedClient<'_, T> {
             .map_err(|error| encoding_error("the command cannot be encoded", &error))?;
         loop {
             let Committed { at, answer } = self.propose(encoded.clone()).await?;
-            let applied = |problem: &str| {
+            let applied_but = |problem: &str| {
                 format!("the command was applied at index {}, but its answer {problem}", at.index)
             };
             let (needed, in_force) = match decode_command_result(&answer) {
@@ -263,11 +266,11 @@ impl<T: Messages> TypedClient<'_, T> {
                     let in_force = self.version_without_machine().await?;
                     (T::version_for(command).max(in_force.saturating_add(1)), in_force)
                 }
-                Ok(CommandResult::Malformed) => return Err(Self::undecodable("command", command)),
+                Ok(CommandResult::Malformed) => return Err(Self::undecodable_error("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
-                    return Err(encoding_error(&applied("cannot be encoded"), &reason));
+                    return Err(encoding_error(&applied_but("cannot be encoded"), &reason));
                 }
-                Err(error) => return Err(encoding_error(&applied("cannot be decoded"), &error)),
+                Err(error) => return Err(encoding_error(&applied_but("cannot be decoded"), &error)),
             };
             if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(ClientError::VersionTooLow { needed, in_force });
@@ -281,13 +284,13 @@ impl<T: Messages> TypedClient<'_, T> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
         let status = reply.node_answer();
         let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
-        T::supported().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
+        T::supported().check(&in_force).map_err(|mismatch| ClientError::Answer(mismatch.to_string()))?;
         Ok(in_force.version)
     }
 
     /// Explains why a node could not decode a value, by trying the same here.
-    fn undecodable<V: DeserializeOwned + Serialize>(what: &str, value: &V) -> ClientError {
-        let problem = format!("the cluster cannot decode this {what}");
+    fn undecodable_error<V: DeserializeOwned + Serialize>(value_kind: &str, value: &V) -> ClientError {
+        let problem = format!("the cluster cannot decode this {value_kind}");
         match check_round_trip(value, T::depth_max()) {
             Ok(()) => ClientError::Answer(format!("{problem}, so its nodes have another type for it")),
             Err(error) => encoding_error(&problem, &error),
@@ -338,13 +341,13 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Fails like [`query`](TypedClient::query).
     pub async fn watch(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
         loop {
-            let earliest = Instant::now() + EMPTY_ANSWER_INTERVAL;
+            let next_poll_at = Instant::now() + EMPTY_ANSWER_INTERVAL;
             if let Some(reply) =
                 self.send_query(query, Mode::Watch, |query| self.client.watch_query(query)).await?
             {
                 return Ok(reply);
             }
-            sleep_until(earliest).await;
+            sleep_until(next_poll_at).await;
         }
     }
 
@@ -361,21 +364,23 @@ impl<T: Messages> TypedClient<'_, T> {
         };
         let mut answer = send(encode(Some(mode))?).await?.answer;
         // A node of an earlier release knows no mode.
-        let is_plain = answer.is_empty();
-        if is_plain {
+        let is_without_mode = answer.is_empty();
+        if is_without_mode {
             answer = send(encode(None)?).await?.answer;
         }
         match codec::decode(&answer) {
             Ok(QueryResult::Reply(reply)) => Ok(Some(reply)),
-            Ok(QueryResult::Plain(reply)) if is_plain => Ok(Some(reply)),
+            Ok(QueryResult::Plain(reply)) if is_without_mode => Ok(Some(reply)),
             Ok(QueryResult::Waits) => Ok(None),
             Ok(QueryResult::Unencodable(reason)) => {
                 Err(encoding_error("the reply cannot be encoded", &reason))
             }
-            _ if answer.is_empty() => Err(Self::undecodable("query", query)),
-            _ if !is_plain && Answer::decode(&answer) == Ok(Answer::Value(None)) => Err(ClientError::Answer(
-                "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
-            )),
+            _ if answer.is_empty() => Err(Self::undecodable_error("query", query)),
+            _ if !is_without_mode && Answer::decode(&answer) == Ok(Answer::Value(None)) => {
+                Err(ClientError::Answer(
+                    "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
+                ))
+            }
             Ok(QueryResult::Nothing | QueryResult::Plain(_)) => Err(ClientError::unexpected(&answer)),
             Err(error) => Err(encoding_error("the reply cannot be decoded", &error)),
         }

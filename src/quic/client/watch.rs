@@ -69,32 +69,36 @@ impl Client {
     /// the end of the cluster's log. Otherwise fails like [`Client::transact`], because the first watch may send an
     /// empty transaction to start the store's history.
     pub async fn watch(&self, range: Range, after: Option<LogIndex>) -> Result<Watch, ClientError> {
-        let now = self.scan(Scan { limit: 1, ..Scan::of(Range::key("")) }).await?.at;
-        let now = if now == LogIndex::default() { self.transact(&Transaction::new()).await?.at } else { now };
-        let position = WatchPosition::new(self.namespace.range(range), after.unwrap_or(now));
-        if after.is_some_and(|after| after > now) {
+        let revision = self.scan(Scan { limit: 1, ..Scan::of(Range::key("")) }).await?.at;
+        let revision = if revision == LogIndex::default() {
+            self.transact(&Transaction::new()).await?.at
+        } else {
+            revision
+        };
+        let position = WatchPosition::new(self.namespace.range(range), after.unwrap_or(revision));
+        if after.is_some_and(|after| after > revision) {
             // The log may have other entries after the last command of the store.
             position.check(self.query(Query::Count(Range::key("")).encode()).await?.applied)?;
         }
         Ok(Watch { client: self.clone(), position })
     }
 
-    /// Queries the store. `answered` gets the answer, and also returns whether it contained anything new. A
+    /// Queries the store. `on_answer` gets the answer, and also returns whether it contained anything new. A
     /// [`Query::Watch`] is sent as a long poll.
-    pub(super) async fn query_store_with<T>(
+    pub(super) async fn query_or_watch_store<T>(
         &self,
         query: &Query,
-        answered: impl FnOnce(&Answered) -> Result<(T, bool), ClientError>,
+        on_answer: impl FnOnce(&Answered) -> Result<(T, bool), ClientError>,
     ) -> Result<T, ClientError> {
         let Query::Watch { .. } = query else {
-            return answered(&self.query(query.encode()).await?).map(|(found, _)| found);
+            return on_answer(&self.query(query.encode()).await?).map(|(value, _)| value);
         };
-        let earliest = Instant::now() + EMPTY_ANSWER_INTERVAL;
-        let (found, has_changes) = answered(&self.watch_query(query.encode()).await?)?;
+        let next_poll_at = Instant::now() + EMPTY_ANSWER_INTERVAL;
+        let (value, has_changes) = on_answer(&self.watch_query(query.encode()).await?)?;
         if !has_changes {
-            sleep_until(earliest).await;
+            sleep_until(next_poll_at).await;
         }
-        Ok(found)
+        Ok(value)
     }
 }
 
@@ -114,12 +118,12 @@ impl Watch {
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         let query = self.position.query();
         let position = &mut self.position;
-        let answered = |answer: &Answered| {
+        let on_answer = |answer: &Answered| {
             let changes = position.answered(answer.applied, &answer.answer)?;
             let has_changes = !changes.changes.is_empty();
             Ok((changes, has_changes))
         };
-        Ok(self.client.namespace.changes(self.client.query_store_with(&query, answered).await?))
+        Ok(self.client.namespace.changes(self.client.query_or_watch_store(&query, on_answer).await?))
     }
 
     /// Returns the log index up to which all changes have been returned.

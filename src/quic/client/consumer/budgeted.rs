@@ -16,7 +16,7 @@ use crate::partition::records;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::client::budget::{MemoryShare, Reservation};
-use crate::quic::client::leader_request::Expected;
+use crate::quic::client::leader_request::ExpectedLog;
 
 /// Time without records from its node after which a read gives up its reservation, so that it blocks no other partition.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,26 +35,29 @@ impl Consumer {
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
         self.share = share.clone();
         self.check_open().await?;
-        self.stopped = None;
+        self.discontinuity = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
-        let mut bytes = if !has_backlog {
+        let mut needed_bytes = if !has_backlog {
             0
-        } else if self.last_bytes == 0 {
-            share.expected()
+        } else if self.last_read_bytes == 0 {
+            share.expected_read_bytes()
         } else {
-            self.last_bytes
+            self.last_read_bytes
         };
         loop {
-            let mut reservation = share.reserve(bytes).await;
-            let before = self.reader.clone();
+            let mut reservation = share.reserve(needed_bytes).await;
+            let reader_before_read = self.reader.clone();
             let records = self.read_reserved(&mut reservation, wait).await?;
-            bytes = records.iter().map(|it| size_of::<Consumed>() + records::length(&it.record)).sum();
-            share.record_read(bytes);
-            if reservation.resize(bytes) {
-                self.last_bytes = bytes;
+            needed_bytes = records
+                .iter()
+                .map(|consumed| size_of::<Consumed>() + records::length(&consumed.record))
+                .sum();
+            share.record_read(needed_bytes);
+            if reservation.try_resize(needed_bytes) {
+                self.last_read_bytes = needed_bytes;
                 return Ok((records, reservation));
             }
-            self.reader = before;
+            self.reader = reader_before_read;
             self.fetcher = Fetcher::default();
         }
     }
@@ -64,7 +67,7 @@ impl Consumer {
         if self.is_checked() {
             return Ok(self.reader.offset() < Some(self.high_watermark));
         }
-        let PartitionRequest::Consume(next) = self.reader.request(1, Duration::ZERO) else {
+        let PartitionRequest::Consume(consume) = self.reader.request(1, Duration::ZERO) else {
             return Ok(false);
         };
         // At a lower feature level, the answer would have records.
@@ -72,16 +75,16 @@ impl Consumer {
             return Ok(true);
         }
         let position = self.reader.offset();
-        let question = Question::Epoch(Consume { from: position.unwrap_or_default(), ..next });
+        let question = Question::Epoch(Consume { from: position.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
-        let mut request = fetcher::begin(&self.target, Expected::default(), question);
+        let mut request = fetcher::begin(&self.target, ExpectedLog::default(), question);
         fetcher::wait(&self.target, &mut request).await?;
         match request.end().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
             Err(Unanswered::Refused(PartitionRequestError::OutOfRange { start, end })) => {
                 Ok(position.is_none() && start < end)
             }
-            Err(late @ Unanswered::TooLate(_)) => Err(late.into()),
+            Err(timeout_error @ Unanswered::TooLate(_)) => Err(timeout_error.into()),
             // The read reports any other failure itself.
             Ok(_) | Err(_) => Ok(false),
         }
@@ -99,10 +102,10 @@ impl Consumer {
             if let Ok(read) = timeout(STALL_TIMEOUT, &mut read).await {
                 return read;
             }
-            let progressed =
+            let last_progress_at =
                 route.as_ref().and_then(|route| partitions.exchanges().last_progress_at(&route.address));
-            if progressed.is_none_or(|at| at.elapsed() >= STALL_TIMEOUT) {
-                reservation.resize(0);
+            if last_progress_at.is_none_or(|progress_at| progress_at.elapsed() >= STALL_TIMEOUT) {
+                reservation.try_resize(0);
             }
         }
         read.await

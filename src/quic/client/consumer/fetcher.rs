@@ -25,7 +25,7 @@ use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume};
 use crate::quic::Route;
 use crate::quic::client::budget::{MemoryShare, Reservation};
-use crate::quic::client::leader_request::{Expected, LeaderRequest, RequestOutcome, Target};
+use crate::quic::client::leader_request::{ExpectedLog, LeaderRequest, RequestOutcome, TargetPartition};
 
 /// Number of ranges that are read ahead even if they exceed the window, and their maximum number.
 const PREFETCHES_MIN: usize = 2;
@@ -35,39 +35,39 @@ const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
 #[derive(Default)]
 pub(super) struct Fetcher {
     /// The request at the position.
-    next: Option<LeaderRequest>,
+    current: Option<LeaderRequest>,
     /// Consecutive ranges after it.
-    ahead: VecDeque<Prefetch>,
+    prefetches: VecDeque<Prefetch>,
 }
 
 struct Prefetch {
     request: LeaderRequest,
-    until: Offset,
+    end: Offset,
     /// Its part of the manager's memory.
-    memory: Reservation,
+    reservation: Reservation,
 }
 
 /// Sends a read, which may wait for records beyond the client's timeout.
-pub(super) fn begin(target: &Target, expected: Expected, question: Question) -> LeaderRequest {
+pub(super) fn begin(target: &TargetPartition, expected: ExpectedLog, question: Question) -> LeaderRequest {
     let until = target.partitions.client().now() + read_timeout(target, &question);
     LeaderRequest::begin(target, expected, question, until)
 }
 
 /// Waits until a read has ended.
-pub(super) async fn wait(target: &Target, request: &mut LeaderRequest) -> Result<(), Unanswered> {
+pub(super) async fn wait(target: &TargetPartition, request: &mut LeaderRequest) -> Result<(), Unanswered> {
     request.wait(target, read_timeout(target, request.question())).await
 }
 
-fn read_timeout(target: &Target, question: &Question) -> Duration {
+fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
     target.partitions.client().request_timeout()
         + question.consume().map(|consume| consume.wait).unwrap_or_default()
 }
 
 /// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
-fn can_replace(earlier: &Question, question: &Question) -> bool {
-    let Some(earlier_read) = earlier.consume() else { return false };
+fn can_stand_in_for(earlier_question: &Question, question: &Question) -> bool {
+    let Some(earlier_read) = earlier_question.consume() else { return false };
     let Some(read) = question.consume() else { return false };
-    discriminant(earlier) == discriminant(question)
+    discriminant(earlier_question) == discriminant(question)
         && earlier_read.from == read.from
         && earlier_read.wait <= read.wait
 }
@@ -81,100 +81,121 @@ fn has_batches(request: &LeaderRequest) -> bool {
 }
 
 impl Fetcher {
-    /// Returns the outcome of a read. `checked` is the consumer's offset, if it reads on in a log that it has validated.
+    /// Returns the outcome of a read. `validated_offset` is the consumer's offset, if it reads on in a log that it has validated.
     pub(super) async fn fetch(
         &mut self,
-        target: &Target,
-        id: Option<PartitionId>,
+        target: &TargetPartition,
+        partition_id: Option<PartitionId>,
         question: Question,
-        checked: Option<Offset>,
+        validated_offset: Option<Offset>,
     ) -> Result<RequestOutcome, Unanswered> {
-        if let Some(from) = checked
-            && let Some(outcome) = self.take_ahead(target, from).await?
+        if let Some(from) = validated_offset
+            && let Some(outcome) = self.take_prefetched(target, from).await?
         {
             return Ok(outcome);
         }
-        self.ahead.clear();
-        if let Some(earlier) = &mut self.next
-            && can_replace(earlier.question(), &question)
+        self.prefetches.clear();
+        if let Some(earlier_request) = &mut self.current
+            && can_stand_in_for(earlier_request.question(), &question)
         {
-            wait(target, earlier).await?;
+            wait(target, earlier_request).await?;
             // Any other result may be old.
-            if let Some(earlier) = self.next.take_if(|earlier| has_batches(earlier)) {
-                return Ok(earlier.end());
+            if let Some(earlier_request) =
+                self.current.take_if(|earlier_request| has_batches(earlier_request))
+            {
+                return Ok(earlier_request.end());
             }
         }
-        let request = self.next.insert(begin(target, Expected::partition(id), question));
+        let request = self.current.insert(begin(target, ExpectedLog::partition(partition_id), question));
         wait(target, request).await?;
-        Ok(self.next.take().expect("it was just inserted").end())
+        Ok(self.current.take().expect("it was just inserted").end())
     }
 
     /// Returns the answer that continues at `from`, unless nothing was read ahead or that has failed.
-    async fn take_ahead(
+    async fn take_prefetched(
         &mut self,
-        target: &Target,
+        target: &TargetPartition,
         from: Offset,
     ) -> Result<Option<RequestOutcome>, Unanswered> {
-        while let Some(ahead) = self.ahead.front_mut() {
-            wait(target, &mut ahead.request).await?;
-            let Some(batches) = batches_of(&ahead.request) else { break };
-            if batches.last().is_none_or(|last| last.end() <= from) {
-                self.ahead.pop_front();
+        while let Some(prefetch) = self.prefetches.front_mut() {
+            wait(target, &mut prefetch.request).await?;
+            let Some(batches) = batches_of(&prefetch.request) else { break };
+            if batches.last().is_none_or(|last_batch| last_batch.end() <= from) {
+                self.prefetches.pop_front();
                 continue;
             }
             let first_offset = batches[0].first;
             if first_offset <= from {
-                return Ok(self.ahead.pop_front().map(|ahead| ahead.request.end()));
+                return Ok(self.prefetches.pop_front().map(|prefetch| prefetch.request.end()));
             }
-            let gap = range(from, first_offset, ahead.memory.bytes());
-            self.next.take_if(|earlier| *earlier.question() != gap);
-            let request = self.next.get_or_insert_with(|| begin(target, Expected::default(), gap));
+            let gap_question = range_question(from, first_offset, prefetch.reservation.bytes());
+            self.current.take_if(|earlier_request| *earlier_request.question() != gap_question);
+            let request =
+                self.current.get_or_insert_with(|| begin(target, ExpectedLog::default(), gap_question));
             wait(target, request).await?;
-            return Ok(self.next.take().filter(has_batches).map(LeaderRequest::end));
+            return Ok(self.current.take().filter(has_batches).map(LeaderRequest::end));
         }
         Ok(None)
     }
 
-    /// Asks for the records between `last` and the high watermark, as far as the window has room.
+    /// Asks for the records between `last_batches` and the high watermark, as far as the window has room.
     pub(super) fn read_ahead(
         &mut self,
-        target: &Target,
+        target: &TargetPartition,
         share: &MemoryShare,
         route: &Route,
-        last: &[Batch],
+        last_batches: &[Batch],
         high_watermark: Offset,
     ) {
-        let Some(end) = last.last().map(Batch::end).filter(|end| *end < high_watermark) else { return };
+        let Some(end) = last_batches.last().map(Batch::end).filter(|end| *end < high_watermark) else {
+            return;
+        };
         let link = target.partitions.exchanges().link(Direction::Read, &route.address);
-        let limit = link.window_bytes();
-        let batch_bytes =
-            last.iter().map(|batch| batch.records.len()).sum::<usize>().div_ceil(last.len()).max(1);
-        let batch_records =
-            last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(to_u64(last.len()));
+        let window_bytes = link.window_bytes();
+        let mean_batch_bytes = last_batches
+            .iter()
+            .map(|batch| batch.records.len())
+            .sum::<usize>()
+            .div_ceil(last_batches.len())
+            .max(1);
+        let mean_batch_records = last_batches
+            .iter()
+            .map(|batch| u64::from(batch.count))
+            .sum::<u64>()
+            .div_ceil(to_u64(last_batches.len()));
         // Half a chunk leaves room for larger records.
-        let batches = (limit / CHUNKS_PER_WINDOW / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
-        let bytes = batches * batch_bytes;
-        let records = to_u64(batches) * batch_records;
-        let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));
-        let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.bytes()).sum();
-        while from < high_watermark && self.ahead.len() < PREFETCHES_MAX {
-            let is_window_filled = held >= limit && self.ahead.len() >= PREFETCHES_MIN;
+        let batches_per_range =
+            (window_bytes / CHUNKS_PER_WINDOW / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
+        let range_bytes = batches_per_range * mean_batch_bytes;
+        let records_per_range = to_u64(batches_per_range) * mean_batch_records;
+        let mut from = self.prefetches.back().map_or(end, |prefetch| prefetch.end.max(end));
+        let mut prefetched_bytes: usize =
+            self.prefetches.iter().map(|prefetch| prefetch.reservation.bytes()).sum();
+        while from < high_watermark && self.prefetches.len() < PREFETCHES_MAX {
+            let is_window_filled =
+                prefetched_bytes >= window_bytes && self.prefetches.len() >= PREFETCHES_MIN;
             if is_window_filled || !link.can_read_ahead() {
                 break;
             }
-            let Some(memory) = share.reserve_ahead(bytes) else { break };
-            let until = from.plus(records).min(high_watermark);
-            let request =
-                begin(target, Expected::partition(Some(route.partition)), range(from, until, bytes));
-            self.ahead.push_back(Prefetch { request, until, memory });
+            let Some(reservation) = share.try_reserve_prefetch(range_bytes) else { break };
+            let until = from.plus(records_per_range).min(high_watermark);
+            let request = begin(
+                target,
+                ExpectedLog::partition(Some(route.partition)),
+                range_question(from, until, range_bytes),
+            );
+            self.prefetches.push_back(Prefetch { request, end: until, reservation });
             from = until;
-            held += bytes;
+            prefetched_bytes += range_bytes;
         }
     }
 }
 
 /// Returns the request for a range that has about this many bytes.
-fn range(from: Offset, until: Offset, bytes: usize) -> Question {
-    let bytes = saturating_u32(2 * bytes);
-    Question::Range(Consume { from, bytes, wait: Duration::ZERO, from_anybody: false }, until)
+fn range_question(from: Offset, until: Offset, estimated_bytes: usize) -> Question {
+    let estimated_bytes = saturating_u32(2 * estimated_bytes);
+    Question::Range(
+        Consume { from, bytes: estimated_bytes, wait: Duration::ZERO, from_anybody: false },
+        until,
+    )
 }

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use super::offsets::Offsets;
-use super::{ConsumeFailure, Consumer, fetcher, whole_batch};
+use super::{ConsumeFailure, Consumer, decode_whole_batch, fetcher};
 use crate::base::id::{LeaderEpoch, Offset};
 use crate::base::time::WallSeconds;
 use crate::client::ClientError;
@@ -13,7 +13,7 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::PartitionManager;
-use crate::quic::client::leader_request::{Expected, RequestOutcome};
+use crate::quic::client::leader_request::{ExpectedLog, RequestOutcome};
 
 /// Time for which a search waits until a new leader knows that a record is committed.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);
@@ -61,8 +61,8 @@ impl Consumer {
     #[doc(alias("offsets_for_times", "timestamp"))]
     #[expect(clippy::disallowed_types, reason = "the time is an argument")]
     pub async fn offset_at_time(&mut self, time: std::time::SystemTime) -> Result<Offset, ConsumeFailure> {
-        let unix = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        self.offset_at(WallSeconds::from_unix(unix.as_secs())).await
+        let since_unix_epoch = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        self.offset_at(WallSeconds::from_unix(since_unix_epoch.as_secs())).await
     }
 
     /// Like [`Consumer::offset_at_time`], for the [timestamp](crate::client::Consumed::time) of a record.
@@ -95,8 +95,8 @@ impl Consumer {
         &mut self,
         is_late_enough: impl FnMut(&Batch) -> bool,
     ) -> Result<Offset, ConsumeFailure> {
-        let all = self.offsets().await?;
-        self.bisect(all, is_late_enough).await
+        let whole_log = self.offsets().await?;
+        self.bisect(whole_log, is_late_enough).await
     }
 
     async fn bisect(
@@ -107,24 +107,24 @@ impl Consumer {
         let mut low = range.start;
         let mut high = range.high_watermark;
         while low < high {
-            let from = Offset::new(low.value().midpoint(high.value()));
-            let consume = Consume { from, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
+            let middle = Offset::new(low.value().midpoint(high.value()));
+            let consume = Consume { from: middle, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
             match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
                 Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                     if is_late_enough(&batches[0]) {
-                        high = batches[0].first.min(from);
+                        high = batches[0].first.min(middle);
                     } else {
-                        low = batches[0].end().max(from.next());
+                        low = batches[0].end().max(middle.next());
                     }
                 }
-                Ok(_) => return Err(not_available()),
+                Ok(_) => return Err(not_available_error()),
                 Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
-                    if from < start =>
+                    if middle < start =>
                 {
                     low = start
                 }
                 Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(error))) => {
-                    return Err(ConsumeFailure::Damaged { offset: from, error });
+                    return Err(ConsumeFailure::Damaged { offset: middle, error });
                 }
                 Err(failure) => return Err(failure),
             }
@@ -151,10 +151,10 @@ impl Consumer {
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
         let client = self.target.partitions.client().clone();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
-        let until = client.now() + client.request_timeout();
+        let deadline = client.now() + client.request_timeout();
         let mut epoch = match self.reader.checked_in() {
             Some(epoch) => Some(epoch),
-            None => self.validate().await?,
+            None => self.validate_position().await?,
         };
         // From here on, an attempt may have deleted the records.
         let closed_as_timeout = |failure| {
@@ -166,11 +166,11 @@ impl Consumer {
         };
         loop {
             match self.request_in_epoch(epoch, Question::Delete(offset)).await {
-                Err(ConsumeFailure::Refused(fenced @ PartitionRequestError::EpochFenced { .. })) => {
-                    if client.now() >= until {
-                        return Err(ConsumeFailure::TooLate(fenced.to_string()));
+                Err(ConsumeFailure::Refused(fenced_error @ PartitionRequestError::EpochFenced { .. })) => {
+                    if client.now() >= deadline {
+                        return Err(ConsumeFailure::TooLate(fenced_error.to_string()));
                     }
-                    epoch = self.validate().await.map_err(closed_as_timeout)?;
+                    epoch = self.validate_position().await.map_err(closed_as_timeout)?;
                 }
                 answer => return Ok(offsets_of(answer.map_err(closed_as_timeout)?)?.start),
             }
@@ -179,7 +179,7 @@ impl Consumer {
 
     /// Validates the position without moving it. Returns the leader epoch whose log matches, unless any log of the partition
     /// would.
-    async fn validate(&mut self) -> Result<Option<LeaderEpoch>, ConsumeFailure> {
+    async fn validate_position(&mut self) -> Result<Option<LeaderEpoch>, ConsumeFailure> {
         let Some(position) = self.position().cloned() else { return Ok(None) };
         if position.has_no_epochs() || position.offset() == Offset::default() {
             // There is no record to compare, but the answer identifies the cluster.
@@ -190,14 +190,14 @@ impl Consumer {
         }
         let mut probe = Consumer::resume(self.target.partitions.clone(), &self.target.topic, position);
         while !probe.is_checked() {
-            match probe.step(1, SEARCH_WAIT, whole_batch).await {
-                Ok(Some(_)) if !probe.is_checked() => return Err(not_available()),
+            match probe.step(1, SEARCH_WAIT, decode_whole_batch).await {
+                Ok(Some(_)) if !probe.is_checked() => return Err(not_available_error()),
                 Ok(_) => {}
-                Err(failure) => match probe.stopped.take() {
+                Err(failure) => match probe.discontinuity.take() {
                     // The log starts after the position, so the records before it are gone already.
-                    Some((Discontinuity::Deleted { .. }, at_start)) => probe.reader = at_start,
-                    stopped => {
-                        self.stopped = stopped;
+                    Some((Discontinuity::Deleted { .. }, reader_at_start)) => probe.reader = reader_at_start,
+                    discontinuity => {
+                        self.discontinuity = discontinuity;
                         return Err(failure);
                     }
                 },
@@ -217,21 +217,27 @@ impl Consumer {
         question: Question,
     ) -> Result<Answer, ConsumeFailure> {
         self.check_open().await?;
-        let expected =
-            Expected { partition: self.position().map(RecordPosition::partition).or(self.id), epoch };
-        if self.target.route().is_ok_and(|route| expected.partition.is_some_and(|id| id != route.partition)) {
+        let expected_log = ExpectedLog {
+            partition: self.position().map(RecordPosition::partition).or(self.partition_id),
+            epoch,
+        };
+        if self
+            .target
+            .route()
+            .is_ok_and(|route| expected_log.partition.is_some_and(|id| id != route.partition))
+        {
             // The position may be newer than the client's metadata.
-            self.refresh().await?;
+            self.refresh_metadata().await?;
         }
-        let mut request = fetcher::begin(&self.target, expected, question);
+        let mut request = fetcher::begin(&self.target, expected_log, question);
         fetcher::wait(&self.target, &mut request).await?;
         let outcome = request.end();
         if self.is_replaced(&outcome) {
-            self.stopped = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
+            self.discontinuity = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
             return Err(PartitionError::TopicReplaced(self.target.topic.clone()).into());
         }
         if matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_))) {
-            self.id = outcome.route.map(|route| route.partition).or(self.id);
+            self.partition_id = outcome.route.map(|route| route.partition).or(self.partition_id);
         }
         Ok(outcome.result?)
     }
@@ -242,15 +248,15 @@ impl Consumer {
         if !is_answered {
             return matches!(outcome.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
         }
-        let Some(expected) = self.position().and_then(RecordPosition::cluster) else { return false };
+        let Some(expected_cluster) = self.position().and_then(RecordPosition::cluster) else { return false };
         match outcome.cluster {
-            Some(cluster) => cluster != expected,
+            Some(cluster) => cluster != expected_cluster,
             None => !self.target.partitions.has_exchanges(),
         }
     }
 }
 
-fn not_available() -> ConsumeFailure {
+fn not_available_error() -> ConsumeFailure {
     ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string())
 }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use self::fetcher::Fetcher;
 pub use self::offsets::Offsets;
 use super::budget::{MemoryShare, READ_BYTES_MAX};
-use super::leader_request::{RequestOutcome, Target};
+use super::leader_request::{RequestOutcome, TargetPartition};
 use super::lifecycle::Stage;
 use crate::application::access::DenialKind;
 use crate::application::state_machine::catch_panic;
@@ -29,9 +29,9 @@ use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, Partitio
 use crate::quic::{PartitionError, PartitionManager, Route};
 
 /// Time that a node waits for new records before it returns an empty answer.
-const WAIT: Duration = Duration::from_millis(500);
+const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// Longest time that a node waits.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
 const FETCH_BYTES_MAX: u32 = READ_BYTES_MAX;
 
@@ -160,19 +160,19 @@ impl From<Unanswered> for ConsumeFailure {
 /// }
 /// ```
 pub struct Consumer {
-    target: Target,
+    target: TargetPartition,
     fetcher: Fetcher,
     /// The memory for what it reads ahead.
     share: MemoryShare,
     /// Memory that its last records have taken, if they were read within a share.
-    last_bytes: usize,
+    last_read_bytes: usize,
     /// The last high watermark that a leader has reported.
     high_watermark: Offset,
     /// ID of the partition, known after the first request.
-    id: Option<PartitionId>,
+    partition_id: Option<PartitionId>,
     reader: Reader,
     /// Reason why the last read has failed, and the reader that continues after it.
-    stopped: Option<(Discontinuity, Reader)>,
+    discontinuity: Option<(Discontinuity, Reader)>,
 }
 
 impl Consumer {
@@ -186,13 +186,13 @@ impl Consumer {
     ) -> Consumer {
         Consumer {
             share: partitions.memory_share(1),
-            last_bytes: 0,
-            target: Target { partitions, topic: topic.into(), number: partition },
+            last_read_bytes: 0,
+            target: TargetPartition { partitions, topic: topic.into(), number: partition },
             fetcher: Fetcher::default(),
             high_watermark: Offset::default(),
-            id: None,
+            partition_id: None,
             reader: Reader::new(from),
-            stopped: None,
+            discontinuity: None,
         }
     }
 
@@ -229,9 +229,9 @@ impl Consumer {
     ///
     /// Returns `None` and does nothing if the last read had any other result.
     pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
-        let (discontinuity, reader) = self.stopped.take()?;
+        let (discontinuity, reader) = self.discontinuity.take()?;
         self.reader = reader;
-        self.id = None;
+        self.partition_id = None;
         self.fetcher = Fetcher::default();
         Some(discontinuity)
     }
@@ -242,15 +242,15 @@ impl Consumer {
     pub fn seek(&mut self, to: StartAt) {
         self.reader = Reader::new(to);
         self.high_watermark = Offset::default();
-        self.id = None;
-        self.stopped = None;
+        self.partition_id = None;
+        self.discontinuity = None;
         self.fetcher = Fetcher::default();
     }
 
     /// Returns the ID of the partition, once the consumer has read from it.
     #[must_use]
     pub fn partition(&self) -> Option<PartitionId> {
-        self.id
+        self.partition_id
     }
 
     /// Returns the next records, up to about 1 MiB, and advances the position past them.
@@ -264,7 +264,7 @@ impl Consumer {
     /// Returns a [`ConsumeFailure`], and leaves the position unchanged.
     #[doc(alias = "poll")]
     pub async fn next(&mut self) -> Result<Vec<Consumed>, ConsumeFailure> {
-        self.next_within(WAIT).await
+        self.next_within(FETCH_WAIT).await
     }
 
     /// Like [`Consumer::next`], but waits up to `wait` for records. The wait is capped at 30 s.
@@ -273,7 +273,7 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
-        self.read_records(FETCH_BYTES_MAX, wait.min(WAIT_MAX)).await
+        self.read_records(FETCH_BYTES_MAX, wait.min(FETCH_WAIT_MAX)).await
     }
 
     /// Like [`Consumer::next_within`], but returns whole batches as they are stored. Their checksums are verified.
@@ -285,16 +285,20 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_batches(&mut self, wait: Duration) -> Result<Vec<Batch>, ConsumeFailure> {
-        self.read(FETCH_BYTES_MAX, wait.min(WAIT_MAX), whole_batch).await
+        self.read(FETCH_BYTES_MAX, wait.min(FETCH_WAIT_MAX), decode_whole_batch).await
     }
 
-    async fn read_records(&mut self, bytes: u32, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
-        self.read(bytes, wait, records_of).await
+    async fn read_records(
+        &mut self,
+        bytes_max: u32,
+        wait: Duration,
+    ) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.read(bytes_max, wait, decode_records).await
     }
 
     /// Sends one request that establishes or validates the position. Returns whether no further request has to follow at once.
     pub(super) async fn probe(&mut self) -> Result<bool, ConsumeFailure> {
-        Ok(self.step(1, Duration::ZERO, whole_batch).await?.is_some())
+        Ok(self.step(1, Duration::ZERO, decode_whole_batch).await?.is_some())
     }
 
     pub(super) fn high_watermark(&self) -> Offset {
@@ -303,14 +307,14 @@ impl Consumer {
 
     async fn read<T>(
         &mut self,
-        bytes: u32,
+        bytes_max: u32,
         wait: Duration,
         decode: Decode<T>,
     ) -> Result<Vec<T>, ConsumeFailure> {
         self.check_open().await?;
-        self.stopped = None;
+        self.discontinuity = None;
         loop {
-            if let Some(records) = self.step(bytes, wait, decode).await? {
+            if let Some(records) = self.step(bytes_max, wait, decode).await? {
                 return Ok(records);
             }
         }
@@ -321,8 +325,8 @@ impl Consumer {
     }
 
     /// Returns the reader's next request.
-    fn question(&self, bytes: u32, wait: Duration) -> Question {
-        let PartitionRequest::Consume(mut consume) = self.reader.request(bytes, wait) else {
+    fn next_question(&self, bytes_max: u32, wait: Duration) -> Question {
+        let PartitionRequest::Consume(mut consume) = self.reader.request(bytes_max, wait) else {
             return Question::Plain(PartitionRequest::Offsets);
         };
         if self.reader.offset().is_none_or(|offset| consume.from < offset) {
@@ -331,9 +335,9 @@ impl Consumer {
         if let Ok(route) = self.target.route()
             && self.target.partitions.has_exchanges()
         {
-            let limit =
+            let window_bytes =
                 self.target.partitions.exchanges().link(Direction::Read, &route.address).window_bytes();
-            consume.bytes = consume.bytes.min(saturating_u32(limit));
+            consume.bytes = consume.bytes.min(saturating_u32(window_bytes));
             // The leader lets the reads of consumers that have reached the end go first.
             if self.is_checked() && consume.from < self.high_watermark {
                 return Question::Range(consume, self.high_watermark);
@@ -345,25 +349,27 @@ impl Consumer {
     /// Sends one request of the reader. Returns `None` if another one is to follow.
     async fn step<T>(
         &mut self,
-        bytes: u32,
+        bytes_max: u32,
         wait: Duration,
         decode: Decode<T>,
     ) -> Result<Option<Vec<T>>, ConsumeFailure> {
-        let question = self.question(bytes, wait);
+        let question = self.next_question(bytes_max, wait);
         let consume = question.consume().copied();
         // A reader with a position recognizes another topic itself.
-        let id = if self.position().is_none() { self.id } else { None };
-        let checked = if self.is_checked() { self.reader.offset() } else { None };
+        let expected_partition = if self.position().is_none() { self.partition_id } else { None };
+        let validated_offset = if self.is_checked() { self.reader.offset() } else { None };
         let RequestOutcome { route, cluster, result } =
-            self.fetcher.fetch(&self.target, id, question, checked).await?;
+            self.fetcher.fetch(&self.target, expected_partition, question, validated_offset).await?;
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),
             (Some(route), Err(Unanswered::Refused(error))) => (route, Err(error)),
-            (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_)))) if id.is_none() => {
+            (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))))
+                if expected_partition.is_none() =>
+            {
                 return Ok(None);
             }
             (_, Err(Unanswered::Failed(replaced @ PartitionError::TopicReplaced(_)))) => {
-                self.stopped = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
+                self.discontinuity = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
                 return Err(replaced.into());
             }
             (_, Err(unanswered)) => return Err(unanswered.into()),
@@ -371,20 +377,20 @@ impl Consumer {
         };
         if matches!(answer, Err(PartitionRequestError::Malformed(_)))
             && let Some(consume) = consume
-            && let Some(intact) = self.fetch_from_followers(&route, consume).await
+            && let Some(intact_answer) = self.fetch_from_followers(&route, consume).await
         {
-            answer = Ok(intact);
+            answer = Ok(intact_answer);
         }
-        let (decoded, undecodable) = self.decode(&mut answer, decode);
+        let (decoded, decode_failure) = self.decode(&mut answer, decode);
         let mut reader = self.reader.clone();
         let step = reader.advance(cluster, route.partition, route.epoch, &answer);
         if matches!(step, ReaderStep::Records(_))
-            && let Some(failure) = undecodable
+            && let Some(failure) = decode_failure
         {
             return Err(failure);
         }
         self.reader = reader;
-        self.id = self.position().map(RecordPosition::partition).or(self.id);
+        self.partition_id = self.position().map(RecordPosition::partition).or(self.partition_id);
         if let Some(high_watermark) = high_watermark_of(&answer) {
             self.high_watermark = high_watermark;
         }
@@ -392,7 +398,7 @@ impl Consumer {
             ReaderStep::Records(_) if self.is_checked() => {
                 if let Ok(Answer::Consumed { batches, .. }) = &answer
                     && cluster.is_some()
-                    && bytes > 1
+                    && bytes_max > 1
                 {
                     self.fetcher.read_ahead(&self.target, &self.share, &route, batches, self.high_watermark);
                 }
@@ -406,7 +412,7 @@ impl Consumer {
             }),
             ReaderStep::Refused(error) => Err(error.into()),
             ReaderStep::Stopped(discontinuity, reader) => {
-                self.stop(cluster, &route, answer.err(), discontinuity, reader).await?;
+                self.fail_on_discontinuity(cluster, &route, answer.err(), discontinuity, reader).await?;
                 Ok(None)
             }
         }
@@ -435,43 +441,48 @@ impl Consumer {
     }
 
     /// Returns the error for a discontinuity, unless it comes from a node that is no longer the leader.
-    async fn stop(
+    async fn fail_on_discontinuity(
         &mut self,
         cluster: Option<ClusterId>,
         route: &Route,
         refusal: Option<PartitionRequestError>,
         discontinuity: Discontinuity,
-        reader: Reader,
+        next_reader: Reader,
     ) -> Result<(), ConsumeFailure> {
         let failure = match discontinuity {
             Discontinuity::Deleted { start, .. } => {
                 refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
             }
             Discontinuity::Differs { .. } | Discontinuity::Replaced
-                if !self.is_current(cluster, route).await? =>
+                if !self.is_route_current(cluster, route).await? =>
             {
                 return Ok(());
             }
             Discontinuity::Differs { had, from } => ConsumeFailure::Differs { had, from },
             Discontinuity::Replaced => PartitionError::TopicReplaced(self.target.topic.clone()).into(),
         };
-        self.stopped = Some((discontinuity, reader));
+        self.discontinuity = Some((discontinuity, next_reader));
         Err(failure)
     }
 
     /// Checks with a quorum that a route still leads to the leader, and that an answer without a cluster ID had to lack it.
-    async fn is_current(&self, cluster: Option<ClusterId>, route: &Route) -> Result<bool, ConsumeFailure> {
-        self.refresh().await?;
-        let is_same = |current: Route| current.partition == route.partition && current.epoch == route.epoch;
-        Ok(self.target.route().is_ok_and(is_same)
+    async fn is_route_current(
+        &self,
+        cluster: Option<ClusterId>,
+        route: &Route,
+    ) -> Result<bool, ConsumeFailure> {
+        self.refresh_metadata().await?;
+        let has_same_leader =
+            |current: Route| current.partition == route.partition && current.epoch == route.epoch;
+        Ok(self.target.route().is_ok_and(has_same_leader)
             && (cluster.is_some() || !self.target.partitions.has_exchanges()))
     }
 
     /// Updates the client's metadata with a linearizable read.
-    async fn refresh(&self) -> Result<(), ConsumeFailure> {
-        let refreshed = self.target.partitions.refresh().await;
+    async fn refresh_metadata(&self) -> Result<(), ConsumeFailure> {
+        let result = self.target.partitions.refresh().await;
         self.check_open().await?;
-        refreshed.map_err(|error| match error.denial() {
+        result.map_err(|error| match error.denial() {
             Some(_) => PartitionError::from(error).into(),
             None => ConsumeFailure::TooLate(error.to_string()),
         })
@@ -480,16 +491,19 @@ impl Consumer {
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.
     async fn fetch_from_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
         let client = self.target.partitions.client();
-        let followers: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
-            let others =
+        let follower_addresses: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
+            let in_sync_followers =
                 metadata.partition(route.partition)?.in_sync.iter().filter(|node| **node != route.leader);
-            others.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()
+            in_sync_followers.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()
         })?;
-        for address in followers {
-            let ask = PartitionRequest::Consume(Consume { from_anybody: true, wait: WAIT, ..consume });
-            let request = Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask };
-            let reply =
-                client.attempt(&address, request, Instant::now() + WAIT + client.request_timeout()).await;
+        for address in follower_addresses {
+            let partition_request =
+                PartitionRequest::Consume(Consume { from_anybody: true, wait: FETCH_WAIT, ..consume });
+            let request =
+                Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: partition_request };
+            let reply = client
+                .attempt(&address, request, Instant::now() + FETCH_WAIT + client.request_timeout())
+                .await;
             if let Ok(Reply::Told(Ok(answer))) = reply
                 && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
             {
@@ -510,7 +524,7 @@ fn high_watermark_of(answer: &Result<Answer, PartitionRequestError>) -> Option<O
     }
 }
 
-fn whole_batch(
+fn decode_whole_batch(
     _: &PartitionManager,
     batch: &Batch,
     _: Offset,
@@ -523,7 +537,7 @@ fn whole_batch(
     Ok(())
 }
 
-fn records_of(
+fn decode_records(
     partitions: &PartitionManager,
     batch: &Batch,
     from: Offset,

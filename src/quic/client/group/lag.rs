@@ -18,14 +18,14 @@ pub(super) struct Lags {
 #[derive(Clone, Copy)]
 struct Progress {
     /// The next offset to deliver.
-    next: Offset,
+    next_offset: Offset,
     /// The high watermark.
-    end: Offset,
+    high_watermark: Offset,
 }
 
 impl Progress {
     fn lag(self) -> u64 {
-        self.end.value().saturating_sub(self.next.value())
+        self.high_watermark.value().saturating_sub(self.next_offset.value())
     }
 }
 
@@ -36,41 +36,56 @@ impl Lags {
         Lags { by_partition: SortedMap::new(), gauge }
     }
 
-    /// Records a read that began at `first`. All earlier records are delivered.
-    pub(super) fn record_read(&mut self, number: u32, first: Offset, end: Offset) {
-        self.set(number, Some(Progress { next: first, end }));
+    /// Records a read that began at `first_offset`. All earlier records are delivered.
+    pub(super) fn record_read(&mut self, partition: u32, first_offset: Offset, high_watermark: Offset) {
+        self.set(partition, Some(Progress { next_offset: first_offset, high_watermark }));
     }
 
-    /// Records the end of a partition. Reading begins at `first`, unless it has begun already.
-    pub(super) fn record_end(&mut self, number: u32, first: Offset, end: Offset) {
-        let known = self.by_partition.get(&number).copied().unwrap_or(Progress { next: first, end });
-        self.set(number, Some(Progress { next: known.next, end: end.max(known.end) }));
+    /// Records the end of a partition. Reading begins at `first_offset`, unless it has begun already.
+    pub(super) fn record_end(&mut self, partition: u32, first_offset: Offset, high_watermark: Offset) {
+        let previous = self
+            .by_partition
+            .get(&partition)
+            .copied()
+            .unwrap_or(Progress { next_offset: first_offset, high_watermark });
+        self.set(
+            partition,
+            Some(Progress {
+                next_offset: previous.next_offset,
+                high_watermark: high_watermark.max(previous.high_watermark),
+            }),
+        );
     }
 
-    pub(super) fn record_delivered(&mut self, number: u32, next: Offset) {
-        self.set(number, self.by_partition.get(&number).map(|known| Progress { next, end: known.end }));
+    pub(super) fn record_delivered(&mut self, partition: u32, next_offset: Offset) {
+        self.set(
+            partition,
+            self.by_partition
+                .get(&partition)
+                .map(|previous| Progress { next_offset, high_watermark: previous.high_watermark }),
+        );
     }
 
-    pub(super) fn remove(&mut self, number: u32) {
-        self.set(number, None);
+    pub(super) fn remove(&mut self, partition: u32) {
+        self.set(partition, None);
     }
 
     pub(super) fn clear(&mut self) {
-        for number in Vec::from_iter(self.by_partition.keys().copied()) {
-            self.remove(number);
+        for partition in Vec::from_iter(self.by_partition.keys().copied()) {
+            self.remove(partition);
         }
     }
 
-    pub(super) fn all(&self) -> BTreeMap<u32, u64> {
-        self.by_partition.iter().map(|(number, progress)| (*number, progress.lag())).collect()
+    pub(super) fn to_map(&self) -> BTreeMap<u32, u64> {
+        self.by_partition.iter().map(|(partition, progress)| (*partition, progress.lag())).collect()
     }
 
-    fn set(&mut self, number: u32, progress: Option<Progress>) {
-        let before = match progress {
-            Some(progress) => self.by_partition.insert(number, progress),
-            None => self.by_partition.remove(&number),
+    fn set(&mut self, partition: u32, progress: Option<Progress>) {
+        let previous = match progress {
+            Some(progress) => self.by_partition.insert(partition, progress),
+            None => self.by_partition.remove(&partition),
         };
-        let old_lag = saturating_u32(before.map_or(0, Progress::lag));
+        let old_lag = saturating_u32(previous.map_or(0, Progress::lag));
         let new_lag = saturating_u32(progress.map_or(0, Progress::lag));
         self.gauge.increment(f64::from(new_lag) - f64::from(old_lag));
     }

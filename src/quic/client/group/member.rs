@@ -26,21 +26,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(super) async fn run(shared: Arc<Shared>) {
     let client = shared.positions.partitions.client();
     loop {
-        let ended =
+        let result =
             client.unless_closed(run_session(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
         {
             let mut state = shared.state();
             if let Some(member) = state.member.take() {
-                state.has_uncommitted |= member.group.has_uncommitted();
+                state.has_lost_progress |= member.group.has_uncommitted();
             }
             // The lag of a member that hangs stays visible.
             if !is_evicted(&shared, &state) || state.is_closing {
                 state.lags.clear();
             }
-            state.committed.get_or_insert(Err(ended.clone().err().unwrap_or(GroupFailure::Lost)));
-            shared.wake_application.notify_one();
+            state.commit_result.get_or_insert(Err(result.clone().err().unwrap_or(GroupFailure::Lost)));
+            shared.application_wakeup.notify_one();
             if state.is_closing || client.has_reached(Stage::Draining) {
-                state.closed = Some(ended);
+                state.close_result = Some(result);
                 return shared.events.close();
             }
         }
@@ -55,40 +55,41 @@ pub(super) async fn run(shared: Arc<Shared>) {
 async fn wait_to_rejoin(shared: &Shared) {
     sleep(RETRY_DELAY).await;
     while is_evicted(shared, &shared.state()) {
-        shared.wake_task.notified().await;
+        shared.task_wakeup.notified().await;
     }
 }
 
 /// Returns whether the application has not called for records for too long.
 fn is_evicted(shared: &Shared, state: &State) -> bool {
-    shared.eviction_deadline(state).is_some_and(|at| at <= shared.now())
+    shared.eviction_deadline(state).is_some_and(|deadline| deadline <= shared.now())
 }
 
 /// Takes part in the group for one session.
 async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
-    let lease = shared.positions.map().lease(shared.options.settings.lifetime).await;
-    let lease = lease.inspect_err(|error| shared.report(error.clone().into()))?;
+    let lease = shared.positions.unprefixed_client().lease(shared.options.settings.lifetime).await;
+    let lease = lease.inspect_err(|error| shared.report_failure(error.clone().into()))?;
     shared.state().lags.clear();
     let partitions = &shared.positions.partitions;
     let topic = &shared.positions.topic;
-    let memory = partitions.memory_share(partitions.partitions(topic).unwrap_or(1));
-    let mut session = Session { shared, lease, memory, tasks: JoinSet::new(), readers: SortedMap::new() };
-    let ended = session.drive().await;
+    let memory_share = partitions.memory_share(partitions.partitions(topic).unwrap_or(1));
+    let mut session =
+        Session { shared, lease, memory_share, tasks: JoinSet::new(), readers: SortedMap::new() };
+    let result = session.drive().await;
     for number in session.readers.keys() {
         shared.events.send(GroupEvent::Lost(*number));
     }
-    if let Err(failure) = &ended
+    if let Err(failure) = &result
         && !failure.is_temporary()
     {
-        shared.report(failure.clone());
+        shared.report_failure(failure.clone());
     }
-    ended
+    result
 }
 
 struct Session<'a> {
     shared: &'a Arc<Shared>,
     lease: Lease,
-    memory: MemoryShare,
+    memory_share: MemoryShare,
     /// Requests to the key-value store, and the readers, which end only when they are aborted.
     tasks: JoinSet<Result<GroupInput, ClientError>>,
     readers: SortedMap<u32, ReaderHandle>,
@@ -104,22 +105,23 @@ impl Session<'_> {
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
         let positions = &shared.positions;
-        let client = shared.positions.map();
-        let count = || positions.partitions.partitions(&positions.topic);
-        let mut partitions = count()?;
+        let client = shared.positions.unprefixed_client();
+        let partition_count_now = || positions.partitions.partitions(&positions.topic);
+        let mut partition_count = partition_count_now()?;
         let mut input = None;
         let mut is_leaving = false;
         let keys = positions.keys.clone();
         let session = self.lease.session().id();
-        let group = Group::join(keys, session, shared.options.settings.clone(), partitions, client.now());
+        let group =
+            Group::join(keys, session, shared.options.settings.clone(), partition_count, client.now());
         shared.state().member = Some(Member { group, lease: self.lease.clone() });
-        let mut release = None;
+        let mut release_guard = None;
         loop {
             let wake_at = {
                 let state = &mut *shared.state();
                 let eviction_deadline = if is_leaving { None } else { shared.eviction_deadline(state) };
                 let Member { group, .. } = state.member.as_mut().expect("only this task removes it");
-                if eviction_deadline.is_some_and(|at| at <= client.now()) {
+                if eviction_deadline.is_some_and(|deadline| deadline <= client.now()) {
                     tracing::warn!(
                         "leaving the group of topic {}: the application has stopped calling for records",
                         positions.topic
@@ -131,17 +133,17 @@ impl Session<'_> {
                     Some(input) => group.handle(client.now(), input),
                     None => group.handle_timeout(client.now()),
                 }
-                let current = count()?;
-                if current != partitions {
-                    partitions = current;
-                    group.handle(client.now(), GroupInput::Partitions(current));
+                let current_count = partition_count_now()?;
+                if current_count != partition_count {
+                    partition_count = current_count;
+                    group.handle(client.now(), GroupInput::Partitions(current_count));
                 }
                 while let Some(output) = group.poll() {
                     if let GroupOutput::Committed(done) = output {
-                        state.committed = Some(Ok(done));
-                    } else if let GroupOutput::Ended(ended) = output {
-                        let is_removed = ended == Err(ClientError::LeaseLost);
-                        return if is_removed { Err(GroupFailure::Lost) } else { Ok(ended?) };
+                        state.commit_result = Some(Ok(done));
+                    } else if let GroupOutput::Ended(result) = output {
+                        let is_removed = result == Err(ClientError::LeaseLost);
+                        return if is_removed { Err(GroupFailure::Lost) } else { Ok(result?) };
                     } else {
                         if let GroupOutput::Stop(number) = output {
                             state.lags.remove(number);
@@ -152,18 +154,18 @@ impl Session<'_> {
                 let next_check_at = client.now() + RETRY_DELAY;
                 [group.deadline(), eviction_deadline].into_iter().flatten().fold(next_check_at, Ord::min)
             };
-            shared.wake_application.notify_one();
+            shared.application_wakeup.notify_one();
             tokio::select! {
                 biased;
                 Some(done) = self.tasks.join_next() => input = done.ok().transpose()?,
-                () = client.reached(Stage::Draining), if release.is_none() => {
-                    release = Some(client.begin_release());
+                () = client.reached(Stage::Draining), if release_guard.is_none() => {
+                    release_guard = Some(client.begin_release());
                     input = Some(GroupInput::Leave);
                 }
                 () = self.lease.expired() => {
                     return Err(ClientError::Unknown("the lease of the member was lost".to_owned()).into());
                 }
-                () = shared.wake_task.notified() => {}
+                () = shared.task_wakeup.notified() => {}
                 () = sleep_until(client.wake_at(wake_at)) => {}
             }
         }
@@ -177,9 +179,10 @@ impl Session<'_> {
                 self.tasks
                     .spawn(boxed(async move { session.client().scan(scan).await.map(GroupInput::Scanned) }));
             }
-            GroupOutput::Transact(changes) => {
-                self.tasks
-                    .spawn(boxed(async move { session.execute(&changes).await.map(GroupInput::Transacted) }));
+            GroupOutput::Transact(transaction) => {
+                self.tasks.spawn(boxed(async move {
+                    session.execute(&transaction).await.map(GroupInput::Transacted)
+                }));
             }
             GroupOutput::Watch(range, after) => {
                 self.tasks.spawn(boxed(async move {
@@ -188,8 +191,8 @@ impl Session<'_> {
             }
             GroupOutput::Start { number, token, position } => {
                 let resume = Arc::default();
-                let memory = self.memory.clone();
-                let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory };
+                let memory_share = self.memory_share.clone();
+                let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory_share };
                 let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&resume))));
                 self.readers.insert(number, ReaderHandle { task, resume });
                 shared.events.send(GroupEvent::Gained(number));
@@ -212,12 +215,12 @@ impl Session<'_> {
 
 async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
     let query = position.query();
-    let answered = |answer: &Answered| {
+    let on_answer = |answer: &Answered| {
         let changes = position.answered(answer.applied, &answer.answer)?;
         let has_changes = !changes.changes.is_empty();
         Ok((changes, has_changes))
     };
-    let changes = client.query_store_with(&query, answered).await.ok();
+    let changes = client.query_or_watch_store(&query, on_answer).await.ok();
     if changes.is_none() {
         sleep(RETRY_DELAY).await;
     }

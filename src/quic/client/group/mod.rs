@@ -40,7 +40,7 @@ pub use self::options::GroupOptions;
 ///
 /// # Commits
 ///
-/// Delivery is at least once by default. Calling [`next`](Self::next) marks the records of the previous call as
+/// Delivery is at least once by default. Calling [`next_records`](Self::next) marks the records of the previous call as
 /// processed. The member commits processed records periodically, and before a partition is revoked.
 /// `docs/develop/consumer-groups.md#delivery-guarantees` describes how to get at-most-once and exactly-once processing.
 ///
@@ -80,23 +80,23 @@ pub struct GroupConsumer {
     /// Whether the last call for records has returned some.
     has_records: bool,
     /// The offset after them, until the application has finished or committed all.
-    unfinished: Option<Offset>,
+    unfinished_end: Option<Offset>,
 }
 
 /// Marks a call for records as in progress until it is dropped.
-struct Polling<'a>(&'a Shared);
+struct PollGuard<'a>(&'a Shared);
 
-impl Polling<'_> {
-    fn begin(shared: &Shared) -> Polling<'_> {
+impl PollGuard<'_> {
+    fn begin(shared: &Shared) -> PollGuard<'_> {
         shared.state().last_polled_at = None;
-        Polling(shared)
+        PollGuard(shared)
     }
 }
 
-impl Drop for Polling<'_> {
+impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
         self.0.state().last_polled_at = Some(self.0.now());
-        self.0.wake_task.notify_one();
+        self.0.task_wakeup.notify_one();
     }
 }
 
@@ -131,31 +131,31 @@ impl GroupConsumer {
         let positions = GroupPositions::new(partitions, group, topic);
         positions.partitions.refresh().await?;
         positions.partitions.partitions(&positions.topic)?;
-        positions.map().require_store().await?;
+        positions.unprefixed_client().require_store().await?;
         if options.settings.begins_at_end {
-            positions.begin_at_end().await?;
+            positions.initialize_at_end().await?;
         }
         let state = Mutex::new(State {
             member: None,
             failure: None,
-            committed: None,
+            commit_result: None,
             is_closing: false,
-            closed: None,
+            close_result: None,
             last_polled_at: Some(positions.partitions.client().now()),
-            has_uncommitted: false,
-            delivered: SortedMap::new(),
+            has_lost_progress: false,
+            delivered_positions: SortedMap::new(),
             lags: Lags::new(group, &positions.topic),
         });
         let shared = Arc::new(Shared {
             positions,
             options,
             state,
-            wake_task: Notify::new(),
-            wake_application: Notify::new(),
+            task_wakeup: Notify::new(),
+            application_wakeup: Notify::new(),
             events: Events::new(),
         });
         let task = spawn(member::run(Arc::clone(&shared))).abort_handle();
-        Ok(GroupConsumer { shared, task, has_records: false, unfinished: None })
+        Ok(GroupConsumer { shared, task, has_records: false, unfinished_end: None })
     }
 
     /// Marks the records of the previous call as processed, and waits for the next records.
@@ -189,13 +189,13 @@ impl GroupConsumer {
             let had_work = group.has_work();
             group.put_back();
             if had_work && !group.has_work() {
-                self.unfinished = None;
+                self.unfinished_end = None;
             }
         }
         self.finish();
-        let _polling = Polling::begin(&self.shared);
-        self.shared.wake_task.notify_one();
-        let next = self.shared.wait_for(|state| {
+        let _poll_guard = PollGuard::begin(&self.shared);
+        self.shared.task_wakeup.notify_one();
+        let next_records = self.shared.wait_for(|state| {
             if self.shared.positions.partitions.client().has_reached(Stage::Draining) {
                 return Some(Err(ClientError::Closed.into()));
             }
@@ -207,16 +207,16 @@ impl GroupConsumer {
             if records.is_none() && !(stops_at_end && group.is_at_end()) {
                 return None;
             }
-            state.has_uncommitted = false;
+            state.has_lost_progress = false;
             if let Some(GroupRecords { position, .. }) = &records {
                 state.lags.record_delivered(position.partition().number, position.offset());
-                state.delivered.insert(position.partition().number, position.clone());
+                state.delivered_positions.insert(position.partition().number, position.clone());
             }
             Some(Ok(records))
         });
-        let records = next.await?;
+        let records = next_records.await?;
         self.has_records = records.is_some();
-        self.unfinished = records.as_ref().map(|it| it.position.offset());
+        self.unfinished_end = records.as_ref().map(|batch| batch.position.offset());
         Ok(records)
     }
 
@@ -224,29 +224,29 @@ impl GroupConsumer {
     pub fn finish(&mut self) {
         let mut state = self.shared.state();
         self.has_records = false;
-        state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
-        self.unfinished = None;
+        state.has_lost_progress |= self.unfinished_end.is_some() && !state.has_work();
+        self.unfinished_end = None;
         self.shared.handle_input(&mut state, GroupInput::Finished);
     }
 
     /// Marks the last returned records before `offset` as processed.
     ///
-    /// The next call of [`next`](Self::next) then returns the others again, unless you finish or commit them first.
+    /// The next call of [`next_records`](Self::next) then returns the others again, unless you finish or commit them first.
     #[doc(alias = "store_offset")]
     pub fn finish_before(&mut self, offset: Offset) {
         let mut state = self.shared.state();
-        state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
-        self.unfinished.take_if(|end| *end <= offset);
+        state.has_lost_progress |= self.unfinished_end.is_some() && !state.has_work();
+        self.unfinished_end.take_if(|end| *end <= offset);
         if let Some(Member { group, .. }) = &mut state.member {
             group.finish_before(self.shared.now(), offset);
         }
-        self.shared.wake_task.notify_one();
+        self.shared.task_wakeup.notify_one();
     }
 
     /// Returns whether this member still reads the partition of these records.
     ///
     /// Check it between slow records. Once it is `false`, call [`finish_before`](Self::finish_before) and then
-    /// [`next`](Self::next): the partition's next owner gets the rest.
+    /// [`next_records`](Self::next): the partition's next owner gets the rest.
     #[must_use]
     pub fn owns(&self, records: &GroupRecords) -> bool {
         let number = records.position.partition().number;
@@ -259,7 +259,7 @@ impl GroupConsumer {
     /// that `poll_interval_max` has evicted keeps its last lag.
     #[must_use]
     pub fn lag(&self) -> BTreeMap<u32, u64> {
-        self.shared.state().lags.all()
+        self.shared.state().lags.to_map()
     }
 
     /// Commits the position after all records returned so far, including those of the last call.
@@ -274,14 +274,14 @@ impl GroupConsumer {
     /// Commits like [`GroupConsumer::commit`], and applies `changes` to the key-value store in the same transaction.
     ///
     /// If the conditions of `changes` are not [met](Transacted::is_met), neither the changes nor the position are
-    /// committed. Retry before you call [`next`](Self::next), which would mark the records as processed.
+    /// committed. Retry before you call [`next_records`](Self::next), which would mark the records as processed.
     ///
     /// `changes` can have at most 127 conditions and 127 operations, and no `otherwise` branch. If you write a key for
     /// each record, lower [`records_max`](GroupOptions::records_max) or use [`commit_before`](Self::commit_before).
     ///
     /// # Errors
     ///
-    /// Returns [`GroupFailure::Unfit`] if `changes` exceeds these limits. After any other error, continue with `next`:
+    /// Returns [`GroupFailure::Unfit`] if `changes` exceeds these limits. After any other error, continue with `next_records`:
     /// records that were not committed are delivered again.
     pub async fn commit_with(&mut self, changes: Transaction) -> Result<Transacted, GroupFailure> {
         self.commit_up_to(None, changes).await
@@ -289,7 +289,7 @@ impl GroupConsumer {
 
     /// Like [`GroupConsumer::commit_with`], but commits only the last returned records before `offset`.
     ///
-    /// The next call of [`next`](Self::next) returns the records that are not committed again, unless you finish them first.
+    /// The next call of [`next_records`](Self::next) returns the records that are not committed again, unless you finish them first.
     ///
     /// # Errors
     ///
@@ -317,25 +317,25 @@ impl GroupConsumer {
         let namespace = &shared.positions.partitions.client().namespace;
         let mut changes = Some(namespace.transaction(changes));
         // A commit whose call was cancelled may still be in progress.
-        let begun = shared.wait_for(|state| match &mut state.member {
+        let commit_start = shared.wait_for(|state| match &mut state.member {
             Some(Member { group, .. }) if group.is_committing() => None,
             Some(Member { group, .. }) if group.has_work() == has_records => {
-                state.committed = None;
+                state.commit_result = None;
                 match offset {
                     Some(offset) => group.commit_before(shared.now(), offset, changes.take()?),
                     None => group.handle(shared.now(), GroupInput::Commit(changes.take()?)),
                 }
-                shared.wake_task.notify_one();
+                shared.task_wakeup.notify_one();
                 Some(Ok(()))
             }
             Some(_) | None => Some(Err(GroupFailure::Lost)),
         });
-        begun.await?;
-        let done = shared.wait_for(|state| state.committed.take()).await?;
-        if done.is_met {
-            self.unfinished.take_if(|end| offset.is_none_or(|offset| *end <= offset));
+        commit_start.await?;
+        let transacted = shared.wait_for(|state| state.commit_result.take()).await?;
+        if transacted.is_met {
+            self.unfinished_end.take_if(|end| offset.is_none_or(|offset| *end <= offset));
         }
-        Ok(namespace.transacted(done))
+        Ok(namespace.transacted(transacted))
     }
 
     /// Returns the numbers of the partitions that this member owns.
@@ -354,25 +354,25 @@ impl GroupConsumer {
 
     /// Commits the processed records and leaves the group, so that the other members take over immediately.
     ///
-    /// The records of the last call of `next` count as processed only if you call [`finish`](Self::finish) first.
+    /// The records of the last call of `next_records` count as processed only if you call [`finish`](Self::finish) first.
     ///
     /// # Errors
     ///
     /// Fails if processed records could not be committed. The next owners then receive the uncommitted records again.
     pub async fn close(self) -> Result<(), GroupFailure> {
-        let earlier = {
+        let earlier_sessions_result = {
             let mut state = self.shared.state();
             let is_closed = self.shared.positions.partitions.client().has_reached(Stage::Draining);
             let failure = if is_closed { ClientError::Closed.into() } else { GroupFailure::Lost };
-            let earlier = if state.has_uncommitted { Err(failure) } else { Ok(()) };
+            let earlier_sessions_result = if state.has_lost_progress { Err(failure) } else { Ok(()) };
             if state.member.is_none() {
-                return earlier;
+                return earlier_sessions_result;
             }
             state.is_closing = true;
             self.shared.handle_input(&mut state, GroupInput::Leave);
-            earlier
+            earlier_sessions_result
         };
-        self.shared.wait_for(|state| state.closed.take()).await.and(earlier)
+        self.shared.wait_for(|state| state.close_result.take()).await.and(earlier_sessions_result)
     }
 }
 
@@ -398,8 +398,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn temporary_failure_does_not_hide_a_permanent_one() {
         let mut member = member().await;
-        member.shared.report(ClientError::NoMap.into());
-        member.shared.report(GroupFailure::Lost);
+        member.shared.report_failure(ClientError::NoMap.into());
+        member.shared.report_failure(GroupFailure::Lost);
         assert_eq!(member.next().await.err(), Some(ClientError::NoMap.into()));
     }
 
@@ -422,7 +422,7 @@ mod tests {
         assert_eq!(member().await.close().await, Ok(()));
         for (is_closed, expected) in [(false, GroupFailure::Lost), (true, ClientError::Closed.into())] {
             let member = member().await;
-            member.shared.state().has_uncommitted = true;
+            member.shared.state().has_lost_progress = true;
             if is_closed {
                 member.shared.positions.partitions.client().close();
             }

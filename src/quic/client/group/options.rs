@@ -60,11 +60,11 @@ impl GroupOptions {
         F: Future<Output = Result<Option<RecordPosition>, E>> + Send + 'static,
         E: fmt::Display,
     {
-        let boxed = move |number, token| -> BoxFuture<_> {
-            let found = lookup(number, token);
-            Box::pin(async move { found.await.map_err(|error| error.to_string()) })
+        let boxed_lookup = move |partition, token| -> BoxFuture<_> {
+            let position = lookup(partition, token);
+            Box::pin(async move { position.await.map_err(|error| error.to_string()) })
         };
-        GroupOptions { lookup: Some(Arc::new(boxed)), ..self }
+        GroupOptions { lookup: Some(Arc::new(boxed_lookup)), ..self }
     }
 }
 

@@ -27,34 +27,36 @@ pub(super) struct PartitionReader {
     pub(super) shared: Arc<Shared>,
     pub(super) number: u32,
     pub(super) token: LogIndex,
-    pub(super) memory: MemoryShare,
+    pub(super) memory_share: MemoryShare,
 }
 
 impl PartitionReader {
     /// Reads from the group's position on, and waits for `resume` after each batch.
-    pub(super) async fn run<T>(self, committed: Option<RecordPosition>, resume: Arc<Notify>) -> T {
-        let supplied = self.look_up().await;
-        let delivered = self.shared.state().delivered.get(&self.number).cloned();
-        if supplied.is_none()
-            && let Some(delivered) = delivered
-            && committed.as_ref().is_none_or(|committed| committed.offset() < delivered.offset())
+    pub(super) async fn run<T>(self, committed_position: Option<RecordPosition>, resume: Arc<Notify>) -> T {
+        let supplied_position = self.look_up_position().await;
+        let delivered_position = self.shared.state().delivered_positions.get(&self.number).cloned();
+        if supplied_position.is_none()
+            && let Some(delivered_position) = delivered_position
+            && committed_position
+                .as_ref()
+                .is_none_or(|committed_position| committed_position.offset() < delivered_position.offset())
         {
-            self.validate(delivered).await;
+            self.check_delivered_records(delivered_position).await;
         }
-        let mut consumer = self.consumer(supplied.or(committed));
+        let mut consumer = self.new_consumer(supplied_position.or(committed_position));
         // The first read after records does not wait, so that the member learns at once that it is at the end.
         let mut wait = Duration::ZERO;
         loop {
             // A read that should not wait may still have to, for memory.
             let first = consumer.position().map(RecordPosition::offset);
             let read = {
-                let read = pin!(consumer.next_in(&self.memory, wait));
+                let read = pin!(consumer.next_in(&self.memory_share, wait));
                 if wait.is_zero() { self.track_lag_during(first, read).await } else { read.await }
             };
             let (records, _reservation) = match read {
                 Ok(read) => read,
                 Err(failure) => {
-                    if !self.try_skip(&mut consumer, failure) {
+                    if !self.skip_or_report(&mut consumer, failure) {
                         sleep(RETRY_DELAY).await;
                     }
                     wait = Duration::ZERO;
@@ -72,8 +74,12 @@ impl PartitionReader {
             wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
             {
                 let mut state = self.shared.state();
-                let next = records.first().map_or(position.offset(), |first| first.offset);
-                state.lags.record_read(self.number, next, consumer.high_watermark().max(position.offset()));
+                let next_offset = records.first().map_or(position.offset(), |first| first.offset);
+                state.lags.record_read(
+                    self.number,
+                    next_offset,
+                    consumer.high_watermark().max(position.offset()),
+                );
                 let read = GroupRecords { records, position: position.clone(), token: self.token };
                 self.shared.handle_input(&mut state, GroupInput::Read(read));
             }
@@ -83,27 +89,31 @@ impl PartitionReader {
         }
     }
 
-    /// Waits for something, and keeps the lag up to date meanwhile. `first` is the offset at which reading begins, if it has not.
-    async fn track_lag_during<T>(&self, first: Option<Offset>, awaited: impl Future<Output = T>) -> T {
-        let watch = async {
+    /// Waits for something, and keeps the lag up to date meanwhile. `first_offset` is the offset at which reading begins, if it has not.
+    async fn track_lag_during<T>(&self, first_offset: Option<Offset>, future: impl Future<Output = T>) -> T {
+        let track_lag = async {
             loop {
                 sleep(RETRY_DELAY).await;
                 // This future is large, and a member can have thousands of readers.
-                let offsets = Box::pin(async { self.consumer(None).offsets().await });
-                if let Ok(Ok(log)) = timeout(RETRY_DELAY, offsets).await {
-                    let first = first.unwrap_or_default().max(log.start);
-                    self.shared.state().lags.record_end(self.number, first, log.high_watermark);
+                let offsets = Box::pin(async { self.new_consumer(None).offsets().await });
+                if let Ok(Ok(log_offsets)) = timeout(RETRY_DELAY, offsets).await {
+                    let first_offset = first_offset.unwrap_or_default().max(log_offsets.start);
+                    self.shared.state().lags.record_end(
+                        self.number,
+                        first_offset,
+                        log_offsets.high_watermark,
+                    );
                 }
             }
         };
         tokio::select! {
             biased;
-            done = awaited => done,
-            never = watch => never,
+            output = future => output,
+            never = track_lag => never,
         }
     }
 
-    fn consumer(&self, position: Option<RecordPosition>) -> Consumer {
+    fn new_consumer(&self, position: Option<RecordPosition>) -> Consumer {
         let manager = self.shared.positions.partitions.clone();
         let topic = &self.shared.positions.topic;
         match position {
@@ -122,59 +132,59 @@ impl PartitionReader {
     }
 
     /// Returns the position that the application supplies, if it does.
-    async fn look_up(&self) -> Option<RecordPosition> {
+    async fn look_up_position(&self) -> Option<RecordPosition> {
         let lookup = Arc::clone(self.shared.options.lookup.as_ref()?);
         let number = self.number;
         loop {
             // A task of its own turns a panic into an error.
             let lookup = Arc::clone(&lookup);
             let token = self.token;
-            let mut task = tokio::task::JoinSet::new();
-            task.spawn(async move { lookup(number, token).await });
-            let reason = match task.join_next().await? {
-                Ok(Ok(Some(other))) if other.partition().number != number => {
-                    format!("it belongs to partition {}", other.partition().number)
+            let mut task_set = tokio::task::JoinSet::new();
+            task_set.spawn(async move { lookup(number, token).await });
+            let reason = match task_set.join_next().await? {
+                Ok(Ok(Some(position))) if position.partition().number != number => {
+                    format!("it belongs to partition {}", position.partition().number)
                 }
                 Ok(Ok(position)) => return position,
                 Ok(Err(reason)) => reason,
                 Err(error) => error.to_string(),
             };
-            self.shared.report(GroupFailure::Lookup { number, reason });
+            self.shared.report_failure(GroupFailure::Lookup { number, reason });
             sleep(RETRY_DELAY).await;
         }
     }
 
     /// Reports it if the log lacks records that this member has delivered earlier. A restore rolls the group's position back with
     /// the log, so only the member can notice that.
-    async fn validate(&self, delivered: RecordPosition) {
-        let mut consumer = self.consumer(Some(delivered));
+    async fn check_delivered_records(&self, delivered_position: RecordPosition) {
+        let mut consumer = self.new_consumer(Some(delivered_position));
         while !consumer.is_checked() {
             match consumer.probe().await {
                 Ok(true) | Err(ConsumeFailure::TooLate(_)) => sleep(PROBE_RETRY_DELAY).await,
                 Ok(false) => {}
                 Err(failure @ ConsumeFailure::Differs { .. }) => {
-                    self.try_skip(&mut consumer, failure);
+                    self.skip_or_report(&mut consumer, failure);
                     break;
                 }
                 // The read at the group's position finds these itself, if they matter.
                 Err(_) => break,
             }
         }
-        self.shared.state().delivered.remove(&self.number);
+        self.shared.state().delivered_positions.remove(&self.number);
     }
 
     /// Moves the consumer to a valid position if the settings allow it, and reports the failure otherwise.
-    fn try_skip(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
+    fn skip_or_report(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
         let number = self.number;
         let shared = &self.shared;
-        let differs = matches!(
+        let has_diverged = matches!(
             failure,
             ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
         );
         let is_deleted = matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
-        let stops = (differs && shared.options.settings.stops_at_difference)
+        let must_stop = (has_diverged && shared.options.settings.stops_at_difference)
             || (is_deleted && shared.options.stops_at_deletion);
-        let skipped: Option<Discontinuity> = if stops { None } else { consumer.skip_to_valid() };
+        let skipped: Option<Discontinuity> = if must_stop { None } else { consumer.skip_to_valid() };
         if skipped == Some(Discontinuity::Replaced) {
             consumer.seek(self.start_of_unread());
         }
@@ -182,7 +192,7 @@ impl PartitionReader {
             tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
             shared.events.send(GroupEvent::WentOn(number, discontinuity));
         } else {
-            shared.report(GroupFailure::Partition { number, failure });
+            shared.report_failure(GroupFailure::Partition { number, failure });
         }
         skipped.is_some()
     }

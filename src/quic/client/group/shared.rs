@@ -24,8 +24,8 @@ pub(super) struct Shared {
     pub(super) positions: GroupPositions,
     pub(super) options: GroupOptions,
     pub(super) state: Mutex<State>,
-    pub(super) wake_task: Notify,
-    pub(super) wake_application: Notify,
+    pub(super) task_wakeup: Notify,
+    pub(super) application_wakeup: Notify,
     pub(super) events: Events<GroupEvent>,
 }
 
@@ -35,16 +35,16 @@ pub(super) struct State {
     /// Last failure that the application has not seen.
     pub(super) failure: Option<GroupFailure>,
     /// Result of the last commit, or the reason why the session ended before it.
-    pub(super) committed: Option<Result<Transacted, GroupFailure>>,
+    pub(super) commit_result: Option<Result<Transacted, GroupFailure>>,
     pub(super) is_closing: bool,
     /// Result of leaving the group.
-    pub(super) closed: Option<Result<(), GroupFailure>>,
+    pub(super) close_result: Option<Result<(), GroupFailure>>,
     /// Time at which the last call for records has ended; `None` during a call.
     pub(super) last_polled_at: Option<Instant>,
     /// Whether processed records were lost with a session, and the application has not got any since.
-    pub(super) has_uncommitted: bool,
+    pub(super) has_lost_progress: bool,
     /// Position after the last records that the application has got from each partition, in any session.
-    pub(super) delivered: SortedMap<u32, RecordPosition>,
+    pub(super) delivered_positions: SortedMap<u32, RecordPosition>,
     pub(super) lags: Lags,
 }
 
@@ -89,25 +89,26 @@ impl Shared {
         if let Some(Member { group, .. }) = &mut state.member {
             group.handle(self.now(), input);
         }
-        self.wake_task.notify_one();
+        self.task_wakeup.notify_one();
     }
 
-    pub(super) fn report(&self, failure: GroupFailure) {
+    pub(super) fn report_failure(&self, failure: GroupFailure) {
         // A temporary failure must not hide one that the application has to act on.
         let mut state = self.state();
-        let has_permanent = state.failure.as_ref().is_some_and(|unseen| !unseen.is_temporary());
-        if !has_permanent || !failure.is_temporary() {
+        let has_permanent_failure =
+            state.failure.as_ref().is_some_and(|unseen_failure| !unseen_failure.is_temporary());
+        if !has_permanent_failure || !failure.is_temporary() {
             state.failure = Some(failure);
         }
-        self.wake_application.notify_one();
+        self.application_wakeup.notify_one();
     }
 
     pub(super) async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
-            let found = find(&mut self.state());
-            match found {
-                Some(found) => return found,
-                None => self.wake_application.notified().await,
+            let value = find(&mut self.state());
+            match value {
+                Some(value) => return value,
+                None => self.application_wakeup.notified().await,
             }
         }
     }

@@ -29,22 +29,22 @@ pub enum MetadataEvent {
 
 /// Copy of the metadata, and the log index that it corresponds to.
 pub(super) struct MetadataCopy {
-    pub(super) at: LogIndex,
+    pub(super) applied_index: LogIndex,
     pub(super) metadata: Metadata,
 }
 
 /// Task that keeps the copy up to date.
 #[derive(Clone)]
-pub(super) struct Follower {
+pub(super) struct MetadataFollower {
     pub(super) client: Client,
-    pub(super) copy: Arc<RwLock<MetadataCopy>>,
+    pub(super) local_copy: Arc<RwLock<MetadataCopy>>,
     /// Size of the cluster's ring, once that is final. It is `None` if each client decides.
     pub(super) virtual_nodes: Arc<OnceLock<Option<u32>>>,
-    pub(super) at: Signal<LogIndex>,
+    pub(super) applied_index: Signal<LogIndex>,
     pub(super) events: Arc<Events<MetadataEvent>>,
 }
 
-impl Follower {
+impl MetadataFollower {
     pub(super) async fn run(self) {
         let _ = self.client.unless_closed(self.follow()).await;
         self.events.close();
@@ -55,11 +55,11 @@ impl Follower {
             if self.learn_ring_size().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
-            let after = self.at.get();
+            let after = self.applied_index.get();
             match self.client.watch_metadata(after).await {
-                Ok(Some(followed)) => self.execute(followed),
+                Ok(Some(followed)) => self.apply_commands(followed),
                 Ok(None) => match self.client.metadata().await {
-                    Ok((at, metadata)) => self.replace(at, metadata),
+                    Ok((applied_index, metadata)) => self.replace(applied_index, metadata),
                     Err(_) => sleep(RETRY_DELAY).await,
                 },
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -69,8 +69,8 @@ impl Follower {
 
     /// Asks for the size of the ring, as soon as the feature level makes that final.
     pub(super) async fn learn_ring_size(&self) -> Result<(), ClientError> {
-        let level = unpoisoned(self.copy.read()).metadata.feature_level();
-        if self.virtual_nodes.get().is_none() && level >= SIZED_RINGS {
+        let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
+        if self.virtual_nodes.get().is_none() && feature_level >= SIZED_RINGS {
             let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
             let _ =
                 self.virtual_nodes.set(reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?);
@@ -78,31 +78,31 @@ impl Follower {
         Ok(())
     }
 
-    fn execute(&self, followed: Followed) {
+    fn apply_commands(&self, followed: Followed) {
         let Followed { applied, commands } = followed;
-        let mut copy = unpoisoned(self.copy.write());
+        let mut local_copy = unpoisoned(self.local_copy.write());
         for (index, command) in commands {
             // A node that is behind may return commands that the copy has already applied.
-            if index > copy.at {
-                let (_, deltas) = copy.metadata.replay(index, &command);
-                copy.at = index;
+            if index > local_copy.applied_index {
+                let (_, deltas) = local_copy.metadata.replay(index, &command);
+                local_copy.applied_index = index;
                 for delta in deltas {
                     self.events.send(MetadataEvent::Changed(index, delta));
                 }
             }
         }
-        copy.at = copy.at.max(applied);
-        self.at.set(copy.at);
+        local_copy.applied_index = local_copy.applied_index.max(applied);
+        self.applied_index.set(local_copy.applied_index);
     }
 
-    pub(super) fn replace(&self, at: LogIndex, metadata: Metadata) {
-        let mut copy = unpoisoned(self.copy.write());
-        if at > copy.at {
-            if metadata != copy.metadata {
-                self.events.send(MetadataEvent::FetchedAnew(at));
+    pub(super) fn replace(&self, applied_index: LogIndex, metadata: Metadata) {
+        let mut local_copy = unpoisoned(self.local_copy.write());
+        if applied_index > local_copy.applied_index {
+            if metadata != local_copy.metadata {
+                self.events.send(MetadataEvent::FetchedAnew(applied_index));
             }
-            *copy = MetadataCopy { at, metadata };
-            self.at.set(at);
+            *local_copy = MetadataCopy { applied_index, metadata };
+            self.applied_index.set(applied_index);
         }
     }
 }

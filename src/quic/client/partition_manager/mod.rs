@@ -23,7 +23,7 @@ use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::follower::{Follower, MetadataCopy, RETRY_DELAY};
+use self::follower::{MetadataCopy, MetadataFollower, RETRY_DELAY};
 use super::budget::{Budget, MemoryShare};
 use super::events::Events;
 use super::exchanges::Exchanges;
@@ -52,9 +52,9 @@ pub use self::follower::MetadataEvent;
 use crate::base::features::{EXCHANGES, FENCING};
 
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
-const ATTEMPTS: u32 = 5;
+const ATTEMPTS_MAX: u32 = 5;
 /// Reason for the timeout of a call that needs current metadata.
-pub(super) const NO_METADATA: &str = "the metadata has not arrived in time";
+pub(super) const NO_METADATA_REASON: &str = "the metadata has not arrived in time";
 
 /// Turns an opaque batch into records.
 pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + Send + Sync;
@@ -124,7 +124,7 @@ impl NewTopic {
 }
 
 impl TopicChanges {
-    fn are_applied(&self, spec: &TopicSpec) -> bool {
+    fn are_applied_to(&self, spec: &TopicSpec) -> bool {
         self.min_in_sync.is_none_or(|min_in_sync| min_in_sync == spec.min_in_sync)
             && self.recovery.is_none_or(|recovery| recovery == spec.recovery)
             && self.retention.is_none_or(|retention| retention == spec.retention)
@@ -154,22 +154,23 @@ pub struct Route {
 }
 
 /// Describes the settings in which a topic differs from the wanted one.
-fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
+fn difference(topic: &Topic, requested: &TopicSpec, partition_count: u32) -> String {
     let spec = &topic.spec;
     let mut differences = Vec::new();
-    let mut compare = |setting: &str, actual: &dyn fmt::Display, wanted: &dyn fmt::Display| {
+    let mut compare = |setting: &str, actual: &dyn fmt::Display, requested: &dyn fmt::Display| {
         let actual = actual.to_string();
-        let wanted = wanted.to_string();
-        if actual != wanted {
-            differences.push(format!("{setting}: {actual} instead of {wanted}"));
+        let requested = requested.to_string();
+        if actual != requested {
+            differences.push(format!("{setting}: {actual} instead of {requested}"));
         }
     };
-    let unclean = |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "manual" };
-    compare("partitions", &topic.partitions.len(), &partitions);
-    compare("replicas", &spec.replicas, &wanted.replicas);
-    compare("minimum in-sync replicas", &spec.min_in_sync, &wanted.min_in_sync);
-    compare("unclean elections", &unclean(spec), &unclean(wanted));
-    compare("retention", &spec.retention, &wanted.retention);
+    let unclean_policy =
+        |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "manual" };
+    compare("partitions", &topic.partitions.len(), &partition_count);
+    compare("replicas", &spec.replicas, &requested.replicas);
+    compare("minimum in-sync replicas", &spec.min_in_sync, &requested.min_in_sync);
+    compare("unclean elections", &unclean_policy(spec), &unclean_policy(requested));
+    compare("retention", &spec.retention, &requested.retention);
     differences.join("; ")
 }
 
@@ -232,13 +233,13 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 pub struct PartitionManager {
     client: Client,
     settings: PartitionSettings,
-    copy: Arc<RwLock<MetadataCopy>>,
+    local_copy: Arc<RwLock<MetadataCopy>>,
     /// Log index that the copy corresponds to.
-    at: Signal<LogIndex>,
+    applied_index: Signal<LogIndex>,
     events: Arc<Events<MetadataEvent>>,
     follower_task: JoinHandle<()>,
     /// Updates the copy on a refresh, concurrently with that task.
-    updater: Follower,
+    follower: MetadataFollower,
     /// Time at which the last successful refresh began.
     last_refresh_at: tokio::sync::Mutex<Option<Instant>>,
     exchanges: Exchanges,
@@ -259,38 +260,38 @@ impl PartitionManager {
     ///
     /// Fails like [`Client::metadata`].
     pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
-        let (at, metadata) = client.metadata().await?;
-        let copy = Arc::new(RwLock::new(MetadataCopy { at, metadata }));
-        let at = Signal::new(at);
+        let (applied_index, metadata) = client.metadata().await?;
+        let local_copy = Arc::new(RwLock::new(MetadataCopy { applied_index, metadata }));
+        let applied_index = Signal::new(applied_index);
         let events = Arc::new(Events::new());
-        let updater = Follower {
+        let follower = MetadataFollower {
             client: client.clone(),
-            copy: copy.clone(),
-            at: at.clone(),
+            local_copy: local_copy.clone(),
+            applied_index: applied_index.clone(),
             events: events.clone(),
             virtual_nodes: Arc::default(),
         };
-        updater.learn_ring_size().await?;
-        if let Some(Some(count)) = updater.virtual_nodes.get()
-            && settings.virtual_nodes != *count
+        follower.learn_ring_size().await?;
+        if let Some(Some(cluster_virtual_nodes)) = follower.virtual_nodes.get()
+            && settings.virtual_nodes != *cluster_virtual_nodes
             && settings.virtual_nodes != VIRTUAL_NODES
         {
             tracing::warn!(
-                "`virtual_nodes` is {}, but the ring of this cluster has {count}",
+                "`virtual_nodes` is {}, but the ring of this cluster has {cluster_virtual_nodes}",
                 settings.virtual_nodes
             );
         }
-        let follower_task = spawn(updater.clone().run());
+        let follower_task = spawn(follower.clone().run());
         let exchanges = Exchanges::new(client.clone());
 
         Ok(PartitionManager {
             client,
             settings,
-            copy,
-            at,
+            local_copy,
+            applied_index,
             events,
             follower_task,
-            updater,
+            follower,
             last_refresh_at: tokio::sync::Mutex::default(),
             exchanges,
             budget: Budget::default(),
@@ -315,32 +316,32 @@ impl PartitionManager {
     /// [`ClientError::Unknown`].
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, PartitionError> {
         let replicas = topic.replicas.unwrap_or(self.settings.replication_factor);
-        let default = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1);
-        if topic.min_in_sync.is_none() && default > replicas {
+        let default_min_in_sync = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1);
+        if topic.min_in_sync.is_none() && default_min_in_sync > replicas {
             tracing::warn!(
-                "topic {:?} has only {replicas} replicas, so its `min_in_sync` is not {default}",
+                "topic {:?} has only {replicas} replicas, so its `min_in_sync` is not {default_min_in_sync}",
                 topic.name
             );
         }
-        let min_in_sync = topic.min_in_sync.unwrap_or(default.min(replicas));
-        let NewTopic { name, partitions, recovery, retention, .. } = topic;
+        let min_in_sync = topic.min_in_sync.unwrap_or(default_min_in_sync.min(replicas));
+        let NewTopic { name, partitions: partition_count, recovery, retention, .. } = topic;
         let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention };
-        let plan = |metadata: &Metadata| {
-            let assignments = planning::assign(metadata, &spec.name, (0, partitions), replicas)?;
+        let plan_command = |metadata: &Metadata| {
+            let assignments = planning::assign(metadata, &spec.name, (0, partition_count), replicas)?;
             Ok(Command::CreateTopic { spec: spec.clone(), assignments })
         };
         let client = self.client.begin_operation().await?;
-        let mut created = self.propose_planned(&client, plan).await;
+        let mut created = self.propose_planned(&client, plan_command).await;
         if matches!(created, Err(PartitionError::Assign(_))) {
             self.refresh().await?;
-            created = self.propose_planned(&client, plan).await;
+            created = self.propose_planned(&client, plan_command).await;
         }
         let created = match created {
             // The topic may exist already, even if there are too few active nodes for a new one.
             Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
-                return self.compare(&spec, partitions).unwrap_or(Err(error));
+                return self.compare_with_existing(&spec, partition_count).unwrap_or(Err(error));
             }
-            done => done?,
+            result => result?,
         };
         match created {
             Outcome::Created(id) => Ok(id),
@@ -363,24 +364,24 @@ impl PartitionManager {
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn add_partitions(&self, name: &str, count: u32) -> Result<(), PartitionError> {
         let client = self.begin_change().await?;
-        let unknown = || PartitionError::TopicUnknown(name.to_owned());
-        let length =
+        let topic_unknown = || PartitionError::TopicUnknown(name.to_owned());
+        let partition_count_of =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
-        let from = self.with_metadata(length).ok_or_else(unknown)?;
+        let from = self.with_metadata(partition_count_of).ok_or_else(topic_unknown)?;
         let from = saturating_u32(from);
-        let plan = |metadata: &Metadata| {
-            let (topic, record) = metadata.topic_named(name).ok_or_else(unknown)?;
-            let assignments = planning::assign(metadata, name, (from, count), record.spec.replicas)?;
+        let plan_command = |metadata: &Metadata| {
+            let (topic, topic_record) = metadata.topic_named(name).ok_or_else(topic_unknown)?;
+            let assignments = planning::assign(metadata, name, (from, count), topic_record.spec.replicas)?;
             Ok(Command::AddPartitions { topic, from, assignments })
         };
-        match self.propose_planned(&client, plan).await {
+        match self.propose_planned(&client, plan_command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
                 if current == from.saturating_add(count) =>
             {
                 Ok(())
             }
-            done => done.map(|_| ()),
+            result => result.map(|_| ()),
         }
     }
 
@@ -394,21 +395,23 @@ impl PartitionManager {
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
         let client = self.begin_change().await?;
-        let found =
+        let id_and_version =
             self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
-        let (topic, version) = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+        let (topic, version) = id_and_version.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
         match self.propose(&client, command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
                 if self.with_metadata(|metadata| {
-                    metadata.topic(topic).is_some_and(|it| changes.are_applied(&it.spec))
+                    metadata
+                        .topic(topic)
+                        .is_some_and(|topic_record| changes.are_applied_to(&topic_record.spec))
                 }) =>
             {
                 Ok(())
             }
-            done => done.map(|_| ()),
+            result => result.map(|_| ()),
         }
     }
 
@@ -420,12 +423,12 @@ impl PartitionManager {
     /// [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
         let client = self.begin_change().await?;
-        let found = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
-        let topic = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+        let topic_id = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
+        let topic = topic_id.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         match self.propose(&client, Command::DeleteTopic { topic }).await {
             // The first copy of this command, or another command, has deleted the topic.
             Err(PartitionError::Refused(Refusal::TopicUnknown(_))) => Ok(()),
-            done => done.map(|_| ()),
+            result => result.map(|_| ()),
         }
     }
 
@@ -442,13 +445,13 @@ impl PartitionManager {
         let client = self.begin_change().await?;
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let mut plan_id = None;
-        let length = Knob::PlanPart.or(PLAN_PART);
-        for (number, part) in changes.chunks(length).enumerate() {
-            let from = saturating_u32(number * length);
-            let is_last = number * length + part.len() == changes.len();
-            let last = self.with_metadata(|metadata| metadata.last_plan());
+        let part_length = Knob::PlanPart.or(PLAN_PART);
+        for (part_index, part) in changes.chunks(part_length).enumerate() {
+            let from = saturating_u32(part_index * part_length);
+            let is_last = part_index * part_length + part.len() == changes.len();
+            let last_plan = self.with_metadata(|metadata| metadata.last_plan());
             let position = match plan_id {
-                None => PlanPart::First { last },
+                None => PlanPart::First { last: last_plan },
                 Some(plan) => PlanPart::Further { plan, from },
             };
             let command = Command::SubmitPlan { part: position, changes: part.to_vec(), is_last };
@@ -484,12 +487,16 @@ impl PartitionManager {
     /// [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
         let client = self.begin_change().await?;
-        for _ in 0..ATTEMPTS {
-            let seen = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
-            let seen = seen.ok_or(PartitionError::NodeUnknown(node))?;
-            match self.propose(&client, Command::SetDraining { node, seen, is_draining }).await {
+        for _ in 0..ATTEMPTS_MAX {
+            let record_version =
+                self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
+            let record_version = record_version.ok_or(PartitionError::NodeUnknown(node))?;
+            match self
+                .propose(&client, Command::SetDraining { node, seen: record_version, is_draining })
+                .await
+            {
                 Err(PartitionError::Refused(Refusal::NodeRecordStale { .. })) => {}
-                done => return done.map(|_| ()),
+                result => return result.map(|_| ()),
             }
         }
         let current = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
@@ -500,7 +507,7 @@ impl PartitionManager {
     ///
     /// The copy is locked against updates during the call, so `read` must not block or call the manager.
     pub fn with_metadata<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
-        read(&unpoisoned(self.copy.read()).metadata)
+        read(&unpoisoned(self.local_copy.read()).metadata)
     }
 
     /// Returns the number of partitions of a topic, according to the local copy.
@@ -510,8 +517,8 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist.
     pub fn partitions(&self, topic: &str) -> Result<u32, PartitionError> {
         let count = self.with_metadata(|metadata| {
-            let (_, record) = metadata.topic_named(topic)?;
-            u32::try_from(record.partitions.len()).ok()
+            let (_, topic_record) = metadata.topic_named(topic)?;
+            u32::try_from(topic_record.partitions.len()).ok()
         });
         count.ok_or_else(|| PartitionError::TopicUnknown(topic.to_owned()))
     }
@@ -524,13 +531,15 @@ impl PartitionManager {
     ///
     /// Fails if the topic or the partition does not exist.
     pub fn partition_for(&self, topic: &str, by: RouteBy<'_>) -> Result<u32, PartitionError> {
-        let partitions = self.partitions(topic)?;
+        let partition_count = self.partitions(topic)?;
         match by {
-            RouteBy::Key(key) => Ok(partition_of(key, partitions)),
-            RouteBy::Partition(number) if number < partitions => Ok(number),
-            RouteBy::Partition(number) => {
-                Err(PartitionError::PartitionUnknown { topic: topic.to_owned(), number, partitions })
-            }
+            RouteBy::Key(key) => Ok(partition_of(key, partition_count)),
+            RouteBy::Partition(number) if number < partition_count => Ok(number),
+            RouteBy::Partition(number) => Err(PartitionError::PartitionUnknown {
+                topic: topic.to_owned(),
+                number,
+                partitions: partition_count,
+            }),
         }
     }
 
@@ -542,15 +551,21 @@ impl PartitionManager {
     pub fn route(&self, topic: &str, by: RouteBy<'_>) -> Result<Route, PartitionError> {
         let number = self.partition_for(topic, by)?;
         // The topic may be deleted between the two reads.
-        let unknown = || PartitionError::TopicUnknown(topic.to_owned());
+        let topic_unknown = || PartitionError::TopicUnknown(topic.to_owned());
         self.with_metadata(|metadata| {
-            let (id, record) = metadata.topic_named(topic).ok_or_else(unknown)?;
+            let (id, topic_record) = metadata.topic_named(topic).ok_or_else(topic_unknown)?;
             let partition = PartitionId { topic: id, number };
-            let found = usize::try_from(number).ok().and_then(|number| record.partitions.get(number));
-            let found = found.ok_or_else(unknown)?;
-            let leader = found.leader.ok_or(PartitionError::Leaderless(partition))?;
+            let partition_state =
+                usize::try_from(number).ok().and_then(|number| topic_record.partitions.get(number));
+            let partition_state = partition_state.ok_or_else(topic_unknown)?;
+            let leader = partition_state.leader.ok_or(PartitionError::Leaderless(partition))?;
             let node = metadata.node(leader).ok_or(PartitionError::NodeUnknown(leader))?;
-            Ok(Route { partition, leader, address: node.address.clone(), epoch: found.leader_epoch })
+            Ok(Route {
+                partition,
+                leader,
+                address: node.address.clone(),
+                epoch: partition_state.leader_epoch,
+            })
         })
     }
 
@@ -563,16 +578,16 @@ impl PartitionManager {
     ///
     /// Fails if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
-        let of_cluster = self.updater.virtual_nodes.get().copied().flatten();
-        let mut ring = HashRing::new(of_cluster.unwrap_or(self.settings.virtual_nodes));
+        let cluster_virtual_nodes = self.follower.virtual_nodes.get().copied().flatten();
+        let mut ring = HashRing::new(cluster_virtual_nodes.unwrap_or(self.settings.virtual_nodes));
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
-            let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
-            let node = |(id, record): (NodeId, &crate::partition::metadata::NodeRecord)| RingNode {
+            let active_nodes = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
+            let ring_node = |(id, record): (NodeId, &crate::partition::metadata::NodeRecord)| RingNode {
                 weight: record.weight,
                 rack: record.rack.clone(),
                 ..RingNode::new(&id.to_string())
             };
-            active.map(node).collect()
+            active_nodes.map(ring_node).collect()
         });
         ring.add_nodes(nodes)?;
         Ok(ring)
@@ -597,10 +612,10 @@ impl PartitionManager {
     ///
     /// It also returns when the client is closed.
     pub async fn wait_for_nodes(&self, count: usize) {
-        let is_active = |metadata: &Metadata| {
+        let has_enough_nodes = |metadata: &Metadata| {
             metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count() >= count
         };
-        let _ = self.client.unless_closed(self.wait_until(|| self.with_metadata(is_active))).await;
+        let _ = self.client.unless_closed(self.wait_until(|| self.with_metadata(has_enough_nodes))).await;
     }
 
     /// Subscribes to changes of the metadata.
@@ -663,8 +678,8 @@ impl PartitionManager {
     }
 
     /// Waits until a condition holds, which is checked after each change of the metadata.
-    pub(super) async fn wait_until(&self, holds: impl Fn() -> bool) {
-        self.at.wait_for(|_| holds().then_some(())).await;
+    pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        self.applied_index.wait_for(|_| condition().then_some(())).await;
     }
 
     /// Returns a share of this manager's memory, for one reader of this many partitions.
@@ -686,7 +701,7 @@ impl PartitionManager {
     }
 
     /// Refreshes a copy that lacks a topic or a partition. It retries through an outage, so the caller needs a deadline.
-    pub(super) async fn confirm_miss(&self, called_at: Instant) -> Result<(), ClientError> {
+    pub(super) async fn refresh_after_miss(&self, called_at: Instant) -> Result<(), ClientError> {
         loop {
             match self.refresh_since(called_at).await {
                 Err(error @ ClientError::Unavailable(_)) if error.denial().is_none() => {
@@ -698,13 +713,14 @@ impl PartitionManager {
     }
 
     async fn refresh_since(&self, called_at: Instant) -> Result<(), ClientError> {
-        let last = timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await;
-        let mut last = last.map_err(|_| ClientError::Unavailable(NO_METADATA.to_owned()))?;
-        if last.is_none_or(|began| began <= called_at) {
-            let began = Instant::now();
-            let (at, metadata) = self.client.metadata().await?;
-            self.updater.replace(at, metadata);
-            *last = Some(began);
+        let last_refresh_at = timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await;
+        let mut last_refresh_at =
+            last_refresh_at.map_err(|_| ClientError::Unavailable(NO_METADATA_REASON.to_owned()))?;
+        if last_refresh_at.is_none_or(|began_at| began_at <= called_at) {
+            let began_at = Instant::now();
+            let (applied_index, metadata) = self.client.metadata().await?;
+            self.follower.replace(applied_index, metadata);
+            *last_refresh_at = Some(began_at);
         }
         Ok(())
     }
@@ -719,10 +735,14 @@ impl PartitionManager {
     }
 
     /// Compares the existing topic of this name, if there is one, with the wanted configuration.
-    fn compare(&self, spec: &TopicSpec, partitions: u32) -> Option<Result<TopicId, PartitionError>> {
+    fn compare_with_existing(
+        &self,
+        spec: &TopicSpec,
+        partition_count: u32,
+    ) -> Option<Result<TopicId, PartitionError>> {
         self.with_metadata(|metadata| {
             let (id, topic) = metadata.topic_named(&spec.name)?;
-            let difference = difference(topic, spec, partitions);
+            let difference = difference(topic, spec, partition_count);
             Some(if difference.is_empty() {
                 Ok(id)
             } else {
@@ -736,15 +756,15 @@ impl PartitionManager {
         let deadline = Instant::now() + self.client.request_timeout();
         let ordered = client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
-        let seen = self.at.wait_for(|at| (at >= ordered.at.index).then_some(()));
+        let copy_caught_up = self.applied_index.wait_for(|at| (at >= ordered.at.index).then_some(()));
         // After a timeout the copy is only behind. The command itself has been executed.
-        let _ = timeout_at(deadline, self.client.unless_closed(seen)).await;
+        let _ = timeout_at(deadline, self.client.unless_closed(copy_caught_up)).await;
         match ordered.answer {
             // An earlier attempt of this very command can cause these refusals, which only a current copy shows.
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
-                if self.at.get() < ordered.at.index =>
+                if self.applied_index.get() < ordered.at.index =>
             {
-                let reason = format!("{NO_METADATA}; the last answer was: {refusal}");
+                let reason = format!("{NO_METADATA_REASON}; the last answer was: {refusal}");
                 Err(ClientError::Unknown(reason).into())
             }
             answer => Ok(answer?),
@@ -756,17 +776,17 @@ impl PartitionManager {
     async fn propose_planned(
         &self,
         client: &Client,
-        plan: impl Fn(&Metadata) -> Result<Command, PartitionError>,
+        plan_command: impl Fn(&Metadata) -> Result<Command, PartitionError>,
     ) -> Result<Outcome, PartitionError> {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let command = self.with_metadata(&plan)?;
+            let command = self.with_metadata(&plan_command)?;
             match self.propose(client, command).await {
                 Err(PartitionError::Refused(
                     Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_) | Refusal::Assignment { .. },
-                )) if attempt < ATTEMPTS => {}
-                done => return done,
+                )) if attempt < ATTEMPTS_MAX => {}
+                result => return result,
             }
         }
     }

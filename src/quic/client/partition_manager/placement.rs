@@ -68,14 +68,14 @@ fn factor_change(
     name: &str,
     replicas: u16,
 ) -> Result<Option<FactorChange>, PartitionError> {
-    let (topic, record) =
+    let (topic_id, record) =
         metadata.topic_named(name).ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
-    let nodes = metadata.nodes().filter(|(_, record)| !record.is_draining).count();
-    if replicas > record.spec.replicas && usize::from(replicas) > nodes {
-        return Err(AssignError::TooFewNodes { replicas, nodes }.into());
+    let node_count = metadata.nodes().filter(|(_, record)| !record.is_draining).count();
+    if replicas > record.spec.replicas && usize::from(replicas) > node_count {
+        return Err(AssignError::TooFewNodes { replicas, nodes: node_count }.into());
     }
     if replicas == record.spec.replicas {
         return Ok(None);
     }
-    Ok(Some(FactorChange { topic, version: record.version, replicas }))
+    Ok(Some(FactorChange { topic: topic_id, version: record.version, replicas }))
 }

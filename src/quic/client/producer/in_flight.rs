@@ -10,10 +10,10 @@ use crate::base::id::Offset;
 use crate::base::primitives::to_u64;
 use crate::client::{ProducerSlot, Unanswered};
 use crate::partition::replicas::io::Answer;
-use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, Target};
+use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, TargetPartition};
 use crate::quic::client::rounds::Round;
 
-pub(super) struct InFlight {
+pub(super) struct InFlightBatch {
     pub(super) request: LeaderRequest,
     /// `None` unless the producer is idempotent.
     pub(super) producer_slot: Option<ProducerSlot>,
@@ -21,19 +21,19 @@ pub(super) struct InFlight {
     /// The senders of its last records, with their deadlines.
     callers: VecDeque<(Instant, Caller)>,
     /// Number of the records before those, whose outcome was reported as unknown.
-    reported: u64,
+    expired_count: u64,
     _round: Option<Arc<Round>>,
 }
 
-impl InFlight {
+impl InFlightBatch {
     pub(super) fn new(
         request: LeaderRequest,
         producer_slot: Option<ProducerSlot>,
         bytes: usize,
         callers: VecDeque<(Instant, Caller)>,
         round: Option<Arc<Round>>,
-    ) -> InFlight {
-        InFlight { request, producer_slot, bytes, callers, reported: 0, _round: round }
+    ) -> InFlightBatch {
+        InFlightBatch { request, producer_slot, bytes, callers, expired_count: 0, _round: round }
     }
 
     /// Returns the deadline of its oldest record that has no outcome yet.
@@ -43,23 +43,24 @@ impl InFlight {
 
     /// Fails the records whose deadlines have passed. They leave the batch if no leader can have written it. Returns whether the
     /// batch still has records.
-    pub(super) fn expire(&mut self, target: &Target) -> bool {
+    pub(super) fn expire(&mut self, target: &TargetPartition) -> bool {
         let now = Instant::now();
-        let expired = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
-        if expired == 0 {
+        let newly_expired = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
+        if newly_expired == 0 {
             return true;
         }
-        let kept = self.callers.len() - expired;
-        let unwritten = self.request.keep_last(target, kept);
-        let outcome = match (&unwritten, self.request.outcome()) {
+        let kept_count = self.callers.len() - newly_expired;
+        let unwritten_reason = self.request.keep_last(target, kept_count);
+        let outcome = match (&unwritten_reason, self.request.outcome()) {
             (Some(reason), _) => Err(ProduceFailure::TooLate(reason.clone())),
             // It waits only for the batches before it.
             (None, Some(outcome)) => first_record_result(&outcome),
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
-        notify_callers(self.callers.drain(..expired), self.reported, &outcome);
-        self.reported = if unwritten.is_some() { 0 } else { self.reported + to_u64(expired) };
-        kept > 0 || unwritten.is_none()
+        notify_callers(self.callers.drain(..newly_expired), self.expired_count, &outcome);
+        self.expired_count =
+            if unwritten_reason.is_some() { 0 } else { self.expired_count + to_u64(newly_expired) };
+        kept_count > 0 || unwritten_reason.is_none()
     }
 
     /// Reports the result of a batch that has ended to its senders, and returns it.
@@ -69,7 +70,7 @@ impl InFlight {
         if let Err(error) = &result {
             tracing::debug!("a batch of {} bytes: {error}", self.bytes);
         }
-        notify_callers(self.callers.into_iter(), self.reported, &result);
+        notify_callers(self.callers.into_iter(), self.expired_count, &result);
         outcome.result
     }
 }
@@ -95,10 +96,10 @@ fn notify_callers(
     result: &Result<Written, ProduceFailure>,
 ) {
     for ((_, caller), index) in callers.zip(index..) {
-        let own =
+        let for_this_record =
             |first: Written| Written { offset: first.offset.map(|first: Offset| first.plus(index)), ..first };
         // The sender may have given up.
-        let _ = caller.result.send(result.clone().map(own));
+        let _ = caller.result.send(result.clone().map(for_this_record));
     }
 }
 
@@ -125,17 +126,18 @@ mod tests {
             (true, Some(Ok(Answer::Produced { first })), Ok(first)),
         ] {
             let partitions = Cluster::at_level(6).answers(answer).manager().await;
-            let target = Target { partitions, topic: "t".to_owned(), number: 0 };
+            let target = TargetPartition { partitions, topic: "t".to_owned(), number: 0 };
             let client = target.partitions.client();
             let produce =
                 Produce { acks: Acks::All, timeout: SECOND, count: 1, stamp: None, records: Bytes::new() };
             let question = Question::Plain(PartitionRequest::Produce(produce));
             let payload = Payload::of(vec![record()]);
-            let batch = NewBatch { payload, before: None, repeats_for: SECOND, is_refused: false };
+            let batch =
+                NewBatch { payload, predecessor: None, retry_window: SECOND, is_batch_refused: false };
             let request = LeaderRequest::begin_batch(&target, question, client.now() + SECOND, batch);
             let (result, mut written) = oneshot::channel();
             let callers = [(Instant::now(), Caller { result, _write: client.begin_write().await.unwrap() })];
-            let mut batch = InFlight::new(request, None, 0, callers.into(), None);
+            let mut batch = InFlightBatch::new(request, None, 0, callers.into(), None);
             if is_sent {
                 sleep(SECOND).await;
             }

@@ -34,10 +34,10 @@ use tracing::Instrument as _;
 
 use self::queued::{Caller, Claim, Content, Queued};
 use self::writer::Writer;
-use super::connections::CLOSED;
-use super::leader_request::Target;
+use super::connections::CLOSED_REASON;
+use super::leader_request::TargetPartition;
 use super::lifecycle::Stage;
-use super::partition_manager::NO_METADATA;
+use super::partition_manager::NO_METADATA_REASON;
 use super::rounds::Rounds;
 use crate::base::primitives::{lock, to_usize};
 use crate::base::rng::{Seed, Stream};
@@ -52,7 +52,7 @@ pub use self::queued::{ProduceFailure, Written};
 pub use self::settings::ProducerSettings;
 
 /// Maximum number of records that wait for one partition. Beyond it, senders wait.
-const QUEUED_MAX: usize = 16 * 1024;
+const QUEUED_RECORDS_MAX: usize = 16 * 1024;
 
 /// Maximum of [`ProducerSettings::timeout`]. Leaders keep all records for longer, even if the topic's retention is
 /// shorter.
@@ -102,7 +102,7 @@ pub struct Producer {
     queues: Mutex<Queues>,
     rounds: Arc<Rounds>,
     /// Held by a record that waits for the metadata, until it is queued. The lock is fair, so no later record overtakes it.
-    lookup: RwLock<()>,
+    metadata_lock: RwLock<()>,
 }
 
 struct Queues {
@@ -127,7 +127,7 @@ impl Producer {
         topic: impl Into<String>,
         settings: ProducerSettings,
     ) -> Producer {
-        let rng = partitions.client().stream("producer");
+        let rng = partitions.client().random_stream("producer");
         let queues = Mutex::new(Queues { by_partition: SortedMap::new(), rng, last_partition: 0 });
         let timeout = settings.timeout.min(TIMEOUT_MAX);
         let patience = settings.patience.min(PATIENCE_MAX);
@@ -143,7 +143,7 @@ impl Producer {
             settings,
             queues,
             rounds: Arc::default(),
-            lookup: RwLock::default(),
+            metadata_lock: RwLock::default(),
         }
     }
 
@@ -187,38 +187,41 @@ impl Producer {
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
         let (result, mut written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
-        let is_next = self.lookup.try_read().is_ok();
-        let (partition, lookup) = if is_next && let Ok(partition) = self.select(partition, &content) {
-            (partition, None)
-        } else {
-            let (partition, lookup) = Box::pin(self.select_in_order(partition, &content, deadline)).await?;
-            (partition, Some(lookup))
-        };
+        let has_no_earlier_waiter = self.metadata_lock.try_read().is_ok();
+        let (partition, metadata_guard) =
+            if has_no_earlier_waiter && let Ok(partition) = self.select_partition(partition, &content) {
+                (partition, None)
+            } else {
+                let (partition, metadata_guard) =
+                    Box::pin(self.select_partition_in_order(partition, &content, deadline)).await?;
+                (partition, Some(metadata_guard))
+            };
         let claim = Claim::default();
-        let waiting = Queued { content, deadline, claim: claim.clone(), caller: Caller { result, _write } };
+        let queued_record =
+            Queued { content, deadline, claim: claim.clone(), caller: Caller { result, _write } };
         let queue = self.queue(partition);
-        let queued = timeout_at(deadline, queue.send(waiting)).await;
-        drop(lookup);
+        let enqueue_result = timeout_at(deadline, queue.send(queued_record)).await;
+        drop(metadata_guard);
         let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
-        let ended = || {
+        let writer_ended = || {
             if !client.has_reached(Stage::Closed) {
                 ProduceFailure::Ended
             } else if claim.try_take() {
                 PartitionError::from(ClientError::Closed).into()
             } else {
-                ProduceFailure::Unknown(CLOSED.to_owned())
+                ProduceFailure::Unknown(CLOSED_REASON.to_owned())
             }
         };
-        queued.map_err(|_| too_late())?.map_err(|_| ended())?;
+        enqueue_result.map_err(|_| too_late())?.map_err(|_| writer_ended())?;
         match timeout_at(deadline, &mut written).await {
-            Ok(written) => written.map_err(|_| ended())?,
+            Ok(written) => written.map_err(|_| writer_ended())?,
             Err(_) if claim.try_take() => Err(too_late()),
-            Err(_) => written.await.map_err(|_| ended())?,
+            Err(_) => written.await.map_err(|_| writer_ended())?,
         }
     }
 
     /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.
-    fn select(&self, partition: Option<u32>, content: &Content) -> Result<u32, PartitionError> {
+    fn select_partition(&self, partition: Option<u32>, content: &Content) -> Result<u32, PartitionError> {
         match (partition, content) {
             (_, Content::Batch(_)) if !self.partitions.has_exchanges() => {
                 Err(ClientError::NotUpgraded("opaque batches need feature level 5".to_owned()).into())
@@ -232,47 +235,48 @@ impl Producer {
     }
 
     /// Selects the partition after all earlier records are queued, and refreshes the metadata before it reports a miss.
-    async fn select_in_order(
+    async fn select_partition_in_order(
         &self,
         partition: Option<u32>,
         content: &Content,
         deadline: Instant,
     ) -> Result<(u32, RwLockWriteGuard<'_, ()>), ProduceFailure> {
         let called_at = Instant::now();
-        let select = async {
+        let selection = async {
             // A yield before the record has its place in the lock's queue would let a later one overtake it.
-            let lookup = unconstrained(self.lookup.write()).await;
-            if let Ok(partition) = self.select(partition, content) {
-                return Ok((partition, lookup));
+            let metadata_guard = unconstrained(self.metadata_lock.write()).await;
+            if let Ok(partition) = self.select_partition(partition, content) {
+                return Ok((partition, metadata_guard));
             }
-            self.partitions.confirm_miss(called_at).await?;
-            Ok::<_, PartitionError>((self.select(partition, content)?, lookup))
+            self.partitions.refresh_after_miss(called_at).await?;
+            Ok::<_, PartitionError>((self.select_partition(partition, content)?, metadata_guard))
         };
-        match timeout_at(deadline, select).await {
+        match timeout_at(deadline, selection).await {
             Ok(selected) => Ok(selected?),
-            Err(_) => Err(ProduceFailure::TooLate(NO_METADATA.to_owned())),
+            Err(_) => Err(ProduceFailure::TooLate(NO_METADATA_REASON.to_owned())),
         }
     }
 
     /// Returns the next partition that accepts records, or simply the next one if none does.
     fn next_round_robin(&self) -> Result<u32, PartitionError> {
-        let count = self.partitions.partitions(&self.topic)?.max(1);
+        let partition_count = self.partitions.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
         let is_failing = |number| {
             queues.by_partition.get(&number).is_some_and(|queue| queue.is_failing.load(Ordering::Relaxed))
         };
-        let found = self.partitions.with_metadata(|metadata| {
+        let accepting_partition = self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
-            let accepts = |partition: &Partition| {
-                let is_enough = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
-                partition.leader.is_some() && (is_enough || self.settings.acks != Acks::All)
+            let accepts_records = |partition: &Partition| {
+                let has_min_isr = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
+                partition.leader.is_some() && (has_min_isr || self.settings.acks != Acks::All)
             };
-            let mut numbers = (1..=count).map(|step| (queues.last_partition + step) % count);
-            numbers.find(|number| {
-                topic.partitions.get(to_usize(*number)).is_some_and(accepts) && !is_failing(*number)
+            let mut candidates =
+                (1..=partition_count).map(|step| (queues.last_partition + step) % partition_count);
+            candidates.find(|number| {
+                topic.partitions.get(to_usize(*number)).is_some_and(accepts_records) && !is_failing(*number)
             })
         });
-        queues.last_partition = found.unwrap_or((queues.last_partition + 1) % count);
+        queues.last_partition = accepting_partition.unwrap_or((queues.last_partition + 1) % partition_count);
         Ok(queues.last_partition)
     }
 
@@ -280,10 +284,13 @@ impl Producer {
     fn queue(&self, partition: u32) -> mpsc::Sender<Queued> {
         let mut queues = lock(&self.queues);
         let Queues { by_partition, rng, .. } = &mut *queues;
-        let begin = || {
-            let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-            let target =
-                Target { partitions: self.partitions.clone(), topic: self.topic.clone(), number: partition };
+        let start_writer = || {
+            let (sender, receiver) = mpsc::channel(QUEUED_RECORDS_MAX);
+            let target = TargetPartition {
+                partitions: self.partitions.clone(),
+                topic: self.topic.clone(),
+                number: partition,
+            };
             let rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
@@ -291,6 +298,6 @@ impl Producer {
             self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             PartitionQueue { sender, is_failing }
         };
-        by_partition.entry(partition).or_insert_with(begin).sender.clone()
+        by_partition.entry(partition).or_insert_with(start_writer).sender.clone()
     }
 }

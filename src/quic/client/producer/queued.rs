@@ -11,7 +11,7 @@ use crate::base::id::{Offset, PartitionId};
 use crate::client::PartitionError;
 use crate::partition::records::{OpaqueBatch, Record};
 use crate::partition::replicas::io::PartitionRequestError;
-use crate::quic::client::lifecycle::Pending;
+use crate::quic::client::lifecycle::PendingGuard;
 
 /// The partition and offset of a record that a [`Producer`](crate::Producer) has written.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -71,7 +71,7 @@ pub(super) enum Content {
 pub(super) struct Caller {
     pub(super) result: oneshot::Sender<Result<Written, ProduceFailure>>,
     /// Makes a shutdown wait for the record, even if the call is cancelled.
-    pub(super) _write: Pending,
+    pub(super) _write: PendingGuard,
 }
 
 /// Claim on a record: either the writer puts it into a batch, or its sender times out.

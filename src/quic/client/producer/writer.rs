@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::in_flight::InFlight;
+use super::in_flight::InFlightBatch;
 use super::queued::{Content, Queued};
 use super::settings::ProducerSettings;
 use crate::base::flow::Window;
@@ -36,23 +36,23 @@ use crate::partition::replica::io::Acks;
 use crate::partition::replica::producers::PRODUCER_SLOTS;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{PartitionRequest, Produce};
-use crate::quic::client::leader_request::{Expected, LeaderRequest, NewBatch, Target};
+use crate::quic::client::leader_request::{ExpectedLog, LeaderRequest, NewBatch, TargetPartition};
 use crate::quic::client::rounds::{Round, Rounds};
 
 /// Time for which one request asks whether a partition accepts records again.
-const PROBE_TIME: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum time that a partial batch waits for more records while full batches are in flight.
 const LINGER_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer {
-    target: Target,
+    target: TargetPartition,
     settings: ProducerSettings,
     rounds: Arc<Rounds>,
     producer_state: ProducerState,
     /// Records for the next batch, and their bytes. Their senders can still time out.
-    open: VecDeque<Queued>,
-    open_bytes: usize,
-    in_flight: VecDeque<InFlight>,
+    open_batch: VecDeque<Queued>,
+    open_batch_bytes: usize,
+    in_flight: VecDeque<InFlightBatch>,
     window: Window,
     /// Whether the last batch was full or pipelined, and no batch in flight has failed.
     may_pipeline: bool,
@@ -62,7 +62,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(
-        target: Target,
+        target: TargetPartition,
         settings: ProducerSettings,
         rounds: Arc<Rounds>,
         rng: Stream,
@@ -72,8 +72,8 @@ impl Writer {
             settings,
             rounds,
             producer_state: ProducerState::new(rng),
-            open: VecDeque::new(),
-            open_bytes: 0,
+            open_batch: VecDeque::new(),
+            open_batch_bytes: 0,
             in_flight: VecDeque::new(),
             window: Window::default(),
             may_pipeline: false,
@@ -87,21 +87,21 @@ impl Writer {
 
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued>) {
         loop {
-            self.gather(&mut queue);
+            self.fill_open_batch(&mut queue);
             let accepts_records = self.in_flight.is_empty() || self.can_pipeline();
-            let expires_at = self.in_flight.iter().filter_map(InFlight::expires_at).min();
+            let expires_at = self.in_flight.iter().filter_map(InFlightBatch::expires_at).min();
             let linger_deadline = if accepts_records { self.linger_deadline() } else { None };
-            if accepts_records && self.is_full() {
+            if accepts_records && self.is_open_batch_full() {
                 self.send(None);
-            } else if let Some(first) = self.in_flight.front_mut() {
+            } else if let Some(oldest) = self.in_flight.front_mut() {
                 tokio::select! {
                     biased;
-                    _ = first.request.advance(&self.target, None) => self.on_progress(),
+                    _ = oldest.request.advance(&self.target, None) => self.on_progress(),
                     () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire(),
                     Some(queued) = queue.recv(), if accepts_records => self.push(queued),
                     () = async { sleep_until(linger_deadline.unwrap_or_else(Instant::now)).await }, if linger_deadline.is_some() => self.send(None),
                 }
-            } else if self.open.is_empty() {
+            } else if self.open_batch.is_empty() {
                 let next = tokio::select! {
                     biased;
                     next = queue.recv() => next,
@@ -111,7 +111,7 @@ impl Writer {
                 self.push(queued);
             } else {
                 let round = self.rounds.wait().await;
-                self.gather(&mut queue);
+                self.fill_open_batch(&mut queue);
                 self.send(Some(round));
             }
         }
@@ -124,44 +124,45 @@ impl Writer {
             return;
         }
         let question = Question::Admits(self.settings.acks, 1);
-        let until = self.target.partitions.client().now() + PROBE_TIME;
-        let mut request = LeaderRequest::begin(&self.target, Expected::default(), question, until);
-        let ended = request.wait(&self.target, PROBE_TIME).await.and_then(|()| request.end().result);
-        self.is_failing.store(has_timed_out(&ended), Ordering::Relaxed);
+        let until = self.target.partitions.client().now() + PROBE_TIMEOUT;
+        let mut request = LeaderRequest::begin(&self.target, ExpectedLog::default(), question, until);
+        let result = request.wait(&self.target, PROBE_TIMEOUT).await.and_then(|()| request.end().result);
+        self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
     }
 
     fn push(&mut self, queued: Queued) {
-        self.open_bytes += self.length(&queued);
-        self.open.push_back(queued);
+        self.open_batch_bytes += self.encoded_bytes(&queued);
+        self.open_batch.push_back(queued);
     }
 
     /// Returns the encoded size of a record. An opaque batch counts as a full batch.
-    fn length(&self, queued: &Queued) -> usize {
+    fn encoded_bytes(&self, queued: &Queued) -> usize {
         match &queued.content {
             Content::Record(record) => records::length(record),
             Content::Batch(_) => self.settings.batch_bytes.saturating_add(1).min(usize::MAX / 2),
         }
     }
 
-    fn gather(&mut self, queue: &mut mpsc::Receiver<Queued>) {
-        while !self.is_full()
+    fn fill_open_batch(&mut self, queue: &mut mpsc::Receiver<Queued>) {
+        while !self.is_open_batch_full()
             && let Ok(queued) = queue.try_recv()
         {
             self.push(queued);
         }
     }
 
-    fn is_full(&self) -> bool {
-        let has_batch = self.open.back().is_some_and(|last| matches!(last.content, Content::Batch(_)));
-        has_batch
-            || self.open_bytes > self.settings.batch_bytes
-            || self.open.len() >= self.settings.batch_records.max(1)
+    fn is_open_batch_full(&self) -> bool {
+        let ends_with_opaque =
+            self.open_batch.back().is_some_and(|last| matches!(last.content, Content::Batch(_)));
+        ends_with_opaque
+            || self.open_batch_bytes > self.settings.batch_bytes
+            || self.open_batch.len() >= self.settings.batch_records.max(1)
     }
 
     /// Returns the time at which the next batch stops waiting for more records: after a quarter of its oldest record's timeout.
     fn linger_deadline(&self) -> Option<Instant> {
         let ProducerSettings { timeout, patience, .. } = self.settings;
-        let queued_at = self.open.front()?.deadline.checked_sub(timeout + patience)?;
+        let queued_at = self.open_batch.front()?.deadline.checked_sub(timeout + patience)?;
         Some(queued_at + LINGER_MIN.max(timeout / 4))
     }
 
@@ -178,20 +179,20 @@ impl Writer {
     /// Claims the records of the next batch.
     fn take_batch(&mut self) -> Vec<Queued> {
         let mut batch = Vec::<Queued>::new();
-        let mut bytes = 0;
-        while let Some(next) = self.open.front() {
-            let length = self.length(next);
-            let is_alone = |queued: &Queued| matches!(queued.content, Content::Batch(_));
+        let mut batch_bytes = 0;
+        while let Some(next) = self.open_batch.front() {
+            let record_bytes = self.encoded_bytes(next);
+            let is_opaque = |queued: &Queued| matches!(queued.content, Content::Batch(_));
             if batch.first().is_some_and(|first| {
-                is_alone(first) || is_alone(next) || bytes + length > self.settings.batch_bytes
+                is_opaque(first) || is_opaque(next) || batch_bytes + record_bytes > self.settings.batch_bytes
             }) {
                 break;
             }
-            self.open_bytes -= length;
-            if let Some(next) = self.open.pop_front()
+            self.open_batch_bytes -= record_bytes;
+            if let Some(next) = self.open_batch.pop_front()
                 && next.claim.try_take()
             {
-                bytes += length;
+                batch_bytes += record_bytes;
                 batch.push(next);
             }
         }
@@ -200,63 +201,67 @@ impl Writer {
 
     fn send(&mut self, round: Option<Arc<Round>>) {
         let ProducerSettings { acks, timeout, .. } = self.settings;
-        let is_busy = self.is_full() || !self.in_flight.is_empty();
-        self.may_pipeline = is_busy && acks == Acks::All && self.target.partitions.has_exchanges();
+        let has_backlog = self.is_open_batch_full() || !self.in_flight.is_empty();
+        self.may_pipeline = has_backlog && acks == Acks::All && self.target.partitions.has_exchanges();
         let batch = self.take_batch();
         let Some(deadline) = batch.iter().map(|queued| queued.deadline).max() else { return };
         let mut records = Vec::with_capacity(batch.len());
-        let mut opaque = None;
+        let mut opaque_payload = None;
         let mut callers = VecDeque::with_capacity(batch.len());
         for Queued { content, deadline, caller, .. } in batch {
             match content {
                 Content::Record(record) => records.push(record),
-                Content::Batch(batch) => opaque = Some(Payload::Opaque(batch)),
+                Content::Batch(batch) => opaque_payload = Some(Payload::Opaque(batch)),
             }
             callers.push_back((deadline, caller));
         }
-        let payload = opaque.unwrap_or_else(|| Payload::of(records));
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let count = payload.count();
+        let payload = opaque_payload.unwrap_or_else(|| Payload::of(records));
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let record_count = payload.count();
         let bytes = payload.bytes();
         let produce = Produce {
             acks,
-            timeout: remaining.min(timeout),
-            count,
+            timeout: time_left.min(timeout),
+            count: record_count,
             stamp: None,
             records: Default::default(),
         };
         let producer_slot = (acks == Acks::All)
-            .then(|| self.producer_state.begin(count, self.target.partitions.has_fencing()));
+            .then(|| self.producer_state.begin(record_count, self.target.partitions.has_fencing()));
         let question = match &producer_slot {
             Some(producer_slot) => producer_slot.question(produce),
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
-        let before =
-            self.in_flight.back().and_then(|before| before.producer_slot.as_ref()).map(ProducerSlot::stamp);
+        let predecessor = self
+            .in_flight
+            .back()
+            .and_then(|predecessor| predecessor.producer_slot.as_ref())
+            .map(ProducerSlot::stamp);
         let batch = NewBatch {
             payload,
-            before,
-            repeats_for: timeout,
-            is_refused: self.is_failing.load(Ordering::Relaxed),
+            predecessor,
+            retry_window: timeout,
+            is_batch_refused: self.is_failing.load(Ordering::Relaxed),
         };
-        let until = self.target.partitions.client().now() + remaining;
+        let until = self.target.partitions.client().now() + time_left;
         let request = LeaderRequest::begin_batch(&self.target, question, until, batch);
-        self.in_flight.push_back(InFlight::new(request, producer_slot, bytes, callers, round));
+        self.in_flight.push_back(InFlightBatch::new(request, producer_slot, bytes, callers, round));
     }
 
     /// Continues after an event of the oldest batch. If that has ended, reports its result to its senders.
     fn on_progress(&mut self) {
-        let Some(mut ended) = self.in_flight.pop_front_if(|first| first.request.result().is_some()) else {
-            let has_failed = self.in_flight.front().is_some_and(|first| first.request.has_failed());
+        let Some(mut ended_batch) = self.in_flight.pop_front_if(|oldest| oldest.request.result().is_some())
+        else {
+            let has_failed = self.in_flight.front().is_some_and(|oldest| oldest.request.has_failed());
             return self.is_failing.store(has_failed, Ordering::Relaxed);
         };
-        let has_failed = ended.request.has_failed();
-        let producer_slot = ended.producer_slot.take();
-        let count = ended.request.count();
-        let bytes = ended.bytes;
-        let result = ended.report();
+        let has_failed = ended_batch.request.has_failed();
+        let producer_slot = ended_batch.producer_slot.take();
+        let record_count = ended_batch.request.count();
+        let bytes = ended_batch.bytes;
+        let result = ended_batch.report();
         if let Some(producer_slot) = producer_slot {
-            self.producer_state.end(producer_slot, &result, count);
+            self.producer_state.end(producer_slot, &result, record_count);
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
         // The batches behind a failed one have failed, too, and so would those that are sent after them.
@@ -265,12 +270,12 @@ impl Writer {
             self.window.acknowledge(self.target.partitions.client().now(), bytes);
         }
         if result.is_ok() && has_failed {
-            let mut before = None;
+            let mut predecessor = None;
             for batch in &mut self.in_flight {
-                if !batch.request.resume(&self.target, before) {
+                if !batch.request.resume(&self.target, predecessor) {
                     break;
                 }
-                before = batch.producer_slot.as_ref().map(ProducerSlot::stamp);
+                predecessor = batch.producer_slot.as_ref().map(ProducerSlot::stamp);
             }
         }
     }
