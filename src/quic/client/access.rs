@@ -63,13 +63,13 @@ impl Client {
     /// Fails if no node can be reached, and with [`ClientError::NotUpgraded`] if the answer depends on one before 0.1.4.
     pub async fn has_seen(&self, subject: Revocation) -> Result<bool, ClientError> {
         let mut requests = JoinSet::new();
-        for address in
-            self.members_of_any_node().await?.members.into_iter().filter_map(|member| member.address)
-        {
+        let members = self.members_of_any_node().await?.members;
+        for address in members.into_iter().filter_map(|member| member.address) {
             let client = self.with_timeout(MEMBER_TIMEOUT);
             let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
             requests.spawn(async move { client.request(&address, request.into()).await });
         }
+        // The result unless a member has seen the subject.
         let mut fallback_result = Ok(false);
         while let Some(joined) = requests.join_next().await {
             match joined {
@@ -79,6 +79,7 @@ impl Client {
                     Some(_) => {}
                     None => fallback_result = Err(not_upgraded_error()),
                 },
+                // A member that is down has seen nothing.
                 Ok(_) | Err(_) => {}
             }
         }
@@ -107,7 +108,7 @@ impl Client {
         self.change_policy(Change::Restrict(client, grants)).await
     }
 
-    /// Adds grants to those of a restricted client. One that has none of its own starts with a copy of those of `client`.
+    /// Adds grants to a restricted client. If it has none of its own, it starts with a copy of the grants of the name `client`.
     ///
     /// # Errors
     ///
@@ -125,7 +126,7 @@ impl Client {
         self.change_policy(Change::Withdraw(client, grants)).await
     }
 
-    /// Removes the grants of a client. It then has those of `client`, or else full access.
+    /// Removes the grants of a client. It then has the grants of the name `client`, or else full access.
     ///
     /// # Errors
     ///
@@ -153,7 +154,8 @@ impl Client {
         let Transport::Quic(connections) = &self.shared.transport else { return Ok(()) };
         for member in self.members_of_any_node().await?.members {
             let Some(address) = &member.address else { continue };
-            if timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await == Ok(Some(certificate)) {
+            let member_certificate = timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await;
+            if member_certificate == Ok(Some(certificate)) {
                 return Err(PolicyError::Member(member.node).into());
             }
         }

@@ -22,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between two attempts to remove a node with the only copy of a partition. The audit log has each of them.
 const ONLY_COPY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// The supported feature level in a refusal that is caused by a member that has not registered yet.
+const LEVEL_UNREPORTED: u16 = 0;
+
 /// # Administration
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 impl Client {
@@ -104,7 +107,8 @@ impl Client {
     /// [`ClientError::Unknown`] if it has stepped down, but that voter does not lead. Otherwise fails like
     /// [`Client::propose`].
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
-        if to.is_some() && self.members().await?.leader == to {
+        let is_already_leader = to.is_some() && self.members().await?.leader == to;
+        if is_already_leader {
             return Ok(to);
         }
         let client = self.begin_operation().await?;
@@ -125,6 +129,7 @@ impl Client {
         }
     }
 
+    /// Repeats a request until the membership shows that it `is_applied`, and returns that membership.
     async fn change_membership(
         &self,
         make_request: impl Fn() -> Request + Sync,
@@ -210,9 +215,11 @@ impl Client {
         self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= level)
     }
 
+    /// Raises the level with a compare-and-set. `current_level` is a guess, which a refusal corrects.
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
     async fn raise_level_from(&self, mut current_level: u16, target_level: u16) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.request_timeout();
+        // The error of an earlier attempt that may have raised the level.
         let mut unknown_outcome = None;
         loop {
             let command = Box::new(Command::SetFeatureLevel { from: current_level, to: target_level });
@@ -239,12 +246,11 @@ impl Client {
                     self.shared.back_off(deadline).await;
                     continue;
                 }
-                Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_))))
-                    if unknown_outcome.is_none() || reason != Rejection::Forbidden =>
-                {
-                    return Err(ClientError::NotUpgraded(format!(
-                        "cannot raise the feature level: {reason}"
-                    )));
+                Err(ClientError::Rejected(reason @ Rejection::Unregistered(_))) => {
+                    return Err(cannot_raise_error(&reason));
+                }
+                Err(ClientError::Rejected(reason @ Rejection::Forbidden)) if unknown_outcome.is_none() => {
+                    return Err(cannot_raise_error(&reason));
                 }
                 Err(error) => return Err(unknown_outcome.unwrap_or(error)),
             };
@@ -253,18 +259,24 @@ impl Client {
                 MetadataRefusal::FeatureLevel { current } if current != current_level => {
                     current_level = current
                 }
-                MetadataRefusal::NodeLacksFeatures { features: 0, .. }
+                MetadataRefusal::NodeLacksFeatures { features: LEVEL_UNREPORTED, .. }
                     if self.has_feature_level(target_level).await =>
                 {
                     return Ok(());
                 }
-                MetadataRefusal::NodeLacksFeatures { features: 0, .. } if Instant::now() < deadline => {
+                MetadataRefusal::NodeLacksFeatures { features: LEVEL_UNREPORTED, .. }
+                    if Instant::now() < deadline =>
+                {
                     self.shared.back_off(deadline).await;
                 }
                 refusal => return Err(ClientError::NotUpgraded(refusal.to_string())),
             }
         }
     }
+}
+
+fn cannot_raise_error(reason: &Rejection) -> ClientError {
+    ClientError::NotUpgraded(format!("cannot raise the feature level: {reason}"))
 }
 
 fn find_member(members: &Members, node: NodeId) -> Option<&MemberStatus> {

@@ -37,6 +37,7 @@ impl Client {
     ///
     /// [`OnlineBackupError`] if the file exists or the backup fails. No file is left behind.
     pub async fn back_up_to_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
+        // The last attempt follows the loop.
         for _ in 1..ATTEMPTS_MAX {
             match self.write_backup_file(path, on_gap).await {
                 Err(error @ OnlineBackupError::Interrupted { .. }) => {
@@ -65,15 +66,15 @@ impl Client {
                 while !unwritten.is_empty() {
                     match poll_fn(|cx| Pin::new(&mut *out).poll_write(cx, unwritten)).await? {
                         0 => return Err(io::ErrorKind::WriteZero.into()),
-                        written => unwritten = &unwritten[written..],
+                        written_bytes => unwritten = &unwritten[written_bytes..],
                     }
                 }
             }
             poll_fn(|cx| Pin::new(&mut *out).poll_flush(cx)).await
         };
-        let (report, written) =
+        let (report, write_result) =
             tokio::join!(biased; self.unless_closed(self.copy_cluster(sender, on_gap)), write_output);
-        written?;
+        write_result?;
         report?
     }
 

@@ -1,7 +1,7 @@
 //! The memory for records that a manager has read, and the application has not taken yet.
 //!
 //! Each consumer or group member has a *share*, for all of its partitions. A share can grow only while it is smaller than the
-//! rest of the budget, like a queue of a switch with dynamic thresholds (Choudhury and Hahne, 1998). So a slow member leaves room for
+//! rest of the budget, like a queue of a switch with dynamic thresholds (Choudhury and Hahne, 1998). So a slow member leaves space for
 //! the others. One read of each share at a time may *overdraw* it, so nothing can stop a share, or the read that has waited longest.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,12 +18,24 @@ const BUDGET_BYTES: usize = 32 * 1024 * 1024;
 /// Smallest and largest size of a read in bytes. A single batch may exceed it.
 const READ_BYTES_MIN: u32 = 16 * 1024;
 pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
+/// Factor by which a share may exceed the rest of the budget for a read that has not been sent yet.
+const NEW_READ_FACTOR: usize = 1;
 /// Factor by which a share may exceed the rest of the budget for records that have arrived already.
 const ARRIVED_RECORDS_FACTOR: usize = 3;
 
-/// The bytes that all shares of a manager hold. Its lock also guards their counters.
+/// The memory of one manager.
 #[derive(Clone, Default)]
-pub(super) struct Budget(Arc<Mutex<usize>>);
+pub(super) struct Budget {
+    /// The bytes that all shares hold. This lock also guards the counters of the shares.
+    used_bytes: Arc<Mutex<usize>>,
+}
+
+/// Whether a reservation that does not fit may take the one overdraft of its share.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Overdraft {
+    Allowed,
+    Forbidden,
+}
 
 /// The part of a manager's memory that one reader of any number of partitions uses.
 #[derive(Clone)]
@@ -35,18 +47,21 @@ struct Share {
     read_bytes: u32,
     /// Bytes of all reservations.
     reserved_bytes: AtomicUsize,
+    /// Whether a reservation holds the overdraft.
     is_overdrawn: AtomicBool,
     /// Memory of the largest recent read.
     recent_read_bytes: AtomicUsize,
-    /// The queue of the reads that wait for room.
+    /// The queue of the reads that wait for space.
     waiters: tokio::sync::Mutex<()>,
-    has_shrunk: Notify,
+    /// Wakes the first waiter when a reservation shrinks.
+    space_freed: Notify,
 }
 
 /// Bytes of a share, which return to the budget when this is dropped.
 pub struct Reservation {
     share: Arc<Share>,
     bytes: usize,
+    /// Whether this is the one reservation that may exceed the limit of its share.
     holds_overdraft: bool,
 }
 
@@ -61,7 +76,7 @@ impl Budget {
             is_overdrawn: AtomicBool::new(false),
             recent_read_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
             waiters: tokio::sync::Mutex::default(),
-            has_shrunk: Notify::new(),
+            space_freed: Notify::new(),
         }))
     }
 }
@@ -78,30 +93,32 @@ impl MemoryShare {
 
     /// Records the memory that a read has taken. The estimate decays by an eighth with each smaller read.
     pub(super) fn record_read(&self, bytes: usize) {
-        self.0.recent_read_bytes.store(bytes.max(self.0.recent_read_bytes.load(Relaxed) / 8 * 7), Relaxed);
+        let decayed_bytes = self.0.recent_read_bytes.load(Relaxed) / 8 * 7;
+        self.0.recent_read_bytes.store(bytes.max(decayed_bytes), Relaxed);
     }
 
     fn empty_reservation(&self) -> Reservation {
         Reservation { share: Arc::clone(&self.0), bytes: 0, holds_overdraft: false }
     }
 
-    /// Waits for room, behind the other reads of this share.
+    /// Waits for space, behind the other reads of this share.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = self.empty_reservation();
         if bytes > 0 {
             let _queue_position = self.0.waiters.lock().await;
-            while !reservation.try_resize_within(bytes, 1, true) {
-                self.0.has_shrunk.notified().await;
+            while !reservation.try_resize_within(bytes, NEW_READ_FACTOR, Overdraft::Allowed) {
+                self.0.space_freed.notified().await;
             }
         }
         reservation
     }
 
-    /// Reserves room for reading ahead, if there is any that no other read waits for.
+    /// Reserves space for reading ahead, unless the share is full or another read waits.
     pub(super) fn try_reserve_prefetch(&self, bytes: usize) -> Option<Reservation> {
         let _queue_position = self.0.waiters.try_lock().ok()?;
         let mut reservation = self.empty_reservation();
-        reservation.try_resize_within(bytes, 1, false).then_some(reservation)
+        let is_reserved = reservation.try_resize_within(bytes, NEW_READ_FACTOR, Overdraft::Forbidden);
+        is_reserved.then_some(reservation)
     }
 }
 
@@ -110,22 +127,23 @@ impl Reservation {
         self.bytes
     }
 
-    /// Makes it as large as the records that have arrived. Returns `false` if there is no room for them.
+    /// Resizes the reservation for records that have arrived. Returns `false` if there is no space for them.
     pub(super) fn try_resize(&mut self, new_bytes: usize) -> bool {
-        let has_no_waiters = self.share.waiters.try_lock().is_ok();
-        self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, has_no_waiters)
+        // The overdraft belongs to the read that has waited longest.
+        let has_waiters = self.share.waiters.try_lock().is_err();
+        let overdraft = if has_waiters { Overdraft::Forbidden } else { Overdraft::Allowed };
+        self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, overdraft)
     }
 
-    /// Changes its size, unless the share would grow beyond `factor` times the rest of the budget.
-    fn try_resize_within(&mut self, new_bytes: usize, factor: usize, may_overdraw: bool) -> bool {
+    /// Resizes the reservation, unless the share would grow beyond `factor` times the rest of the budget.
+    fn try_resize_within(&mut self, new_bytes: usize, factor: usize, overdraft: Overdraft) -> bool {
         let share = &self.share;
-        let mut budget_used_bytes = lock(&self.share.budget.0);
-        let total_bytes = *budget_used_bytes - self.bytes + new_bytes;
-        let share_bytes = share.reserved_bytes.load(Relaxed) - self.bytes + new_bytes;
-        let fits = new_bytes <= self.bytes
-            || share_bytes <= factor * Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(total_bytes);
+        let mut budget_used_bytes = lock(&share.budget.used_bytes);
+        let new_total_bytes = *budget_used_bytes - self.bytes + new_bytes;
+        let new_share_bytes = share.reserved_bytes.load(Relaxed) - self.bytes + new_bytes;
+        let fits = new_bytes <= self.bytes || new_share_bytes <= factor * free_bytes(new_total_bytes);
         if !fits && !self.holds_overdraft {
-            if !may_overdraw {
+            if overdraft == Overdraft::Forbidden {
                 return false;
             }
             let was_overdrawn = share.is_overdrawn.swap(true, Relaxed);
@@ -138,20 +156,31 @@ impl Reservation {
             self.holds_overdraft = false;
             share.is_overdrawn.store(false, Relaxed);
         }
-        *budget_used_bytes = total_bytes;
-        share.reserved_bytes.store(share_bytes, Relaxed);
+        *budget_used_bytes = new_total_bytes;
+        share.reserved_bytes.store(new_share_bytes, Relaxed);
         let has_shrunk = new_bytes < self.bytes;
         self.bytes = new_bytes;
         if has_shrunk {
-            share.has_shrunk.notify_one();
+            share.space_freed.notify_one();
         }
         true
     }
+
+    /// Returns all bytes to the budget.
+    pub(super) fn release(&mut self) {
+        // Shrinking always succeeds.
+        self.try_resize(0);
+    }
+}
+
+/// Returns the rest of the budget.
+fn free_bytes(used_bytes: usize) -> usize {
+    Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(used_bytes)
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.try_resize(0);
+        self.release();
     }
 }
 
@@ -183,7 +212,7 @@ mod tests {
         assert_eq!(Vec::from_iter(held.iter().map(Vec::len)), [17, 8, 4, 2, 1, 1, 1]);
         assert!(budget.share(1).try_reserve_prefetch(1).is_none() && !held[0][0].try_resize(2 * MIB));
         held.clear();
-        assert_eq!(*lock(&budget.0), 0);
+        assert_eq!(*lock(&budget.used_bytes), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Creates and configures a [`Client`].
 
 use core::time::Duration;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::Semaphore;
@@ -82,8 +82,8 @@ impl Client {
             reloader,
             clock: TokioClock::start(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
-            next_discovery_at_ns: 0.into(),
-            jitter: Mutex::new(entropy.stream("client backoff", 0)),
+            next_discovery_at_ns: AtomicU64::new(0),
+            rng: Mutex::new(entropy.stream("client backoff", 0)),
             lifecycle: Lifecycle::default(),
         };
         let request_timeout = config.timeout.min(TIMEOUT_MAX);
@@ -120,7 +120,7 @@ impl Client {
         }
     }
 
-    /// Makes the client also dial the node on its own host where that listens.
+    /// Makes the client dial the node on its own host at its listening address, as well as at the advertised one.
     #[cfg(feature = "config-base")]
     pub(crate) fn reach_locally(&self, local_address: super::expectations::LocalAddress) {
         if let Transport::Quic(connections) = &self.shared.transport {

@@ -15,7 +15,7 @@ use super::expectations::Expectations;
 use super::node_connection::{Dialer, FailedDial, NodeConnection, Slot, Traffic};
 use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, DenialKind, Sender};
-use crate::base::id::{ClusterName, PeerName};
+use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, Failure, Nodes, reason_at};
@@ -39,6 +39,7 @@ pub(super) struct Connections {
     /// The credentials with which the client was opened.
     initial_credentials: Credentials,
     reloader: CertificateReloader,
+    /// Increases whenever the client's certificate is replaced.
     certificate_generation: Signal<u64>,
     pub(super) cluster: ClusterName,
     pub(super) expectations: Mutex<Expectations>,
@@ -147,13 +148,13 @@ impl Connections {
         let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();
-        let not_connected_failure = |_| Failure::NotSent(self.not_connected_reason(address));
-        let failure =
-            timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected_failure)?.failure();
-        if let Some(failure) = failure
-            && let Some(refusal) = failure.refusal(generation, requested_at)
+        let not_connected = |_| Failure::NotSent(self.not_connected_reason(address));
+        let failed_dial = timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected)?.failure();
+        if let Some(failed_dial) = failed_dial
+            && let Some(refusal) = failed_dial.refusal(generation, requested_at)
         {
             self.check_certificate_is_current(generation).await?;
+            // A new certificate ends the wait for the next dial.
             let renewal = self
                 .certificate_generation
                 .wait_for(|current_generation| (current_generation != generation).then_some(()));
@@ -165,7 +166,7 @@ impl Connections {
         }
         let stream = timeout_at(connect_deadline, self.request_stream(slot, address, requested_at, traffic))
             .await
-            .map_err(not_connected_failure)?;
+            .map_err(not_connected)?;
         if matches!(stream, Err(Failure::Refused(_))) {
             self.check_certificate_is_current(generation).await?;
         }
@@ -176,19 +177,24 @@ impl Connections {
     pub(super) fn denial(&self, nodes: &Nodes) -> Option<ClientError> {
         let now = Instant::now();
         let generation = self.certificate_generation.get();
-        let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
-            let failure = match slot.try_lock() {
-                Ok(slot) => slot.failure(),
+        let mut refusal_reasons = SortedMap::new();
+        for (address, slot) in lock(&self.node_connections).iter() {
+            let failed_dial = match slot.try_lock() {
+                Ok(node_connection) => node_connection.failure(),
+                // A dial in progress holds the lock.
                 Err(_) => self.last_failure(address),
             };
-            let refusal = failure?.refusal(generation, now)?;
-            (now < refusal.redial_at + REFUSAL_GRACE).then(|| (address.clone(), refusal.error.reason))
-        };
-        let refusals: SortedMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
-        let (address, reason) = refusals.first_key_value()?;
-        nodes
-            .is_majority(|node_address| refusals.contains_key(node_address))
-            .then(|| ClientError::refused(&reason_at(address, reason)))
+            if let Some(failed_dial) = failed_dial
+                && let Some(refusal) = failed_dial.refusal(generation, now)
+                && now < refusal.redial_at + REFUSAL_GRACE
+            {
+                refusal_reasons.insert(address.clone(), refusal.error.reason);
+            }
+        }
+        let (address, reason) = refusal_reasons.first_key_value()?;
+        let is_refused_by_majority =
+            nodes.is_majority(|node_address| refusal_reasons.contains_key(node_address));
+        is_refused_by_majority.then(|| ClientError::refused(&reason_at(address, reason)))
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
@@ -197,6 +203,7 @@ impl Connections {
         let node_connection = node_connections.get(address)?.try_lock().ok()?;
         let stream = match traffic {
             Traffic::Requests => node_connection.request_stream.as_ref(),
+            // Each long poll picks the least loaded stream.
             Traffic::LongPolls => None,
             Traffic::Exchanges(direction) => node_connection.exchange_streams.get(&direction),
         };
@@ -209,14 +216,10 @@ impl Connections {
     pub(super) fn drop_stale_connections(&self, members: &Members) {
         let mut node_connections = lock(&self.node_connections);
         node_connections.retain(|address, slot| {
-            let Some(connected_node) = slot.try_lock().ok().and_then(|connection| connection.node) else {
-                return true;
-            };
-            let members_at_address =
-                || members.members.iter().filter(|member| member.address.as_ref() == Some(address));
-            let is_wrong_node = members_at_address().next().is_some()
-                && members_at_address().all(|member| member.node != connected_node);
-            !is_wrong_node && !members.removed.contains(&connected_node)
+            let Ok(node_connection) = slot.try_lock() else { return true };
+            let Some(connected_node) = node_connection.node else { return true };
+            drop(node_connection);
+            !is_wrong_node(members, address, connected_node) && !members.removed.contains(&connected_node)
         });
     }
 
@@ -229,8 +232,10 @@ impl Connections {
 
     /// Returns why there is no connection to this address yet.
     fn not_connected_reason(&self, address: &PeerName) -> String {
-        self.last_failure(address)
-            .map_or_else(|| "it does not answer".to_owned(), |failure| failure.error.reason)
+        match self.last_failure(address) {
+            Some(failed_dial) => failed_dial.error.reason,
+            None => "it does not answer".to_owned(),
+        }
     }
 
     fn last_failure(&self, address: &PeerName) -> Option<FailedDial> {
@@ -246,7 +251,9 @@ impl Connections {
         traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
         let mut node_connection = slot.lock_owned().await;
-        if let Some(request_stream) = node_connection.request_stream.clone().filter(RequestStream::is_open) {
+        if let Some(request_stream) = node_connection.request_stream.clone()
+            && request_stream.is_open()
+        {
             return node_connection.stream_for(traffic, request_stream).await;
         }
         // A caller that waited for another caller's failed dial does not repeat the dial.
@@ -276,4 +283,12 @@ impl Connections {
         });
         dial_task.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
     }
+}
+
+/// Returns whether an address belongs to a member, and another node has answered at it.
+fn is_wrong_node(members: &Members, address: &PeerName, connected_node: NodeId) -> bool {
+    let members_at_address =
+        || members.members.iter().filter(|member| member.address.as_ref() == Some(address));
+    let is_member_address = members_at_address().next().is_some();
+    is_member_address && members_at_address().all(|member| member.node != connected_node)
 }

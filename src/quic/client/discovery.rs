@@ -20,7 +20,7 @@ use crate::quic::task::spawn;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// Asks a node that has just answered for the members, unless one was asked recently.
+    /// Asks a node that has just answered for the members, unless the client has asked recently.
     pub(super) fn discover_members_if_due(&self, now: time::Instant, address: &PeerName) {
         let next_discovery_at_ns = &self.shared.next_discovery_at_ns;
         let due_at_ns = next_discovery_at_ns.load(Ordering::Relaxed);
@@ -28,6 +28,7 @@ impl Client {
         if now.as_nanos() < due_at_ns {
             return;
         }
+        // Of several concurrent callers, only the one that advances the time sends the request.
         let is_claimed = next_discovery_at_ns
             .compare_exchange(due_at_ns, following_due_at_ns, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok();

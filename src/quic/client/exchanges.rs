@@ -47,6 +47,7 @@ pub(super) struct Link {
 
 struct LinkState {
     channel: Channel,
+    /// The caller of each request in the channel, by the tag that the channel has given it.
     callers: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Time at which the node has last sent records.
     last_progress_at: Option<Instant>,
@@ -56,11 +57,15 @@ struct LinkState {
 pub(super) struct Ticket {
     link: Arc<Link>,
     outcome: oneshot::Receiver<Outcome>,
+    /// `None` once the request has an outcome or is withdrawn.
     delivery: Option<Delivery>,
 }
 
+/// How a request reaches its node.
 enum Delivery {
-    InExchange(u64),
+    /// Through the channel, which knows it by this tag.
+    InExchange { tag: u64 },
+    /// As a request of its own, which this task sends.
     Standalone(AbortHandle),
 }
 
@@ -109,8 +114,10 @@ impl Exchanges {
             let address = address.clone();
             let link = Arc::clone(&link);
             let task = self.runtime.spawn(async move {
-                let outcome = client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
-                lock(&link.state).deliver(caller, (None, outcome));
+                let result = client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
+                // Only the reply to an exchange names its cluster.
+                let cluster = None;
+                lock(&link.state).deliver(caller, (cluster, result));
             });
             Delivery::Standalone(task.abort_handle())
         } else {
@@ -118,7 +125,7 @@ impl Exchanges {
             let tag = state.channel.submit(addressed, payload);
             state.callers.insert(tag, caller);
             link.wake_task.notify_one();
-            Delivery::InExchange(tag)
+            Delivery::InExchange { tag }
         };
         Ticket { link, outcome, delivery: Some(delivery) }
     }
@@ -135,7 +142,8 @@ impl Drop for Exchanges {
 impl LinkState {
     fn deliver(&mut self, caller: oneshot::Sender<Outcome>, outcome: Outcome) {
         let (_, result) = &outcome;
-        if result.as_ref().is_ok_and(|reply| reply.bulk() > 0) {
+        let has_records = result.as_ref().is_ok_and(|reply| reply.bulk() > 0);
+        if has_records {
             self.last_progress_at = Some(Instant::now());
         }
         // The caller may have given up.
@@ -154,6 +162,7 @@ impl Link {
         lock(&self.state).channel.has_capacity()
     }
 
+    /// Connects to the node, sends the exchanges that the channel forms, and passes it their replies.
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
         let mut exchanges_in_flight = JoinSet::new();
         let mut pending_dial = None::<BoxedFuture<'_, Result<(), Failure>>>;
@@ -176,7 +185,8 @@ impl Link {
             // Callers that were woken together share an exchange.
             yield_now().await;
             // Requests wait for a connection in the queue, from which they can still be withdrawn.
-            if pending_dial.is_none() && !has_just_connected && lock(&self.state).channel.has_queued() {
+            let may_dial = pending_dial.is_none() && !has_just_connected;
+            if may_dial && lock(&self.state).channel.has_queued() {
                 pending_dial = client.dial(&address, Traffic::Exchanges(direction));
             }
             while pending_dial.is_none() {
@@ -197,7 +207,9 @@ impl Link {
                     Poll::Ready((exchange_number, outcome)) => {
                         self.answered(&client, exchange_number, outcome)
                     }
-                    Poll::Pending => drop(exchanges_in_flight.spawn(exchange)),
+                    Poll::Pending => {
+                        exchanges_in_flight.spawn(exchange);
+                    }
                 }
             }
         }
@@ -220,9 +232,9 @@ impl Link {
 }
 
 impl Ticket {
-    /// Drops all but the last `kept_count` records of a batch, unless it was sent. Returns whether it was not.
+    /// Drops all but the last `kept_count` records of a batch, unless it was sent. Returns `false` if it was sent.
     pub(super) fn keep_last(&self, kept_count: usize) -> bool {
-        let Some(Delivery::InExchange(tag)) = self.delivery else { return false };
+        let Some(Delivery::InExchange { tag }) = self.delivery else { return false };
         let mut state = lock(&self.link.state);
         let Some(payload) = state.channel.unsent_payload(tag) else { return false };
         payload.keep_last(kept_count);
@@ -230,7 +242,7 @@ impl Ticket {
     }
 
     /// Takes the outcome, if it has arrived.
-    pub(super) fn outcome(&mut self) -> Option<Outcome> {
+    pub(super) fn take_outcome(&mut self) -> Option<Outcome> {
         let outcome = self.outcome.try_recv().ok()?;
         self.delivery = None;
         Some(outcome)
@@ -239,15 +251,17 @@ impl Ticket {
     /// Withdraws the request. Returns whether it certainly was not sent.
     pub(super) fn withdraw(&mut self) -> bool {
         match self.delivery.take() {
-            Some(Delivery::InExchange(tag)) => {
+            Some(Delivery::InExchange { tag }) => {
                 let mut state = lock(&self.link.state);
                 state.callers.remove(&tag);
-                return state.channel.withdraw(tag);
+                state.channel.withdraw(tag)
             }
-            Some(Delivery::Standalone(task)) => task.abort(),
-            None => {}
+            Some(Delivery::Standalone(task)) => {
+                task.abort();
+                false
+            }
+            None => false,
         }
-        false
     }
 }
 
@@ -255,11 +269,10 @@ impl Future for Ticket {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
-        let outcome = core::task::ready!(Pin::new(&mut self.outcome).poll(context));
+        let received = core::task::ready!(Pin::new(&mut self.outcome).poll(context));
         self.delivery = None;
-        Poll::Ready(
-            outcome.unwrap_or_else(|_| (None, Err(Failure::Lost("the runtime has stopped".to_owned())))),
-        )
+        let runtime_stopped = |_| (None, Err(Failure::Lost("the runtime has stopped".to_owned())));
+        Poll::Ready(received.unwrap_or_else(runtime_stopped))
     }
 }
 

@@ -40,19 +40,27 @@ impl Expectations {
         address: &PeerName,
         cluster: &ClusterName,
     ) -> Result<Connection, DialError> {
-        let Some(local_address) =
-            self.local_address.as_ref().filter(|local_address| local_address.advertised == *address)
-        else {
-            return dial(endpoint, address, cluster).await;
+        let local_address = match &self.local_address {
+            Some(local_address) if local_address.advertised == *address => local_address,
+            Some(_) | None => return dial(endpoint, address, cluster).await,
         };
+        // If both dials fail, the first of them has replaced this placeholder.
         let mut advertised_error = DialError::from(String::new());
-        let dial_advertised =
-            async { dial(endpoint, address, cluster).await.map_err(|error| advertised_error = error).ok() };
+        let dial_advertised = async {
+            match dial(endpoint, address, cluster).await {
+                Ok(connection) => Some(connection),
+                Err(error) => {
+                    advertised_error = error;
+                    None
+                }
+            }
+        };
         let dial_listening = async {
             sleep(ADVERTISED_HEAD_START).await;
             let connection = dial(endpoint, &local_address.listening, cluster).await.ok()?;
             let identity = identify(&connection, cluster).ok()?;
-            (identity.caller == Caller::Node(local_address.node)).then_some(connection)
+            let is_expected_node = identity.caller == Caller::Node(local_address.node);
+            is_expected_node.then_some(connection)
         };
         let connection = tokio::select! {
             biased;

@@ -10,6 +10,9 @@ use crate::application::access::{Access, DenialKind, Grant, Resource};
 use crate::application::kv::{OPERATIONS_MAX, Operation, Range, Scan, Test, Transaction, system};
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 
+/// Number of positions that one transaction changes. Its remaining operation fences the running members.
+const POSITIONS_PER_TRANSACTION: usize = OPERATIONS_MAX - 1;
+
 /// Reads and resets the committed positions of a consumer group, without joining it.
 ///
 /// A group is identified by its name and its topic. The client's [prefix](Client::with_prefix) is part of the name.
@@ -48,11 +51,10 @@ impl GroupPositions {
             Err(error) => return Err(error),
         };
         let mut groups = BTreeSet::new();
-        for grant in grants
-            .iter()
-            .filter(|grant| grant.resource == Resource::Group && grant.prefix.starts_with(&prefix))
-        {
-            groups.extend(GroupPositions::list_within(client, grant).await?);
+        for grant in &grants {
+            if grant.resource == Resource::Group && grant.prefix.starts_with(&prefix) {
+                groups.extend(GroupPositions::list_within(client, grant).await?);
+            }
         }
         Ok(groups.into_iter().collect())
     }
@@ -64,11 +66,14 @@ impl GroupPositions {
         let mut range = Range::prefix(system::groups("position", grant));
         loop {
             let page = client.without_prefix().scan(Scan::of(range.clone())).await?;
-            let parsed_keys = page.entries.iter().filter_map(|(key, _)| GroupKeys::parse(key));
-            groups.extend(
-                parsed_keys
-                    .filter_map(|(group, topic, _)| Some((group.strip_prefix(&prefix)?.to_owned(), topic))),
-            );
+            for (key, _) in &page.entries {
+                if let Some((prefixed_group, topic, _partition)) = GroupKeys::parse(key)
+                    && let Some(group) = prefixed_group.strip_prefix(&prefix)
+                {
+                    groups.push((group.to_owned(), topic));
+                }
+            }
+            // A group has one key for each partition.
             groups.dedup();
             let Some(next_key) = page.next else { return Ok(groups) };
             range = range.starting_at(next_key);
@@ -84,13 +89,13 @@ impl GroupPositions {
     /// Fails like [`GroupPositions::list`].
     pub async fn committed(&self) -> Result<BTreeMap<u32, Option<RecordPosition>>, ClientError> {
         let entries = self.unprefixed_client().range(self.keys.positions()).await?;
-        let entries_by_partition = entries.iter().filter_map(|(key, entry)| {
-            let (_, _, partition) = GroupKeys::parse(key)?;
-            Some((partition, entry))
-        });
-        entries_by_partition
-            .map(|(partition, entry)| Ok((partition, self.keys.decode_position(&entry.value)?)))
-            .collect()
+        let mut positions = BTreeMap::new();
+        for (key, entry) in &entries {
+            if let Some((_group, _topic, partition)) = GroupKeys::parse(key) {
+                positions.insert(partition, self.keys.decode_position(&entry.value)?);
+            }
+        }
+        Ok(positions)
     }
 
     /// Returns the current members of the group, with their partitions.
@@ -112,7 +117,7 @@ impl GroupPositions {
     /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
         let client = self.unprefixed_client().begin_operation().await?;
-        for chunk in positions.chunks(OPERATIONS_MAX - 1) {
+        for chunk in positions.chunks(POSITIONS_PER_TRANSACTION) {
             let writes = chunk.iter().map(|position| self.keys.store(position));
             client.transact(&writes.fold(self.keys.fence(), Transaction::then)).await?;
         }
@@ -148,7 +153,7 @@ impl GroupPositions {
     pub async fn delete(&self) -> Result<bool, ClientError> {
         let client = self.unprefixed_client().begin_operation().await?;
         let entries = client.range(self.keys.positions()).await?;
-        for chunk in entries.chunks(OPERATIONS_MAX - 1) {
+        for chunk in entries.chunks(POSITIONS_PER_TRANSACTION) {
             let deletions = chunk.iter().map(|(key, _)| Operation::delete(key.clone()));
             client.transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
         }
@@ -157,7 +162,9 @@ impl GroupPositions {
 
     /// Stores the end of each partition, unless the group exists.
     pub(super) async fn initialize_at_end(&self) -> Result<(), ConsumeFailure> {
-        if self.unprefixed_client().count(self.keys.positions()).await.map_err(PartitionError::from)? > 0 {
+        let position_count =
+            self.unprefixed_client().count(self.keys.positions()).await.map_err(PartitionError::from)?;
+        if position_count > 0 {
             return Ok(());
         }
         let mut end_positions = Vec::new();
@@ -166,9 +173,10 @@ impl GroupPositions {
         }
         let client = self.unprefixed_client().begin_operation().await.map_err(PartitionError::from)?;
         for chunk in end_positions.chunks(OPERATIONS_MAX) {
-            let transaction = chunk.iter().fold(Transaction::new(), |transaction, (key, end)| {
-                transaction.when(key.clone(), Test::Absent).then(self.keys.store(end))
-            });
+            let mut transaction = Transaction::new();
+            for (key, end_position) in chunk {
+                transaction = transaction.when(key.clone(), Test::Absent).then(self.keys.store(end_position));
+            }
             client.transact(&transaction).await.map_err(PartitionError::from)?;
         }
         Ok(())

@@ -159,9 +159,9 @@ impl ClusterHealth {
     /// Returns whether the wall clocks of two members differ by five minutes or more, so that they disagree about certificates.
     #[must_use]
     pub fn has_clock_skew(&self) -> bool {
-        let clocks = || self.members.iter().filter_map(|member| member.vitals()?.wall_clock);
-        let Some(earliest) = clocks().min() else { return false };
-        clocks().any(|clock| clock - earliest >= CLOCK_SKEW_SECONDS_MAX)
+        let wall_clocks = || self.members.iter().filter_map(|member| member.vitals()?.wall_clock);
+        let Some(earliest_clock) = wall_clocks().min() else { return false };
+        wall_clocks().any(|clock| clock - earliest_clock >= CLOCK_SKEW_SECONDS_MAX)
     }
 }
 
@@ -173,8 +173,10 @@ impl MemberHealth {
     }
 
     fn advance_clock(&mut self, elapsed: Duration) {
-        let vitals = self.health.as_mut().and_then(|health| health.vitals.as_mut());
-        if let Some(clock) = vitals.and_then(|vitals| vitals.wall_clock.as_mut()) {
+        if let Some(health) = &mut self.health
+            && let Some(vitals) = &mut health.vitals
+            && let Some(clock) = &mut vitals.wall_clock
+        {
             *clock = clock.saturating_add(elapsed.as_secs());
         }
     }
@@ -232,7 +234,9 @@ impl Client {
             }
         }
         for (member, answered_at) in members.iter_mut().zip(answer_times) {
-            member.advance_clock(answered_at.map(|answered_at| answered_at.elapsed()).unwrap_or_default());
+            if let Some(answered_at) = answered_at {
+                member.advance_clock(answered_at.elapsed());
+            }
         }
         set_lags(&mut members, &member_list);
         let may_stop_each_member = members.iter().all(|member| member.stop_obstacle.is_none());
@@ -290,6 +294,7 @@ impl Client {
         (report, MemberView::default())
     }
 
+    /// Fills in the report of a member from its answers.
     async fn request_health(&self, report: &mut MemberHealth) -> Result<MemberView, ClientError> {
         let unavailable = |reason: String| ClientError::Unavailable(reason);
         let address =
@@ -325,13 +330,18 @@ impl Client {
     }
 }
 
-/// After a timeout, the list is that of a follower. It lacks the progress, and may be far behind.
+/// Returns whether the leader has sent this list. That of a follower lacks the progress, and may be far behind.
 fn is_from_leader(members: &Members) -> bool {
     members.members.iter().any(|member| member.matched.is_some())
 }
 
+/// Returns whether a later list from the leader has the same voters as an earlier one.
 fn confirms_voters(later_list: &Members, earlier_list: &Members) -> bool {
     is_from_leader(later_list) && !later_list.is_joint && voters_of(later_list) == voters_of(earlier_list)
+}
+
+fn quorum_size(voters: &[NodeId]) -> usize {
+    voters.len() / 2 + 1
 }
 
 fn voters_of(members: &Members) -> Vec<NodeId> {
@@ -339,34 +349,36 @@ fn voters_of(members: &Members) -> Vec<NodeId> {
 }
 
 fn set_lags(members: &mut [MemberHealth], member_list: &Members) {
-    let indexes = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
-    let Some(commit_index) = members.iter().filter_map(indexes).map(|indexes| indexes.commit).max() else {
-        return;
-    };
+    let indexes_of = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
+    let commit_indexes = members.iter().filter_map(indexes_of).map(|indexes| indexes.commit);
+    let Some(commit_index) = commit_indexes.max() else { return };
     for member in members {
-        let status = member_list.members.iter().find(|status| status.node == member.node);
-        // A new leader starts at 0 for each member, until that member has answered.
-        let match_index =
-            status.and_then(|status| status.matched).filter(|match_index| match_index.value() > 0);
-        let reached_index = indexes(member).map(|indexes| indexes.applied).or(match_index);
-        member.lag =
-            reached_index.map(|reached_index| commit_index.value().saturating_sub(reached_index.value()));
+        let listed_member =
+            member_list.members.iter().find(|listed_member| listed_member.node == member.node);
+        let match_index = listed_member.and_then(|listed_member| listed_member.matched);
+        let reached_index = match (indexes_of(member), match_index) {
+            (Some(indexes), _) => Some(indexes.applied),
+            // A new leader starts at 0 for each member, until that member has answered.
+            (None, Some(match_index)) if match_index.value() > 0 => Some(match_index),
+            (None, _) => None,
+        };
+        member.lag = reached_index.map(|index| commit_index.value().saturating_sub(index.value()));
     }
 }
 
-/// Returns how many nodes the quorum and each partition can spare. It counts only what the worst connected of them reaches.
+/// Returns how many nodes the quorum and each partition can spare.
+///
+/// Of the voters and of each ISR, only the nodes that the worst connected ready node reaches count.
 fn spare_node_count(ready_members: &ReadyMembers, members: &Members, metadata: &Metadata) -> usize {
     let spare_count = |nodes: &[NodeId], needed: usize| {
         reachable_counts(nodes, ready_members).min().unwrap_or(0).saturating_sub(needed)
     };
     let voters = voters_of(members);
-    let mut spare_min = spare_count(&voters, voters.len() / 2 + 1);
+    let mut spare_min = spare_count(&voters, quorum_size(&voters));
     for (_, topic) in metadata.topics() {
         for partition_state in &topic.partitions {
-            spare_min = spare_min.min(spare_count(
-                &partition_state.in_sync,
-                partition_state.min_in_sync(topic.spec.min_in_sync),
-            ));
+            let min_in_sync = partition_state.min_in_sync(topic.spec.min_in_sync);
+            spare_min = spare_min.min(spare_count(&partition_state.in_sync, min_in_sync));
         }
     }
     spare_min
@@ -396,13 +408,16 @@ fn reachable_counts<'a>(
     nodes: &'a [NodeId],
     ready_members: &'a ReadyMembers,
 ) -> impl Iterator<Item = usize> + 'a {
-    let reaches = |from: &NodeId, to: &NodeId| {
-        ready_members.get(from).is_some_and(|connected_nodes| from == to || connected_nodes.contains(to))
+    let reaches = |from: &NodeId, to: &NodeId| match ready_members.get(from) {
+        Some(connected_nodes) => from == to || connected_nodes.contains(to),
+        None => false,
     };
-    let count = move |one| nodes.iter().filter(|other| reaches(one, other) && reaches(other, one)).count();
-    nodes.iter().filter(|node| ready_members.contains_key(node)).map(count)
+    let reachable_count =
+        move |node| nodes.iter().filter(|peer| reaches(node, peer) && reaches(peer, node)).count();
+    nodes.iter().filter(|node| ready_members.contains_key(node)).map(reachable_count)
 }
 
+/// Returns why a node must not be stopped now, or `None` if the cluster can spare it.
 fn stop_obstacle(
     node: NodeId,
     ready_members: &ReadyMembers,
@@ -419,25 +434,25 @@ fn stop_obstacle(
     let voters = voters_of(members);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
     let reachable_voters = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
-    let needed = voters.len() / 2 + 1;
+    let needed = quorum_size(&voters);
     // This holds for a learner, too. The metadata proves no quorum, because the leader may have read it under its lease.
     if reachable_voters < needed {
         return Some(StopObstacle::Quorum { ready: reachable_voters, needed });
     }
-    let mut endangered_partitions = metadata.partitions_of(node).filter_map(|id| {
-        let partition_state = metadata.partition(id)?;
-        let topic = &metadata.topic(id.topic)?.spec;
-        let reachable_replicas =
-            reachable_counts(&without_node(&partition_state.in_sync), ready_members).min().unwrap_or(0);
-        (reachable_replicas < partition_state.min_in_sync(topic.min_in_sync))
-            .then_some((&topic.name, id.number))
-    });
-    let (topic, partition) = endangered_partitions.next()?;
-    Some(StopObstacle::Partitions {
-        count: endangered_partitions.count() + 1,
-        topic: topic.clone(),
-        partition,
-    })
+    let mut endangered_count = 0;
+    let mut first_endangered = None;
+    for id in metadata.partitions_of(node) {
+        let Some(partition_state) = metadata.partition(id) else { continue };
+        let Some(topic) = metadata.topic(id.topic) else { continue };
+        let remaining_isr = without_node(&partition_state.in_sync);
+        let reachable_replicas = reachable_counts(&remaining_isr, ready_members).min().unwrap_or(0);
+        if reachable_replicas < partition_state.min_in_sync(topic.spec.min_in_sync) {
+            endangered_count += 1;
+            first_endangered.get_or_insert((&topic.spec.name, id.number));
+        }
+    }
+    let (topic, partition) = first_endangered?;
+    Some(StopObstacle::Partitions { count: endangered_count, topic: topic.clone(), partition })
 }
 
 #[cfg(test)]

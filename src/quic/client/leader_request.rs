@@ -52,7 +52,7 @@ impl TargetPartition {
         self.partitions.route(&self.topic, RouteBy::Partition(self.number))
     }
 
-    /// Returns the error of a write with `acks=all`, if the metadata shows too few in-sync replicas.
+    /// Returns the error for a write with `acks=all`, if the metadata shows too few in-sync replicas.
     fn isr_shortage(&self) -> Option<PartitionRequestError> {
         self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
@@ -117,19 +117,21 @@ pub(super) struct LeaderRequest {
     backoff: Duration,
     /// Whether the leader has refused the batch, and has not admitted it since.
     is_batch_refused: bool,
-    /// Time at which the request began, until it has refreshed the metadata.
+    /// Time at which the request began. An unknown partition is reported only with newer metadata. `None` once it has refreshed that.
     refresh_needed_since: Option<Instant>,
 }
 
 enum State {
+    /// Waits for the answer to an attempt.
     Waiting(Ticket),
     /// Waits for the answer to whether the leader admits the batch.
     Probing(Ticket),
-    /// Waits until a time, or until the situation changes.
-    BackingOff(Instant, PartitionView),
+    /// Waits until a time, or until the metadata differs from this view.
+    BackingOff { until: Instant, view: PartitionView },
     /// Waits for metadata from after this time, because the local copy lacks the partition.
-    Refreshing(Instant),
-    Ended(Option<ClusterId>, Result<Answer, Unanswered>),
+    Refreshing { since: Instant },
+    /// Has its result, from this cluster if the answer names one.
+    Ended { cluster: Option<ClusterId>, result: Result<Answer, Unanswered> },
 }
 
 /// A batch, before its first attempt.
@@ -151,7 +153,8 @@ impl LeaderRequest {
         question: Question,
         deadline: time::Instant,
     ) -> LeaderRequest {
-        let mut request = LeaderRequest::new(expected, question, deadline, Duration::MAX);
+        let unlimited_retry_window = Duration::MAX;
+        let mut request = LeaderRequest::new(expected, question, deadline, unlimited_retry_window);
         request.attempt(target, None);
         request
     }
@@ -184,7 +187,7 @@ impl LeaderRequest {
             expected,
             call,
             route: None,
-            state: State::BackingOff(now, PartitionView::default()),
+            state: State::BackingOff { until: now, view: PartitionView::default() },
             next_leader_check_at: now,
             backoff: Duration::ZERO,
             is_batch_refused: false,
@@ -198,23 +201,29 @@ impl LeaderRequest {
 
     /// Returns whether an attempt has failed.
     pub(super) fn has_failed(&self) -> bool {
-        !self.backoff.is_zero() || self.is_batch_refused || matches!(self.result(), Some(Err(_)))
+        self.has_backed_off() || self.is_batch_refused || matches!(self.result(), Some(Err(_)))
+    }
+
+    fn has_backed_off(&self) -> bool {
+        !self.backoff.is_zero()
+    }
+
+    fn is_deletion(&self) -> bool {
+        matches!(self.question, Question::Delete(_))
     }
 
     /// Returns the number of records in the batch.
-    pub(super) fn count(&self) -> u32 {
+    pub(super) fn record_count(&self) -> u32 {
         self.payload.as_ref().map_or(0, Payload::count)
     }
 
-    /// Makes an attempt. A batch must follow the one `predecessor` it, if that is still in flight.
+    /// Makes an attempt. A batch must follow its `predecessor`, if that is still in flight.
     fn attempt(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) {
         if target.partitions.client().has_reached(Stage::Stopping) {
-            let result = self.call.not_sent(ClientError::Closed.into()).map(Err);
-            return self.finish_or_back_off(target, None, result);
+            return self.on_not_sent(target, ClientError::Closed.into());
         }
         if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
-            self.state = State::Ended(None, Err(unanswered));
-            return;
+            return self.fail(unanswered);
         }
         let is_standalone = !target.partitions.has_exchanges();
         let error = match target.route() {
@@ -222,37 +231,43 @@ impl LeaderRequest {
                 PartitionError::TopicReplaced(target.topic.clone())
             }
             Ok(route) if self.expected.epoch.is_some_and(|epoch| epoch != route.epoch) => {
-                let fenced_error = PartitionRequestError::EpochFenced { current: route.epoch };
-                return self.finish_or_back_off(target, None, Some(Err(Unanswered::Refused(fenced_error))));
+                return self
+                    .fail(Unanswered::Refused(PartitionRequestError::EpochFenced { current: route.epoch }));
             }
-            Ok(_) if is_standalone && predecessor.is_some() => {
-                return self.finish_or_back_off(target, None, None);
-            }
-            Ok(_) if is_standalone && matches!(self.question, Question::Delete(_)) => {
+            // Only an exchange can name a predecessor.
+            Ok(_) if is_standalone && predecessor.is_some() => return self.back_off(target),
+            Ok(_) if is_standalone && self.is_deletion() => {
                 ClientError::NotUpgraded("deleting records needs feature level 5".to_owned()).into()
             }
             Ok(route) => return self.send(target, route, predecessor, is_standalone),
             Err(error) => error,
         };
         if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
-            && let Some(began_at) = self.refresh_needed_since.take()
+            && let Some(since) = self.refresh_needed_since.take()
         {
             self.backoff = self.backoff.max(BACKOFF.min);
-            self.state = State::Refreshing(began_at);
+            self.state = State::Refreshing { since };
             return;
         }
-        let result = self.call.not_sent(error).map(Err);
-        self.finish_or_back_off(target, None, result);
+        self.on_not_sent(target, error);
+    }
+
+    /// Ends the request or backs off, after an attempt could not be sent.
+    fn on_not_sent(&mut self, target: &TargetPartition, error: PartitionError) {
+        match self.call.not_sent(error) {
+            Some(unanswered) => self.fail(unanswered),
+            None => self.back_off(target),
+        }
     }
 
     /// Returns the partition to which the request is bound: by its caller, or by an attempt that may have changed it.
     fn bound_partition(&self) -> Option<PartitionId> {
-        let tried = self.route.as_ref().and_then(|route| {
-            let is_deletion = matches!(self.question, Question::Delete(_));
-            let may_have_written = self.payload.is_some() && self.call.certain_failure().is_none();
-            (is_deletion || may_have_written).then_some(route.partition)
-        });
-        self.expected.partition.or(tried)
+        if self.expected.partition.is_some() {
+            return self.expected.partition;
+        }
+        let last_route = self.route.as_ref()?;
+        let may_have_written = self.payload.is_some() && self.call.certain_failure().is_none();
+        (self.is_deletion() || may_have_written).then_some(last_route.partition)
     }
 
     /// Sends the request to a leader, unless that would refuse it.
@@ -270,9 +285,12 @@ impl LeaderRequest {
             && self.call.certain_failure().is_some()
         {
             self.call.record_not_attempted(&shortage);
-            return self.finish_or_back_off(target, None, None);
+            return self.back_off(target);
         }
-        self.is_batch_refused &= self.route.as_ref().is_none_or(|last_route| *last_route == route);
+        // A refusal says nothing about another leader.
+        if self.route.as_ref().is_some_and(|last_route| *last_route != route) {
+            self.is_batch_refused = false;
+        }
         let batch_bytes = self.payload.as_ref().map_or(0, Payload::bytes);
         let send_question = |question, payload| {
             let addressed = Addressed { partition: route.partition, epoch: route.epoch, question };
@@ -290,51 +308,57 @@ impl LeaderRequest {
         self.route = Some(route);
     }
 
-    /// Ends the request with its result, or prepares the next attempt.
-    fn finish_or_back_off(
-        &mut self,
-        target: &TargetPartition,
-        cluster: Option<ClusterId>,
-        result: Option<Result<Answer, Unanswered>>,
-    ) {
-        self.state = match result {
-            Some(result) => State::Ended(cluster, result),
-            None => {
-                let view = target.view();
-                // The metadata may have named another leader while the attempt was on its way.
-                let has_new_leader = view.route.is_some() && self.route.is_some() && view.route != self.route;
-                self.backoff = if has_new_leader && !view.is_below_min_isr {
-                    BACKOFF.min
-                } else {
-                    BACKOFF.after(self.backoff)
-                };
-                State::BackingOff(Instant::now() + self.backoff, view)
-            }
-        };
+    /// Ends the request without an answer.
+    fn fail(&mut self, unanswered: Unanswered) {
+        self.state = State::Ended { cluster: None, result: Err(unanswered) };
     }
 
-    fn answered(&mut self, target: &TargetPartition, outcome: Outcome) {
-        let (cluster, mut outcome) = outcome;
+    /// Schedules the next attempt.
+    fn back_off(&mut self, target: &TargetPartition) {
+        let view = target.view();
+        // The metadata may have named another leader while the attempt was on its way.
+        let has_new_leader = view.route.is_some() && self.route.is_some() && view.route != self.route;
+        self.backoff =
+            if has_new_leader && !view.is_below_min_isr { BACKOFF.min } else { BACKOFF.after(self.backoff) };
+        self.state = State::BackingOff { until: Instant::now() + self.backoff, view };
+    }
+
+    /// Handles the outcome of an attempt or of a probe.
+    fn on_outcome(&mut self, target: &TargetPartition, outcome: Outcome) {
+        let (cluster, mut reply) = outcome;
         if matches!(self.state, State::Probing(_)) {
-            outcome = match outcome {
+            reply = match reply {
                 Ok(Reply::Told(Ok(_))) => {
                     self.is_batch_refused = false;
                     return self.attempt(target, None);
                 }
+                // A probe has no records, so the batch was not sent even if the probe is lost.
                 Err(Failure::Lost(reason)) => Err(Failure::NotSent(reason)),
                 Ok(Reply::Unknown) => Err(Failure::NotSent("the node is overloaded".to_owned())),
                 refusal => refusal,
             };
         }
-        if matches!(outcome, Err(Failure::Refused(_)))
+        if matches!(reply, Err(Failure::Refused(_)))
             && let Some(denial) = target.partitions.client().denial()
         {
-            return self.finish_or_back_off(target, cluster, Some(Err(self.call.failed(denial))));
+            self.state = State::Ended { cluster, result: Err(self.call.failed(denial)) };
+            return;
         }
-        let has_reply = outcome.is_ok();
-        let result = self.route.as_ref().and_then(|route| self.call.answered(&route.address, outcome));
-        self.is_batch_refused |= has_reply && result.is_none();
-        self.finish_or_back_off(target, cluster, result);
+        let has_reply = reply.is_ok();
+        let final_result = match &self.route {
+            Some(route) => self.call.answered(&route.address, reply),
+            None => None,
+        };
+        match final_result {
+            Some(result) => self.state = State::Ended { cluster, result },
+            None => {
+                // A reply that does not end the request is a temporary refusal.
+                if has_reply {
+                    self.is_batch_refused = true;
+                }
+                self.back_off(target);
+            }
+        }
     }
 
     /// Waits until the request has ended. This is cancel safe.
@@ -362,23 +386,27 @@ impl LeaderRequest {
         let client = target.partitions.client();
         let deadline = client.wake_at(self.call.deadline());
         let ticket = match &mut self.state {
-            State::Ended(..) => return Ok(()),
+            State::Ended { .. } => return Ok(()),
             State::Waiting(ticket) | State::Probing(ticket) => ticket,
-            State::Refreshing(began_at) => {
-                match timeout_at(deadline, Box::pin(target.partitions.refresh_after_miss(*began_at))).await {
+            State::Refreshing { since } => {
+                match timeout_at(deadline, Box::pin(target.partitions.refresh_after_miss(*since))).await {
                     Ok(Ok(())) => self.attempt(target, None),
-                    Ok(Err(error)) => self.state = State::Ended(None, Err(self.call.failed(error))),
+                    Ok(Err(error)) => {
+                        let unanswered = self.call.failed(error);
+                        self.fail(unanswered);
+                    }
                     Err(_) => {
-                        self.state =
-                            State::Ended(None, Err(self.call.timed_out(NO_METADATA_REASON.to_owned())))
+                        let unanswered = self.call.timed_out(NO_METADATA_REASON.to_owned());
+                        self.fail(unanswered);
                     }
                 }
                 return Ok(());
             }
-            State::BackingOff(until, view) => {
+            State::BackingOff { until, view } => {
                 tokio::select! {
                     biased;
                     () = sleep_until(deadline.min(*until)) => {}
+                    // The backoff doubles before its next use, so this restarts it at its minimum.
                     () = target.partitions.wait_until(|| target.view() != *view) => self.backoff = BACKOFF.min / 2,
                     () = client.reached(Stage::Stopping) => {}
                 }
@@ -386,29 +414,30 @@ impl LeaderRequest {
                 return Ok(());
             }
         };
-        if let Ok(outcome) =
-            timeout_at(deadline.min(self.next_leader_check_at), client.unless_closed(&mut *ticket)).await
-        {
-            let outcome = outcome.unwrap_or_else(|_| withdraw_attempt(ticket, CLOSED_REASON));
-            self.answered(target, outcome);
+        let wake_at = deadline.min(self.next_leader_check_at);
+        if let Ok(outcome_unless_closed) = timeout_at(wake_at, client.unless_closed(&mut *ticket)).await {
+            let outcome = outcome_unless_closed.unwrap_or_else(|_| withdraw_attempt(ticket, CLOSED_REASON));
+            self.on_outcome(target, outcome);
             return Ok(());
         }
         self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
-        let progressed = |route: &Route| target.partitions.exchanges().last_progress_at(&route.address);
         // A deletion does not wait behind other records, but for its replicas.
         let is_deletion = matches!(self.question, Question::Delete(_));
         if !is_deletion
             && let Some(read_timeout) = read_timeout
-            && let Some(progressed) = self.route.as_ref().and_then(progressed)
+            && let Some(route) = &self.route
+            && let Some(last_progress_at) = target.partitions.exchanges().last_progress_at(&route.address)
         {
-            self.call.extend(client.now() + read_timeout - progressed.elapsed());
+            self.call.extend(client.now() + read_timeout - last_progress_at.elapsed());
         }
         let has_same_leader = target.route().ok() == self.route;
         if has_same_leader && client.now() < self.call.deadline() {
             return Ok(());
         }
         let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED_REASON };
-        if read_timeout.is_some()
+        // A read that has timed out stays in progress for a later call.
+        let is_read = read_timeout.is_some();
+        if is_read
             && self.call.deadline() <= client.now()
             && let Some(route) = &self.route
         {
@@ -420,37 +449,44 @@ impl LeaderRequest {
             return Err(Unanswered::TooLate(format!("{}: {reason}", route.address)));
         }
         let outcome = withdraw_attempt(ticket, reason);
-        self.answered(target, outcome);
+        self.on_outcome(target, outcome);
         Ok(())
     }
 
-    /// Sends a batch again at once if its attempt has failed, behind the one `predecessor` it. Returns whether it is now on its way, or
-    /// written.
-    pub(super) fn resume(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) -> bool {
+    /// Sends a batch again at once if its attempt has failed, behind its `predecessor`.
+    ///
+    /// Returns whether the batch is now on its way, or written.
+    pub(super) fn resend_if_failed(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) -> bool {
         if let State::Waiting(ticket) = &mut self.state {
             let has_leader_changed = target.route().ok() != self.route;
-            if let Some(outcome) = ticket.outcome() {
-                self.answered(target, outcome);
+            if let Some(outcome) = ticket.take_outcome() {
+                self.on_outcome(target, outcome);
             } else if has_leader_changed {
                 let outcome = withdraw_attempt(ticket, LEADER_CHANGED_REASON);
-                self.answered(target, outcome);
+                self.on_outcome(target, outcome);
             }
         }
-        if matches!(self.state, State::BackingOff(..)) {
+        if matches!(self.state, State::BackingOff { .. }) {
             self.is_batch_refused = false;
             self.attempt(target, predecessor);
         }
-        matches!(self.state, State::Waiting(_) | State::Ended(_, Ok(_)))
+        matches!(self.state, State::Waiting(_) | State::Ended { result: Ok(_), .. })
     }
 
-    /// Drops all but the last `kept_count` records of the batch if no leader can have written it, and returns why none has.
-    pub(super) fn keep_last(&mut self, target: &TargetPartition, kept_count: usize) -> Option<String> {
+    /// Drops all but the last `kept_count` records of the batch, and returns why no leader has written it.
+    ///
+    /// Returns `None`, and keeps all records, if a leader may have written the batch.
+    pub(super) fn trim_if_unwritten(
+        &mut self,
+        target: &TargetPartition,
+        kept_count: usize,
+    ) -> Option<String> {
         if let State::Waiting(ticket) = &mut self.state
-            && let Some(outcome) = ticket.outcome()
+            && let Some(outcome) = ticket.take_outcome()
         {
-            self.answered(target, outcome);
+            self.on_outcome(target, outcome);
         }
-        let reason = self.call.certain_failure()?;
+        let failure_reason = self.call.certain_failure()?;
         match &self.state {
             State::Waiting(ticket) => {
                 let is_unsent = ticket.keep_last(kept_count);
@@ -458,33 +494,35 @@ impl LeaderRequest {
                     return None;
                 }
             }
-            State::Ended(..) => return None,
-            State::Probing(_) | State::BackingOff(..) | State::Refreshing(_) => {}
+            State::Ended { .. } => return None,
+            State::Probing(_) | State::BackingOff { .. } | State::Refreshing { .. } => {}
         }
         self.payload.as_mut()?.keep_last(kept_count);
-        Some(if self.backoff.is_zero() { "the batch was not sent in time".to_owned() } else { reason })
+        Some(if self.has_backed_off() { failure_reason } else { "the batch was not sent in time".to_owned() })
     }
 
     /// Returns the result, once the request has ended.
     pub(super) fn result(&self) -> Option<&Result<Answer, Unanswered>> {
-        if let State::Ended(_, result) = &self.state { Some(result) } else { None }
+        if let State::Ended { result, .. } = &self.state { Some(result) } else { None }
     }
 
     /// Returns a copy of the outcome, once the request has ended.
     pub(super) fn outcome(&self) -> Option<RequestOutcome> {
-        let State::Ended(cluster, result) = &self.state else { return None };
+        let State::Ended { cluster, result } = &self.state else { return None };
         Some(RequestOutcome { route: self.route.clone(), cluster: *cluster, result: result.clone() })
     }
 
     /// Takes the result of a request that has ended.
-    pub(super) fn end(self) -> RequestOutcome {
-        let State::Ended(cluster, result) = self.state else { unreachable!("the request has ended") };
+    pub(super) fn into_outcome(self) -> RequestOutcome {
+        let State::Ended { cluster, result } = self.state else { unreachable!("the request has ended") };
         RequestOutcome { route: self.route, cluster, result }
     }
 }
 
 /// Ends an attempt that has no answer, and returns its outcome.
 fn withdraw_attempt(ticket: &mut Ticket, reason: &str) -> Outcome {
-    let failure = if ticket.withdraw() { Failure::NotSent } else { Failure::Lost };
-    (None, Err(failure(reason.to_owned())))
+    let was_never_sent = ticket.withdraw();
+    let reason = reason.to_owned();
+    let failure = if was_never_sent { Failure::NotSent(reason) } else { Failure::Lost(reason) };
+    (None, Err(failure))
 }

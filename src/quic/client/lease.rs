@@ -79,7 +79,7 @@ pub struct Lease {
     shared: Arc<Shared>,
 }
 
-/// State that all clones of a lease share. The last one stops the renewal.
+/// State that all clones of a lease share. Dropping the last clone stops the renewal.
 struct Shared {
     renewal_task: AbortHandle,
     /// Number of queue entries that were created with this lease.
@@ -112,9 +112,7 @@ impl Client {
         let deadline = self.now() + self.request_timeout();
         let mut session = self.open_session(lifetime).await?;
         // A lease protects nothing if the answer took almost its whole lifetime.
-        while session.time().until().is_none_or(|valid_until| valid_until <= self.now())
-            && self.now() < deadline
-        {
+        while !session.is_valid() && self.now() < deadline {
             session = self.open_session(lifetime).await?;
         }
         let renewal_stopped = Signal::new(false);
@@ -138,11 +136,11 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
     // A slow renewal stays in flight beside the next one, which may be just as slow.
     let mut renewals_in_flight = Vec::new();
     let mut next_renewal_at = client.now();
-    while let Some(valid_until) = session.time().until()
+    while let Some(valid_until) = session.lease_time().until()
         && client.now() < valid_until
     {
         // Each command of the session renews it, too.
-        let lease_time = session.time();
+        let lease_time = session.lease_time();
         if client.now() < lease_time.due() {
             renewals_in_flight.clear();
             sleep_until(client.wake_at(lease_time.due())).await;
@@ -152,13 +150,12 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
             renewals_in_flight.push(Box::pin(session.renew_lease()));
             next_renewal_at = client.now() + lease_time.patience();
         }
-        match timeout_at(client.wake_at(valid_until.min(next_renewal_at)), first_of(&mut renewals_in_flight))
-            .await
-        {
+        let wake_at = client.wake_at(valid_until.min(next_renewal_at));
+        match timeout_at(wake_at, first_of(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(RETRY_DELAY).await,
-            // The node may be gone, which its connection shows only later.
+            // The node may be gone, which its connection shows only later. So the next renewal tries another node.
             Err(_) => client.prefer_node(None),
         }
     }
@@ -226,12 +223,13 @@ impl Lease {
         if is_draining { None } else { Some(remaining) }
     }
 
-    /// Returns the same, but ignores a shutdown.
+    /// Like [`Lease::remaining`], but does not count a shutdown as a loss.
     fn remaining_ignoring_shutdown(&self) -> Option<Duration> {
-        if self.key_deleted.as_ref().is_some_and(Signal::get) {
+        let is_key_deleted = self.key_deleted.as_ref().is_some_and(Signal::get);
+        if is_key_deleted {
             return None;
         }
-        let valid_until = self.session.time().until()?;
+        let valid_until = self.session.lease_time().until()?;
         let remaining = valid_until.saturating_since(self.session.client().now());
         (!remaining.is_zero()).then_some(remaining)
     }
@@ -255,14 +253,14 @@ impl Lease {
                 biased;
                 () = sleep(remaining) => {}
                 () = self.renewal_stopped.raised() => return,
-                () = key_deleted(self.key_deleted.as_ref()) => return,
+                () = wait_for_key_deletion(self.key_deleted.as_ref()) => return,
             }
         }
     }
 }
 
-/// Waits until the key of a guard is deleted. Never completes for a guard that was released.
-async fn key_deleted(key_deleted: Option<&Signal<bool>>) {
+/// Waits until the key of a guard is deleted. Never completes for a guard that was released, or without a guard.
+async fn wait_for_key_deletion(key_deleted: Option<&Signal<bool>>) {
     match key_deleted {
         Some(key_deleted) => key_deleted.raised().await,
         None => pending().await,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which writes and releases are no longer retried. It covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which their last attempts are abandoned.
+/// Time after which the last attempts of writes and releases are abandoned.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far a client has come in its shutdown.
@@ -34,7 +34,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// Returns its position. That of an open client is 0.
+    /// Returns the position of the stage in a shutdown. An open client has the rank 0.
     fn rank(self) -> u8 {
         match self {
             Stage::Draining => 1,
@@ -46,6 +46,7 @@ impl Stage {
 
 #[derive(Default)]
 pub(super) struct Lifecycle {
+    /// The [rank](Stage::rank) of the last stage that was reached.
     stage_rank: AtomicU8,
     stage_advanced: Notify,
     /// The writes, records and releases that have not ended.
@@ -72,7 +73,7 @@ impl Lifecycle {
     pub(super) fn admit_write(&self) -> Option<PendingGuard> {
         // In this order, a shutdown either waits for the write or is seen by it.
         let write = self.writes.begin();
-        (!self.has_reached(Stage::Draining)).then_some(write)
+        if self.has_reached(Stage::Draining) { None } else { Some(write) }
     }
 
     /// Runs `work` until the client is closed. Returns `None` if that happens first.
@@ -121,7 +122,8 @@ impl PendingCounter {
 
 impl Drop for PendingGuard {
     fn drop(&mut self) {
-        if self.0.count.fetch_sub(1, SeqCst) == 1 {
+        let previous_count = self.0.count.fetch_sub(1, SeqCst);
+        if previous_count == 1 {
             self.0.reached_zero.notify_waiters();
         }
     }

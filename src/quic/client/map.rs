@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
+use super::decode_store_answer;
 use crate::application::kv::{
     self, Answer, Command, Entry, Operation, Outcome, Page, Query, Range, Refusal, Scan, Transacted,
     Transaction,
@@ -25,13 +26,14 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
         let key = self.namespace.key(key.into());
+        // A plain read sends the bare key as its query. A key that the store would mistake for another query goes through the log.
         let answer = if kv::looks_like_a_query(&key) {
             self.require_store().await?;
             self.propose(Command::Get { key }.encode()).await?.answer
         } else {
             self.query(key).await?.answer
         };
-        match super::decode(&answer)? {
+        match decode_store_answer(&answer)? {
             Answer::Value(value) => Ok(value),
             other => Err(ClientError::unexpected(&other)),
         }
@@ -46,7 +48,7 @@ impl Client {
         self.require_store().await?;
         let command = Command::Put { key: self.namespace.key(key.into()), value: value.into() };
         let committed = self.propose(command.encode()).await?;
-        match super::decode(&committed.answer)? {
+        match decode_store_answer(&committed.answer)? {
             Answer::Stored => Ok(committed.at),
             other => Err(ClientError::unexpected(&other)),
         }
@@ -68,7 +70,7 @@ impl Client {
         let key = self.namespace.key(key.into());
         let command = Command::CompareAndSet { key, expected, value: value.into() };
         let committed = self.propose(command.encode()).await?;
-        match super::decode(&committed.answer)? {
+        match decode_store_answer(&committed.answer)? {
             Answer::Stored => Ok(committed.at),
             Answer::Conflict(value) => Err(ClientError::Conflict(value)),
             other => Err(ClientError::unexpected(&other)),
@@ -99,7 +101,8 @@ impl Client {
         let mut entries = page.entries;
         while let Some(next_key) = page.next {
             // Below feature level 5, the store has no history until its first transaction.
-            let revision = (page.at > LogIndex::default()).then_some(page.at);
+            let has_history = page.at > LogIndex::default();
+            let revision = has_history.then_some(page.at);
             let scan = Scan { at: revision, ..Scan::of(range.clone().starting_at(next_key)) };
             page = self.scan(scan).await?;
             entries.append(&mut page.entries);
@@ -114,7 +117,9 @@ impl Client {
     /// Returns [`ClientError::Refused`] if [`Scan::at`] is no longer in the store's history. Otherwise fails like
     /// [`Client::query`].
     pub async fn scan(&self, scan: Scan) -> Result<Page, ClientError> {
-        Ok(self.namespace.page(self.query_store(&Query::Scan(self.namespace.scan(scan))).await?))
+        let prefixed_scan = self.namespace.scan(scan);
+        let prefixed_page = self.query_store(&Query::Scan(prefixed_scan)).await?;
+        Ok(self.namespace.page(prefixed_page))
     }
 
     /// Returns the number of keys in a range.
@@ -169,14 +174,12 @@ impl Client {
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         self.require_store().await?;
         let command = self.namespace.transaction(transaction.clone()).encode();
-        let result = match decode_transacted(self.propose(command.clone()).await?)? {
-            Some(result) => result,
-            None => {
-                self.raise_feature_level_again().await?;
-                require_support(decode_transacted(self.propose(command).await?)?)?
-            }
-        };
-        Ok(self.namespace.transacted(result))
+        let mut result = decode_transacted(self.propose(command.clone()).await?)?;
+        if result.is_none() {
+            self.raise_feature_level_again().await?;
+            result = decode_transacted(self.propose(command).await?)?;
+        }
+        Ok(self.namespace.transacted(require_support(result)?))
     }
 
     pub(super) async fn query_store<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
@@ -196,7 +199,9 @@ impl ClientSession {
     /// [`ClientSession::propose`].
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         let namespace = &self.client().namespace;
-        Ok(namespace.transacted(self.execute(&namespace.transaction(transaction.clone())).await?))
+        let prefixed_transaction = namespace.transaction(transaction.clone());
+        let prefixed_result = self.execute(&prefixed_transaction).await?;
+        Ok(namespace.transacted(prefixed_result))
     }
 
     /// Applies a transaction exactly once. Its keys must already have the client's prefix.
@@ -223,6 +228,7 @@ fn decode_transacted(committed: Committed) -> Result<Option<Transacted>, ClientE
     }
 }
 
+/// Fails if [`decode_transacted`] has found that the cluster does not support transactions.
 fn require_support(result: Option<Transacted>) -> Result<Transacted, ClientError> {
     result.ok_or_else(|| {
         ClientError::NotUpgraded(

@@ -43,8 +43,9 @@ impl Client {
     pub async fn metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         match self.call(|| Request::Metadata).await? {
             Reply::Metadata { applied, state } => {
-                let metadata = codec::decode_state(&state);
-                Ok((applied, metadata.map_err(|error| ClientError::Answer(error.to_string()))?))
+                let metadata =
+                    codec::decode_state(&state).map_err(|error| ClientError::Answer(error.to_string()))?;
+                Ok((applied, metadata))
             }
             other => Err(ClientError::unexpected(&other)),
         }
@@ -80,10 +81,11 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
-        let until = self.now() + self.request_timeout();
-        match self.call_until(until, &|| Request::FollowMetadata { after }, RequestKind::LongPoll).await {
+        let deadline = self.now() + self.request_timeout();
+        match self.call_until(deadline, &|| Request::FollowMetadata { after }, RequestKind::LongPoll).await {
             Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),
             Ok((other, _)) => Err(ClientError::unexpected(&other)),
+            // The node has compacted the commands.
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),
             Err(error) => Err(error),
         }

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::expectations::Expectations;
-use super::request_stream::RequestStream;
+use super::request_stream::{DEFAULT_PRIORITY, RequestStream};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 use crate::client::Failure;
@@ -26,6 +26,14 @@ const LONG_POLL_STREAMS_MAX: usize = 3;
 /// Time between two dials of a node that refuses the client's certificate.
 const REDIAL_DELAY: Duration = Duration::from_secs(1);
 
+/// When a new connection counts as established.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Confirmation {
+    Handshake,
+    /// A node can still refuse a connection whose handshake has completed on this side.
+    FirstReply,
+}
+
 /// The kinds of requests that have streams of their own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Traffic {
@@ -39,6 +47,7 @@ impl Traffic {
         let is_standalone = matches!(request, Request::Ask { .. });
         match request.direction() {
             Some(direction) if !is_standalone => Traffic::Exchanges(direction),
+            // A standalone read may wait for records.
             Some(Direction::Read) => Traffic::LongPolls,
             _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
             _ => Traffic::Requests,
@@ -53,6 +62,7 @@ pub(super) type Slot = AsyncMutex<NodeConnection>;
 pub(super) struct NodeConnection {
     /// The node that has answered at this address.
     pub(super) node: Option<NodeId>,
+    /// The main stream, which carries plain requests.
     pub(super) request_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
     long_poll_streams: Vec<RequestStream>,
@@ -84,7 +94,7 @@ pub(super) struct Refusal {
 }
 
 impl FailedDial {
-    /// Returns the refusal, if the node has refused this generation before a time.
+    /// Returns the refusal, if the node had refused this generation of the certificate by `not_after`.
     pub(super) fn refusal(self, generation: u64, not_after: Instant) -> Option<Refusal> {
         let is_refused = self.error.is_refused && self.generation == generation && self.ended_at <= not_after;
         is_refused.then_some(Refusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
@@ -95,7 +105,11 @@ impl NodeConnection {
     /// Returns the last dial if it has failed.
     pub(super) fn failure(&self) -> Option<FailedDial> {
         let LastDial { ended_at, generation, error } = self.last_dial.as_ref()?;
-        let error = error.clone().or_else(|| self.request_stream.as_ref()?.refusal())?;
+        let error = match error {
+            Some(error) => error.clone(),
+            // The dial has succeeded, but the node may have refused the connection since.
+            None => self.request_stream.as_ref()?.refusal()?,
+        };
         Some(FailedDial { ended_at: *ended_at, generation: *generation, error })
     }
 
@@ -109,14 +123,14 @@ impl NodeConnection {
             Traffic::Requests => Ok(main_stream),
             Traffic::LongPolls => self.long_poll_stream(&main_stream).await,
             Traffic::Exchanges(direction) => {
-                match self.exchange_streams.get(&direction).filter(|stream| stream.is_open()) {
-                    Some(stream) => Ok(stream.clone()),
-                    None => {
-                        let new_stream = main_stream.open_another(BULK_PRIORITY).await?;
-                        self.exchange_streams.insert(direction, new_stream.clone());
-                        Ok(new_stream)
-                    }
+                if let Some(stream) = self.exchange_streams.get(&direction)
+                    && stream.is_open()
+                {
+                    return Ok(stream.clone());
                 }
+                let new_stream = main_stream.open_another(BULK_PRIORITY).await?;
+                self.exchange_streams.insert(direction, new_stream.clone());
+                Ok(new_stream)
             }
         }
     }
@@ -126,12 +140,13 @@ impl NodeConnection {
         self.long_poll_streams.retain(RequestStream::is_open);
         let least_loaded =
             self.long_poll_streams.iter().min_by_key(|request_stream| request_stream.pending_request_count());
+        let is_at_stream_limit = self.long_poll_streams.len() >= LONG_POLL_STREAMS_MAX;
         if let Some(stream) = least_loaded
-            && (self.long_poll_streams.len() >= LONG_POLL_STREAMS_MAX || stream.pending_request_count() == 0)
+            && (is_at_stream_limit || stream.pending_request_count() == 0)
         {
             return Ok(stream.clone());
         }
-        let new_stream = main_stream.open_another(0).await?;
+        let new_stream = main_stream.open_another(DEFAULT_PRIORITY).await?;
         self.long_poll_streams.push(new_stream.clone());
         Ok(new_stream)
     }
@@ -161,10 +176,15 @@ impl Dialer {
         let generation = self.endpoint.generation.get();
         // A refusal stands until the node has answered a request.
         let was_refused = slot.failure().is_some_and(|failure| failure.error.is_refused);
-        let (node, stream) = self.connect(was_refused).await.inspect_err(|error| {
-            slot.last_dial =
-                Some(LastDial { ended_at: Instant::now(), generation, error: Some(error.clone()) });
-        })?;
+        let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
+        let (node, stream) = match self.connect(confirmation).await {
+            Ok(node_and_stream) => node_and_stream,
+            Err(error) => {
+                slot.last_dial =
+                    Some(LastDial { ended_at: Instant::now(), generation, error: Some(error.clone()) });
+                return Err(error);
+            }
+        };
         self.install(slot, node, stream.clone());
         Ok(stream)
     }
@@ -189,8 +209,8 @@ impl Dialer {
     /// Opens the successor of a connection, which stays in use until then.
     async fn replace_connection(self, slot: Weak<Slot>) {
         let (node, stream) = loop {
-            match self.connect(true).await {
-                Ok(connected) => break connected,
+            match self.connect(Confirmation::FirstReply).await {
+                Ok(node_and_stream) => break node_and_stream,
                 Err(_) => sleep(rotation::RETRY_DELAY).await,
             }
         };
@@ -199,7 +219,7 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self, must_confirm: bool) -> Result<(NodeId, RequestStream), DialError> {
+    async fn connect(&self, confirmation: Confirmation) -> Result<(NodeId, RequestStream), DialError> {
         let Dialer { endpoint, address, cluster, expectations } = self;
         let generation = endpoint.generation.get();
         let connection = expectations.dial(endpoint, address, cluster).await?;
@@ -214,8 +234,7 @@ impl Dialer {
             .admit(&connection)
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
         let stream = RequestStream::open(connection, trusted_peer, generation).await?;
-        // A node can still refuse a connection whose handshake has completed on this side.
-        if must_confirm || expectations.lineage.is_some() {
+        if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
             expectations.check(&stream).await?;
         }
         Ok((node, stream))

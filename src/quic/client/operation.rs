@@ -8,8 +8,11 @@ use super::lifecycle::PendingGuard;
 use crate::client::ClientError;
 use crate::node::Rejection;
 
+/// A call that consists of several requests.
 pub(super) struct Operation {
+    /// Makes a shutdown wait for the call.
     _write: PendingGuard,
+    /// Whether one of its writes has succeeded, or has an unknown outcome.
     may_have_changed: AtomicBool,
 }
 

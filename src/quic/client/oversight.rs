@@ -110,7 +110,7 @@ impl Client {
         Ok(ids)
     }
 
-    /// Waits until a session that is due has left the table. Those that became due with it leave in the order of their IDs.
+    /// Waits until an ended session has left the table. Sessions that were ended together leave in the order of their IDs.
     async fn wait_for_release(&self, session: LogIndex) -> Result<(), ClientError> {
         let until = self.now() + self.request_timeout();
         while !self.read_session_table(SessionSelector::Id(session)).await?.is_empty() {
@@ -127,13 +127,16 @@ impl Client {
     async fn read_session_table(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = Vec::new();
         let mut next_id = Some(LogIndex::default());
-        let mut newest_id = None;
+        let mut first_applied_index = None;
         while let Some(first_id) = next_id {
             let (applied, answer) = self.query_access(AccessQuery::Sessions(selector, first_id)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
             // A client that keeps opening sessions must not keep this from ending.
-            let newest_id = *newest_id.get_or_insert(applied);
-            next_id = page.next.filter(|next_id| *next_id <= newest_id);
+            let newest_id = *first_applied_index.get_or_insert(applied);
+            next_id = match page.next {
+                Some(id) if id <= newest_id => Some(id),
+                Some(_) | None => None,
+            };
             sessions.extend(page.rows.into_iter().map(|row| SessionStatus {
                 id: row.id,
                 owner: row.owner,
@@ -159,9 +162,10 @@ impl Client {
             let page: Vec<(LogIndex, Bytes)> = self
                 .query_store(&Query::Held { sessions: start.session..=last_session.id, from: start.key })
                 .await?;
-            let Some((id, key)) = page.last() else { break };
+            let Some((last_id, last_key)) = page.last() else { break };
             // A key followed by a zero byte is its immediate successor.
-            cursor = KeyCursor { session: *id, key: [key, &[0][..]].concat().into() };
+            let successor_key = [last_key, &[0][..]].concat();
+            cursor = KeyCursor { session: *last_id, key: successor_key.into() };
             for (id, key) in page {
                 if let Ok(index) = sessions.binary_search_by_key(&id, |session| session.id) {
                     self.add_key(&mut sessions[index], key, &mut holders).await?;
@@ -173,6 +177,7 @@ impl Client {
         Ok(())
     }
 
+    /// Adds an ephemeral key to a session: as its description, as a queue entry, or as a plain key.
     async fn add_key(
         &self,
         session: &mut SessionStatus,
@@ -202,6 +207,8 @@ impl Client {
         } else {
             0
         };
-        Ok(entries.into_iter().take(shared_holder_count.max(1)).map(|(key, _)| key).collect())
+        // Without shared holders, the first entry holds the lock or leads.
+        let holder_count = shared_holder_count.max(1);
+        Ok(entries.into_iter().take(holder_count).map(|(key, _)| key).collect())
     }
 }

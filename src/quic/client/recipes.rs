@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::lease::Lease;
 use super::lifecycle::Stage;
-use super::session::{RETRY_DELAY, Releasable};
+use super::session::{Leave, RETRY_DELAY, Releasable};
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
@@ -83,7 +83,9 @@ pub struct LockGuard {
 #[derive(Debug)]
 struct QueueKeyGuard {
     lease: Lease,
+    /// The entry in the queue.
     place: Place,
+    /// Whether there is no key to delete.
     is_released: bool,
 }
 
@@ -127,16 +129,16 @@ impl LockGuard {
     pub async fn set_value(&self, value: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = self.key_guard.place.key();
         let session = self.key_guard.lease.session();
-        let if_still_held = || Transaction::new().when(key.clone(), Test::CreatedAt(self.token));
-        let transacted = session
-            .execute(&if_still_held().then(Operation::hold(key.clone(), value)))
-            .await
-            .map_err(expired_as_lease_lost)?;
+        // Applies an operation only if the key is still the one that this guard has created.
+        let if_still_held =
+            |operation| Transaction::new().when(key.clone(), Test::CreatedAt(self.token)).then(operation);
+        let update = if_still_held(Operation::hold(key.clone(), value));
+        let transacted = session.execute(&update).await.map_err(expired_as_lease_lost)?;
         match &transacted.outcomes[..] {
             [Outcome::Put(Some(previous_entry))] if is_queue_entry(previous_entry) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. Do not revive it.
             [Outcome::Put(_)] => {
-                _ = session.execute(&if_still_held().then(Operation::delete(key.clone()))).await
+                let _ = session.execute(&if_still_held(Operation::delete(key.clone()))).await;
             }
             _ => {}
         }
@@ -151,7 +153,7 @@ impl LockGuard {
     /// same time. Otherwise fails like [`ClientSession::transact`](crate::quic::ClientSession::transact), and the
     /// client retries the release in the background until the lease ends.
     pub async fn release(self) -> Result<(), ClientError> {
-        self.remove_entry(false).await
+        self.remove_entry(Leave::AtOnce).await
     }
 
     /// Leaves a [barrier](Lease::barrier), and waits until all participants of this round have left it.
@@ -167,20 +169,19 @@ impl LockGuard {
         let lease_expiry = async {
             lease.expired().await;
             if lease.session().client().has_reached(Stage::Closed) {
-                // The call reports that itself.
+                // `remove_entry` reports a closed client itself.
                 core::future::pending().await
             }
         };
         tokio::select! {
             biased;
-            result = self.remove_entry(true) => result,
+            result = self.remove_entry(Leave::WithOthers) => result,
             () = lease_expiry => Err(ClientError::LeaseLost),
         }
     }
 
-    async fn remove_entry(mut self, waits_for_others: bool) -> Result<(), ClientError> {
-        let existed =
-            self.key_guard.lease.session().leave(self.key_guard.place.clone(), waits_for_others).await?;
+    async fn remove_entry(mut self, mode: Leave) -> Result<(), ClientError> {
+        let existed = self.key_guard.lease.session().leave(self.key_guard.place.clone(), mode).await?;
         self.key_guard.is_released = true;
         if existed { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
@@ -197,8 +198,11 @@ async fn watch_key(client: Client, mut holding: Holding, key_deleted: Signal<boo
     sleep(KEY_WATCH_DELAY).await;
     loop {
         let query = holding.query();
-        let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
-        match client.query_or_watch_store(&query, answer).await {
+        let on_answer = |answer: &Answered| {
+            let has_changes = holding.answered(answer.applied, &answer.answer)?;
+            Ok(((), has_changes))
+        };
+        match client.query_or_watch_store(&query, on_answer).await {
             Ok(()) => {}
             Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
                 return key_deleted.set(true);
@@ -329,7 +333,8 @@ impl Lease {
         let session = self.session();
         let entry_number = self.next_entry_number();
         session.client().fail_if_reached(Stage::Draining).await?;
-        let place = Place::new(queue, &session.client().name(name), rule, session.id(), entry_number);
+        let place =
+            Place::new(queue, &session.client().prefixed_name(name), rule, session.id(), entry_number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut key_guard = QueueKeyGuard { lease: self.clone(), place, is_released: false };
         let wait_for_turn = async {
@@ -366,7 +371,8 @@ impl Lease {
     /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = system::description(self.session().id());
-        self.session().execute(&Transaction::new().then(Operation::hold(key, text))).await.map(drop)
+        self.session().execute(&Transaction::new().then(Operation::hold(key, text))).await?;
+        Ok(())
     }
 }
 
@@ -399,7 +405,8 @@ impl Client {
                 Some(session) => self.without_prefix().get(system::description(session)).await?,
                 None => None,
             };
-            let holds = places.is_empty() || are_all_shared_so_far;
+            let is_first = places.is_empty();
+            let holds = is_first || are_all_shared_so_far;
             places.push(LockPlace { holds, is_shared, token: entry.created.value(), description });
         }
         Ok(places)
@@ -425,7 +432,7 @@ impl Client {
     ///
     /// Fails like [`Client::watch`].
     pub async fn watch_election(&self, election: &str) -> Result<Watch, ClientError> {
-        self.without_prefix().watch(Range::prefix(Queue::Election.prefix(&self.name(election))), None).await
+        self.without_prefix().watch(self.queue_range(Queue::Election, election), None).await
     }
 
     /// Returns the values of the [registered](Lease::register) instances of a service, oldest first.
@@ -448,11 +455,16 @@ impl Client {
     ///
     /// Fails like [`Client::watch`].
     pub async fn watch_instances(&self, service: &str) -> Result<Watch, ClientError> {
-        self.without_prefix().watch(Range::prefix(Queue::Service.prefix(&self.name(service))), None).await
+        self.without_prefix().watch(self.queue_range(Queue::Service, service), None).await
     }
 
-    /// Returns the name of a queue in the cluster.
-    fn name(&self, name: &str) -> String {
+    /// Returns the range of the keys of a queue.
+    fn queue_range(&self, queue: Queue, name: &str) -> Range {
+        Range::prefix(queue.prefix(&self.prefixed_name(name)))
+    }
+
+    /// Returns the name of a queue with the client's prefix.
+    fn prefixed_name(&self, name: &str) -> String {
         self.namespace.name(name)
     }
 
@@ -462,7 +474,7 @@ impl Client {
         queue: Queue,
         name: &str,
     ) -> Result<Vec<(Bytes, Entry)>, ClientError> {
-        let mut entries = self.without_prefix().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
+        let mut entries = self.without_prefix().range(self.queue_range(queue, name)).await?;
         entries.retain(|(_, entry)| is_queue_entry(entry));
         entries.sort_by_key(|(_, entry)| entry.created);
         Ok(entries)

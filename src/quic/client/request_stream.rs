@@ -23,6 +23,8 @@ use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::task::spawn;
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
+/// QUIC priority of the streams that carry no records.
+pub(super) const DEFAULT_PRIORITY: i32 = 0;
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// Time limit for receiving the next chunk of an answer that has begun.
@@ -55,9 +57,9 @@ struct Shared {
     pending: Mutex<PendingRequests>,
     /// Wakes the writer.
     frames_queued: Notify,
-    /// The queue of the callers that wait for room in the buffer.
+    /// The queue of the callers that wait for space in the buffer.
     waiters: tokio::sync::Mutex<()>,
-    /// Wakes the first of them.
+    /// Wakes the first waiter.
     space_freed: Notify,
     /// Time at which more of a long answer has last arrived.
     last_progress_at: Arc<Mutex<Option<Instant>>>,
@@ -68,7 +70,7 @@ struct Shared {
 struct PendingRequests {
     /// Whether the stream accepts no more requests.
     is_closed: bool,
-    /// Whether the node has announced that it has not read the requests that it has not answered.
+    /// Whether the node has ended the stream with a goodbye, which promises that it has read no unanswered request.
     has_received_goodbye: bool,
     last_id: u64,
     /// Encoded requests that wait for the writer.
@@ -87,7 +89,7 @@ impl RequestStream {
         let is_unused = Signal::new(false).set_on_drop(true);
         let shared_connection =
             SharedConnection { connection: connection.clone(), writer_queue, generation, is_unused };
-        let stream = RequestStream::open_on(Arc::new(shared_connection), 0).await?;
+        let stream = RequestStream::open_on(Arc::new(shared_connection), DEFAULT_PRIORITY).await?;
         stream.spawn(async move { trusted_peer.lost().await.close(&connection) });
         Ok(stream)
     }
@@ -124,20 +126,15 @@ impl RequestStream {
         shared_connection: Arc<SharedConnection>,
         priority: i32,
     ) -> Result<RequestStream, DialError> {
-        let (send_stream, replies) =
+        let (send_stream, receive_stream) =
             shared_connection.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = send_stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
-        spawn(Arc::clone(&shared).write_frames(FrameWriter::new(
-            send_stream,
-            shared_connection.writer_queue.clone(),
-            None,
-        )));
-        let replies = FrameReader::new(replies, CHUNK_TIMEOUT, FRAME_BYTES_MAX);
-        spawn(
-            ReplyReader(Arc::clone(&shared))
-                .deliver(replies.with_progress(Arc::clone(&shared.last_progress_at))),
-        );
+        let frame_writer = FrameWriter::new(send_stream, shared_connection.writer_queue.clone(), None);
+        spawn(Arc::clone(&shared).write_frames(frame_writer));
+        let frame_reader = FrameReader::new(receive_stream, CHUNK_TIMEOUT, FRAME_BYTES_MAX)
+            .with_progress(Arc::clone(&shared.last_progress_at));
+        spawn(ReplyReader(Arc::clone(&shared)).deliver(frame_reader));
         Ok(RequestStream(Arc::new(StreamOwner { shared_connection, shared })))
     }
 
@@ -166,17 +163,21 @@ impl RequestStream {
         if shared.must_wait() {
             Box::pin(shared.wait_for_space()).await;
         }
-        let (reply_sender, reply) = oneshot::channel();
+        let (reply_sender, reply_receiver) = oneshot::channel();
         let guard = PendingRequestGuard { shared, id: self.enqueue(request, reply_sender)? };
-        let reply = reply.await;
+        let reply = reply_receiver.await;
         // The task that has answered or dropped the request has also removed it.
         core::mem::forget(guard);
-        reply.map_err(|_| {
-            let close_reason = self.connection().close_reason();
-            let is_unread = lock(&shared.pending).has_received_goodbye
-                || close_reason.as_ref().is_some_and(was_rejected_before_request);
-            if is_unread { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
-        })
+        reply.map_err(|_| self.unanswered_failure())
+    }
+
+    /// Returns the failure of a queued request whose stream has ended.
+    fn unanswered_failure(&self) -> Failure {
+        let close_reason = self.connection().close_reason();
+        let has_received_goodbye = lock(&self.0.shared.pending).has_received_goodbye;
+        let is_unread =
+            has_received_goodbye || close_reason.as_ref().is_some_and(was_rejected_before_request);
+        if is_unread { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
     }
 
     /// Passes a request to the writer, and returns its ID.
@@ -252,10 +253,14 @@ impl Shared {
 
     /// Checks whether a new caller has to wait for [space](Self::wait_for_space).
     fn must_wait(&self) -> bool {
-        self.is_full() || self.waiters.try_lock().is_err()
+        self.is_full() || self.has_waiters()
     }
 
-    /// Waits until the buffer has room, behind the callers that wait already.
+    fn has_waiters(&self) -> bool {
+        self.waiters.try_lock().is_err()
+    }
+
+    /// Waits until the buffer has space, behind the callers that wait already.
     async fn wait_for_space(&self) {
         let _queue_position = self.waiters.lock().await;
         while self.is_full() {
@@ -280,7 +285,8 @@ impl Shared {
                 is_closed = pending.is_closed;
             }
             self.space_freed.notify_one();
-            if writer.write_batch(&mut batch).await != Ok(true) {
+            let is_written = writer.write_batch(&mut batch).await == Ok(true);
+            if !is_written {
                 return self.close();
             }
         }
@@ -298,8 +304,8 @@ impl ReplyReader {
                 lock(&self.0.pending).has_received_goodbye = true;
                 break;
             }
-            let waiting_caller = lock(&self.0.pending).reply_senders.remove(&id);
-            if let Some(reply_sender) = waiting_caller {
+            let reply_sender = lock(&self.0.pending).reply_senders.remove(&id);
+            if let Some(reply_sender) = reply_sender {
                 let _ = reply_sender.send(reply);
             }
         }

@@ -17,14 +17,14 @@ use crate::quic::signal::{SetOnDrop, Signal};
 /// Maximum time that a round waits for the one before, in which a partition may be far away or unable to commit.
 const PREVIOUS_ROUND_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The last round.
+/// The rounds of one producer. It refers to the last round.
 #[derive(Default)]
 pub(super) struct Rounds(Mutex<Weak<Round>>);
 
 /// Batches that leave together. The round is complete when all of them have dropped it.
 pub(super) struct Round {
     is_complete: SetOnDrop<bool>,
-    /// Whether the previous round is complete.
+    /// `None` if the previous round was complete when this one began.
     is_previous_complete: Option<Signal<bool>>,
     send_deadline: Instant,
     is_sent: AtomicBool,
@@ -34,8 +34,8 @@ impl Rounds {
     /// Waits until the next round leaves.
     pub(super) async fn wait(&self) -> Arc<Round> {
         let round = self.join();
-        if let Some(previous) = &round.is_previous_complete {
-            let _ = timeout_at(round.send_deadline, previous.raised()).await;
+        if let Some(is_previous_complete) = &round.is_previous_complete {
+            let _ = timeout_at(round.send_deadline, is_previous_complete.raised()).await;
         }
         // The callers that were just acknowledged queue their next records, and then their writers join.
         yield_now().await;
@@ -44,17 +44,19 @@ impl Rounds {
         round
     }
 
+    /// Returns the round that has not been sent yet, and begins one if there is none.
     fn join(&self) -> Arc<Round> {
         let mut last_round = lock(&self.0);
-        let previous = match last_round.upgrade() {
+        let is_previous_complete = match last_round.upgrade() {
             Some(open_round) if !open_round.is_sent.load(Ordering::Relaxed) => return open_round,
-            previous => previous.map(|previous| previous.is_complete.signal.clone()),
+            Some(sent_round) => Some(sent_round.is_complete.signal.clone()),
+            None => None,
         };
         let is_complete = Signal::new(false).set_on_drop(true);
         let send_deadline = Instant::now() + PREVIOUS_ROUND_TIMEOUT;
         let round = Arc::new(Round {
             is_complete,
-            is_previous_complete: previous,
+            is_previous_complete,
             send_deadline,
             is_sent: AtomicBool::new(false),
         });

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::lifecycle::{PendingGuard, Stage};
-use super::{RequestKind, committed};
+use super::{RequestKind, expect_committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
 use crate::base::primitives::lock;
@@ -21,13 +21,25 @@ use crate::quic::Client;
 
 /// Delay before a failed request is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The command of an entry that only renews or ends its session.
+const NO_COMMAND: Bytes = Bytes::new();
 /// Delay before a denied release is repeated.
 const DENIED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that a client releases in the background.
 pub(super) enum Releasable {
     Session,
+    /// An entry in the queue of a lock or another recipe.
     Place(Box<Place>),
+}
+
+/// When a participant that leaves a queue continues.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Leave {
+    /// As soon as its entry is removed.
+    AtOnce,
+    /// When the other participants of its barrier have left, too.
+    WithOthers,
 }
 
 /// A session, in which each command is applied exactly once despite retries.
@@ -65,6 +77,7 @@ pub struct ClientSession {
     end_on_drop: Option<Arc<SessionGuard>>,
     client: Client,
     id: LogIndex,
+    /// The sequence numbers of the commands, and the time for which the session is valid.
     numbers: Arc<Mutex<Numbers>>,
     /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
     numbering_lock: Arc<AsyncMutex<()>>,
@@ -120,7 +133,7 @@ impl ClientSession {
         let session = ClientSession { end_on_drop: None, ..self.clone() };
         self.client.spawn(&Handle::current(), async move {
             loop {
-                if session.time().has_certainly_expired(session.client.now()) {
+                if session.lease_time().has_certainly_expired(session.client.now()) {
                     return;
                 }
                 if session.try_release(&releasable).await.is_ok() {
@@ -134,12 +147,16 @@ impl ClientSession {
     async fn try_release(&self, releasable: &Releasable) -> Result<(), ClientError> {
         match releasable {
             Releasable::Session => self.end().await,
-            Releasable::Place(place) => self.leave(Place::clone(place), false).await.map(drop),
+            Releasable::Place(place) => {
+                self.leave(Place::clone(place), Leave::AtOnce).await?;
+                Ok(())
+            }
         }
     }
 
-    fn is_valid(&self) -> bool {
-        self.time().until().is_some_and(|valid_until| self.client.now() < valid_until)
+    /// Returns whether the cluster certainly has not expired the session.
+    pub(super) fn is_valid(&self) -> bool {
+        self.lease_time().until().is_some_and(|valid_until| self.client.now() < valid_until)
     }
 
     /// Ends the session, which deletes its ephemeral keys. Later commands in the session fail.
@@ -159,7 +176,7 @@ impl ClientSession {
             return Ok(());
         }
         let deadline = self.client.now() + self.client.request_timeout();
-        self.send(Ticket::END, &Bytes::new(), deadline).await?;
+        self.send(Ticket::END, &NO_COMMAND, deadline).await?;
         lock(&self.numbers).finish();
         self.number_freed.notify_waiters();
         Ok(())
@@ -202,19 +219,23 @@ impl ClientSession {
     ///
     /// Fails like [`ClientSession::propose`].
     pub async fn renew(&self) -> Result<(), ClientError> {
-        self.propose_unchecked(Bytes::new()).await.map(drop)
+        self.propose_unchecked(NO_COMMAND).await?;
+        Ok(())
     }
 
+    /// Like [`ClientSession::propose`], but does not check the length of the command.
     async fn propose_unchecked(&self, command: Bytes) -> Result<Committed, ClientError> {
-        let _write =
+        let _write_guard =
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
         let mut is_retry = false;
-        let mut until = None;
+        // The timeout starts when the command has its first number.
+        let mut first_deadline = None;
         loop {
-            let number = self.begin(is_retry).await?;
-            let until = *until.get_or_insert_with(|| self.client.now() + self.client.request_timeout());
-            if let Some(reply) = self.send(number.number, &command, until).await? {
-                return committed(reply);
+            let in_flight = self.assign_number(is_retry).await?;
+            let deadline =
+                *first_deadline.get_or_insert_with(|| self.client.now() + self.client.request_timeout());
+            if let Some(reply) = self.send(in_flight.number, &command, deadline).await? {
+                return expect_committed(reply);
             }
             is_retry = true;
         }
@@ -223,7 +244,8 @@ impl ClientSession {
     /// Renews a lease. Waits for no other command.
     pub(super) async fn renew_lease(&self) -> Result<(), ClientError> {
         let deadline = self.client.now() + self.client.request_timeout();
-        self.send(Numbers::RENEWAL, &Bytes::new(), deadline).await.map(drop)
+        self.send(Numbers::RENEWAL, &NO_COMMAND, deadline).await?;
+        Ok(())
     }
 
     /// Sends a command until it is answered. Returns `None` if it has to be sent again under another number.
@@ -242,7 +264,7 @@ impl ClientSession {
     }
 
     /// Assigns the next number as soon as one is available.
-    async fn begin(&self, is_retry: bool) -> Result<InFlightGuard<'_>, ClientError> {
+    async fn assign_number(&self, is_retry: bool) -> Result<InFlightGuard<'_>, ClientError> {
         let _guard = self.numbering_lock.lock().await;
         loop {
             let number_freed = self.number_freed.notified();
@@ -254,9 +276,9 @@ impl ClientSession {
         }
     }
 
-    /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits_for_others`, a barrier participant then
-    /// waits until the others have left. Returns whether the entry still existed.
-    pub(super) async fn leave(&self, mut place: Place, waits_for_others: bool) -> Result<bool, ClientError> {
+    /// Removes a queue entry, as soon as no earlier command can recreate it. Returns whether the entry still existed.
+    pub(super) async fn leave(&self, mut place: Place, mode: Leave) -> Result<bool, ClientError> {
+        let waits_for_others = mode == Leave::WithOthers;
         self.client.fail_if_reached(Stage::Stopping).await?;
         let session = self.releasing();
         place.leave(&lock(&self.numbers));
@@ -270,7 +292,7 @@ impl ClientSession {
         };
         let transacted = match session.execute(&removal).await {
             Err(ClientError::SessionExpired) => return Ok(false),
-            transacted => transacted?,
+            result => result?,
         };
         let existed = place.removed(&transacted, waits_for_others).is_ok();
         match session.wait_for_turn(&mut place, None).await {
@@ -291,25 +313,29 @@ impl ClientSession {
         place: &mut Place,
         wait_timeout: Option<Duration>,
     ) -> Result<(), ClientError> {
-        let mut deadline = None;
+        // The timeout starts with the first watch.
+        let mut wait_deadline = None;
         loop {
-            let answered = if let Some(change) = place.change() {
-                self.execute(&change).await.map(|transacted| place.changed(&transacted))
+            let result = if let Some(transaction) = place.change() {
+                self.execute(&transaction).await.map(|transacted| place.changed(&transacted))
             } else if let Some(query) = place.query() {
-                let answer = |answer: &Answered| Ok(((), place.answered(answer.applied, &answer.answer)?));
-                let answered = self.client.query_or_watch_store(&query, answer);
+                let on_answer = |answer: &Answered| {
+                    let has_changes = place.answered(answer.applied, &answer.answer)?;
+                    Ok(((), has_changes))
+                };
+                let response = self.client.query_or_watch_store(&query, on_answer);
                 if matches!(query, Query::Watch { .. })
                     && let Some(wait_timeout) = wait_timeout
                 {
-                    let until = *deadline.get_or_insert_with(|| TokioInstant::now() + wait_timeout);
-                    timeout_at(until, answered).await.map_err(|_| ClientError::NotFree)?
+                    let deadline = *wait_deadline.get_or_insert_with(|| TokioInstant::now() + wait_timeout);
+                    timeout_at(deadline, response).await.map_err(|_| ClientError::NotFree)?
                 } else {
-                    answered.await
+                    response.await
                 }
             } else {
                 return Ok(());
             };
-            match answered {
+            match result {
                 // The participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
                     if !self.is_valid() {
@@ -317,7 +343,7 @@ impl ClientSession {
                     }
                     sleep(RETRY_DELAY).await;
                 }
-                answered => answered?,
+                result => result?,
             }
         }
     }
@@ -328,7 +354,7 @@ impl ClientSession {
     }
 
     /// Returns until when the session certainly lasts, and when it has to be renewed.
-    pub(super) fn time(&self) -> LeaseTime {
+    pub(super) fn lease_time(&self) -> LeaseTime {
         lock(&self.numbers).time()
     }
 }

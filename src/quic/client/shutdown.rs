@@ -67,6 +67,7 @@ impl Client {
         self.shared.lifecycle.has_reached(stage)
     }
 
+    /// Waits until the shutdown has reached a stage.
     pub(super) async fn reached(&self, stage: Stage) {
         self.shared.lifecycle.reached(stage).await;
     }
@@ -110,7 +111,10 @@ impl Client {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
         let shared = Arc::clone(&self.shared);
-        runtime.spawn(boxed(async move { _ = shared.lifecycle.unless_closed(task).await })).abort_handle()
+        let task_until_closed = async move {
+            shared.lifecycle.unless_closed(task).await;
+        };
+        runtime.spawn(boxed(task_until_closed)).abort_handle()
     }
 
     /// Spawns a task that releases something. A shutdown waits for it.

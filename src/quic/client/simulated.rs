@@ -26,7 +26,8 @@ pub trait SimulatedTransport: Send + Sync {
 /// Rejects a request that a QUIC stream would not send, because it is too large for any node.
 pub(super) fn check_length(request: &Request) -> Result<(), Failure> {
     // The body of a frame begins with the ID of the request.
-    let length = codec::encoded_length(&(0_u64, request));
+    let request_id = 0_u64;
+    let length = codec::encoded_length(&(request_id, request));
     if length > REQUEST_BYTES_MAX {
         return Err(Failure::TooLarge(HEADER_BYTES + length));
     }

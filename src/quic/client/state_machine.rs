@@ -42,7 +42,11 @@ impl Client {
         let reply = self.request(address, NodeRequest::Health.into()).await?;
         match Health::of_reply(&reply) {
             Some(health) => Ok(Some(health)),
-            None => machine_status_of(reply).map(|_| None),
+            None => {
+                // This fails unless the reply is the answer of an earlier release.
+                machine_status_of(reply)?;
+                Ok(None)
+            }
         }
     }
 
@@ -78,17 +82,18 @@ impl Client {
         let not_upgraded =
             || ClientError::NotUpgraded(format!("{address} does not support snapshot requests; upgrade it"));
         let mut request = NodeRequest::Snapshot;
-        let mut wanted = None;
+        // The snapshot must cover the entries that the node had applied at its first answer.
+        let mut first_applied_index = None;
         loop {
             let reply = self.request(address, request.into()).await?;
             let unreadable_index = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
             let status = machine_status_of(reply)?.ok_or_else(not_upgraded)?;
-            let wanted = *wanted.get_or_insert(status.applied);
-            if status.snapshot >= wanted {
+            let target_index = *first_applied_index.get_or_insert(status.applied);
+            if status.snapshot >= target_index {
                 return Ok(status.snapshot);
             }
             if let Some(index) = unreadable_index
-                && index >= wanted
+                && index >= target_index
             {
                 return Err(ClientError::StateUnreadable(index));
             }
@@ -149,7 +154,9 @@ impl Client {
         if self.shared.has_store.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let answer = self.query(Query::Count(Range::key("")).encode()).await?.answer;
+        // Any query would do: only the form of the answer matters.
+        let probe = Query::Count(Range::key(""));
+        let answer = self.query(probe.encode()).await?.answer;
         // The store of 0.1.0 interprets the query as a key.
         let has_store = decode_answer::<u64>(&answer).is_ok()
             || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));

@@ -113,8 +113,12 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request. It is safe to retry.
     pub async fn revoke_token(&self, id: &str) -> Result<(), TokenError> {
         // A whole token must not appear in a request or a message.
-        let id = id.parse().map_or_else(|_| displayable_id(id), |token: JoinToken| token.id());
-        self.enroll(EnrollmentRequest::Change(Change::Revoke(id))).await.map(drop)
+        let id = match id.parse::<JoinToken>() {
+            Ok(token) => token.id(),
+            Err(_) => displayable_id(id),
+        };
+        self.enroll(EnrollmentRequest::Change(Change::Revoke(id))).await?;
+        Ok(())
     }
 
     /// Issues certificates to the joining nodes that wait for this CA, and returns their IDs.
@@ -175,7 +179,8 @@ impl Client {
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
             pending_join
         {
-            client.add_member(node, address, false).await?;
+            let votes = false;
+            client.add_member(node, address, votes).await?;
         }
         client.change_members(vec![Step::Remove(node)]).await
     }
@@ -203,8 +208,11 @@ impl Client {
         let Transport::Quic(connections) = &self.shared.transport else {
             return Err("it has no resolver".to_owned());
         };
-        let found = connections.endpoint().ok_or(CLOSED_REASON)?.names().resolve(name).await;
-        found.map(|found| found.addresses).map_err(|error| format!("it cannot resolve the name: {error}"))
+        let resolution = connections.endpoint().ok_or(CLOSED_REASON)?.names().resolve(name).await;
+        match resolution {
+            Ok(resolved) => Ok(resolved.addresses),
+            Err(error) => Err(format!("it cannot resolve the name: {error}")),
+        }
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
@@ -237,6 +245,7 @@ impl Client {
         Ok(JoinToken::new(credentials.identity().cluster.clone(), pinned_hash, secret))
     }
 
+    /// Sends a request about tokens or joins, and repeats it for as long as the leader reports it as pending.
     pub(in crate::quic) async fn enroll(
         &self,
         enrollment: EnrollmentRequest,

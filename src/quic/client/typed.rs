@@ -12,7 +12,7 @@ use super::RequestKind;
 use super::lifecycle::Stage;
 use super::session::RETRY_DELAY;
 use super::watch::EMPTY_ANSWER_INTERVAL;
-use super::{LONG_POLL_MAX, committed};
+use super::{LONG_POLL_MAX, expect_committed};
 use crate::application::kv::Answer;
 use crate::application::typed::encoding::{
     self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_command_result,
@@ -25,6 +25,9 @@ use crate::cluster_state::session::Proposal;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{MachineStatus, Rejection, Reply, Request};
 use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
+
+/// The version of a state machine before any version is activated.
+const FIRST_VERSION: u16 = 1;
 
 /// A client that sends typed commands and queries to a [`Replicated`] state, or to a [database](DatabaseApi).
 ///
@@ -110,7 +113,7 @@ impl Client {
     ///   applied.
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_length(&command)?;
-        committed(self.call(|| Request::Propose(Proposal::Command(command.clone()))).await?)
+        expect_committed(self.call(|| Request::Propose(Proposal::Command(command.clone()))).await?)
     }
 
     /// Runs an encoded, linearizable query.
@@ -148,7 +151,8 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if that takes longer than the client's timeout, or if the client is not that
     /// of a [`RaftNode`](crate::RaftNode).
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ClientError> {
-        self.request_local(|| NodeRequest::AwaitApplied(index).into()).await.map(drop)
+        self.request_local(|| NodeRequest::AwaitApplied(index).into()).await?;
+        Ok(())
     }
 
     /// Runs an encoded query on the node in this process, as soon as that has applied the log up to `after`.
@@ -179,10 +183,10 @@ impl Client {
         let deadline = Instant::now() + self.request_timeout();
         loop {
             self.fail_if_reached(Stage::Stopping).await?;
-            match self
-                .unless_closed(local_node.request(self.shared.sender(), make_request(), deadline, true))
-                .await?
-            {
+            // The node may hold the request until it has applied an index.
+            let is_long_poll = true;
+            let response = local_node.request(self.shared.sender(), make_request(), deadline, is_long_poll);
+            match self.unless_closed(response).await? {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
                 Ok(Reply::Rejected(Rejection::Busy | Rejection::Unconfirmed | Rejection::NotFormed)) => {
                     self.shared.back_off(deadline).await;
@@ -256,24 +260,25 @@ impl<T: Messages> TypedClient<'_, T> {
             .map_err(|error| encoding_error("the command cannot be encoded", &error))?;
         loop {
             let Committed { at, answer } = self.propose(encoded.clone()).await?;
-            let applied_but = |problem: &str| {
+            let describe_problem = |problem: &str| {
                 format!("the command was applied at index {}, but its answer {problem}", at.index)
             };
-            let (needed, in_force) = match decode_command_result(&answer) {
+            let (needed_version, active_version) = match decode_command_result(&answer) {
                 Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
-                Ok(CommandResult::TooEarly(in_force)) => (T::version_for(command), in_force),
+                Ok(CommandResult::TooEarly(active_version)) => (T::version_for(command), active_version),
                 Ok(CommandResult::NoMachine) => {
-                    let in_force = self.version_without_machine().await?;
-                    (T::version_for(command).max(in_force.saturating_add(1)), in_force)
+                    // Only a later version can add the state machine.
+                    let active_version = self.version_without_machine().await?;
+                    (T::version_for(command).max(active_version.saturating_add(1)), active_version)
                 }
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable_error("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
-                    return Err(encoding_error(&applied_but("cannot be encoded"), &reason));
+                    return Err(encoding_error(&describe_problem("cannot be encoded"), &reason));
                 }
-                Err(error) => return Err(encoding_error(&applied_but("cannot be decoded"), &error)),
+                Err(error) => return Err(encoding_error(&describe_problem("cannot be decoded"), &error)),
             };
             if Instant::now() + RETRY_DELAY >= deadline {
-                return Err(ClientError::VersionTooLow { needed, in_force });
+                return Err(ClientError::VersionTooLow { needed: needed_version, in_force: active_version });
             }
             sleep(RETRY_DELAY).await;
         }
@@ -282,10 +287,10 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Returns the active version of a cluster that has only the key-value store, if a later one can add `T`.
     async fn version_without_machine(&self) -> Result<u16, ClientError> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
-        let status = reply.node_answer();
-        let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
-        T::supported().check(&in_force).map_err(|mismatch| ClientError::Answer(mismatch.to_string()))?;
-        Ok(in_force.version)
+        let status: Option<MachineStatus> = reply.node_answer();
+        let Some(active_rules) = status.and_then(|status| status.in_force) else { return Ok(FIRST_VERSION) };
+        T::supported().check(&active_rules).map_err(|mismatch| ClientError::Answer(mismatch.to_string()))?;
+        Ok(active_rules.version)
     }
 
     /// Explains why a node could not decode a value, by trying the same here.
@@ -363,7 +368,7 @@ impl<T: Messages> TypedClient<'_, T> {
                 .map_err(|error| encoding_error("the query cannot be encoded", &error))
         };
         let mut answer = send(encode(Some(mode))?).await?.answer;
-        // A node of an earlier release knows no mode.
+        // A node of an earlier release knows no mode, and returns an empty answer to a query that it cannot decode.
         let is_without_mode = answer.is_empty();
         if is_without_mode {
             answer = send(encode(None)?).await?.answer;

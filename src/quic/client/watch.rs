@@ -69,22 +69,25 @@ impl Client {
     /// the end of the cluster's log. Otherwise fails like [`Client::transact`], because the first watch may send an
     /// empty transaction to start the store's history.
     pub async fn watch(&self, range: Range, after: Option<LogIndex>) -> Result<Watch, ClientError> {
-        let revision = self.scan(Scan { limit: 1, ..Scan::of(Range::key("")) }).await?.at;
-        let revision = if revision == LogIndex::default() {
-            self.transact(&Transaction::new()).await?.at
-        } else {
-            revision
-        };
-        let position = WatchPosition::new(self.namespace.range(range), after.unwrap_or(revision));
-        if after.is_some_and(|after| after > revision) {
-            // The log may have other entries after the last command of the store.
-            position.check(self.query(Query::Count(Range::key("")).encode()).await?.applied)?;
+        // Any scan returns the revision of the store. Before its first transaction, the store has no history.
+        let mut revision = self.scan(Scan { limit: 1, ..Scan::of(Range::key("")) }).await?.at;
+        let has_history = revision != LogIndex::default();
+        if !has_history {
+            revision = self.transact(&Transaction::new()).await?.at;
+        }
+        let start_index = after.unwrap_or(revision);
+        let position = WatchPosition::new(self.namespace.range(range), start_index);
+        if start_index > revision {
+            // The log may have other entries after the last command of the store. Any query returns the applied index.
+            let applied_index = self.query(Query::Count(Range::key("")).encode()).await?.applied;
+            position.check(applied_index)?;
         }
         Ok(Watch { client: self.clone(), position })
     }
 
-    /// Queries the store. `on_answer` gets the answer, and also returns whether it contained anything new. A
-    /// [`Query::Watch`] is sent as a long poll.
+    /// Queries the store. A [`Query::Watch`] is sent as a long poll.
+    ///
+    /// `on_answer` returns the value for the caller, and whether the answer had changes. Without changes, this delays the next poll.
     pub(super) async fn query_or_watch_store<T>(
         &self,
         query: &Query,
@@ -99,6 +102,17 @@ impl Client {
             sleep_until(next_poll_at).await;
         }
         Ok(value)
+    }
+
+    /// Sends one long poll for the changes after a position, and advances the position.
+    pub(super) async fn poll_changes(&self, position: &mut WatchPosition) -> Result<Changes, ClientError> {
+        let query = position.query();
+        let on_answer = |answer: &Answered| {
+            let changes = position.answered(answer.applied, &answer.answer)?;
+            let has_changes = !changes.changes.is_empty();
+            Ok((changes, has_changes))
+        };
+        self.query_or_watch_store(&query, on_answer).await
     }
 }
 
@@ -116,14 +130,8 @@ impl Watch {
     ///
     /// Otherwise fails like [`Client::query`], and the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
-        let query = self.position.query();
-        let position = &mut self.position;
-        let on_answer = |answer: &Answered| {
-            let changes = position.answered(answer.applied, &answer.answer)?;
-            let has_changes = !changes.changes.is_empty();
-            Ok((changes, has_changes))
-        };
-        Ok(self.client.namespace.changes(self.client.query_or_watch_store(&query, on_answer).await?))
+        let prefixed_changes = self.client.poll_changes(&mut self.position).await?;
+        Ok(self.client.namespace.changes(prefixed_changes))
     }
 
     /// Returns the log index up to which all changes have been returned.

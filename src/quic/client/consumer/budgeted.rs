@@ -1,7 +1,7 @@
 //! Reads of a program that holds the records of many partitions until the application takes them, such as a group member.
 //!
 //! A partition with a backlog reserves [memory](crate::quic::client::budget) before it reads. An idle one cannot, because there may be
-//! thousands. If its records find no room when they arrive, they are dropped, and read again with a reservation.
+//! thousands. If its records find no space when they arrive, they are dropped, and read again with a reservation.
 
 use core::pin::pin;
 use core::time::Duration;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::fetcher::{self, Fetcher};
-use super::{ConsumeFailure, Consumer};
+use super::{ConsumeFailure, Consumer, ONE_BATCH_BYTES};
 use crate::client::{Consumed, Unanswered};
 use crate::partition::records;
 use crate::partition::replicas::exchange::Question;
@@ -22,7 +22,7 @@ use crate::quic::client::leader_request::ExpectedLog;
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Consumer {
-    /// Like [`Consumer::next_within`], but waits until a share has room for the records. Drop the reservation with them.
+    /// Like [`Consumer::next_within`], but waits until a share has space for the records. Drop the reservation with them.
     ///
     /// # Errors
     ///
@@ -35,14 +35,15 @@ impl Consumer {
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
         self.share = share.clone();
         self.check_open().await?;
-        self.discontinuity = None;
+        self.pending_skip = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
+        let is_size_known = self.last_read_bytes > 0;
         let mut needed_bytes = if !has_backlog {
             0
-        } else if self.last_read_bytes == 0 {
-            share.expected_read_bytes()
-        } else {
+        } else if is_size_known {
             self.last_read_bytes
+        } else {
+            share.expected_read_bytes()
         };
         loop {
             let mut reservation = share.reserve(needed_bytes).await;
@@ -57,32 +58,35 @@ impl Consumer {
                 self.last_read_bytes = needed_bytes;
                 return Ok((records, reservation));
             }
+            // The records do not fit, so they are read again with a reservation of their size.
             self.reader = reader_before_read;
             self.fetcher = Fetcher::default();
         }
     }
 
-    /// Returns whether records wait for it. Before its first read, it asks the leader.
+    /// Returns whether the partition has records after the position. Before the first read, this asks the leader.
     async fn has_backlog(&self) -> Result<bool, ConsumeFailure> {
         if self.is_checked() {
             return Ok(self.reader.offset() < Some(self.high_watermark));
         }
-        let PartitionRequest::Consume(consume) = self.reader.request(1, Duration::ZERO) else {
+        let PartitionRequest::Consume(consume) = self.reader.request(ONE_BATCH_BYTES, Duration::ZERO) else {
             return Ok(false);
         };
         // At a lower feature level, the answer would have records.
         if !self.target.partitions.has_exchanges() {
             return Ok(true);
         }
-        let position = self.reader.offset();
-        let question = Question::Epoch(Consume { from: position.unwrap_or_default(), ..consume });
+        let offset = self.reader.offset();
+        // If there is a record at the offset, the answer has a batch without records.
+        let question = Question::Epoch(Consume { from: offset.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
         let mut request = fetcher::begin(&self.target, ExpectedLog::default(), question);
         fetcher::wait(&self.target, &mut request).await?;
-        match request.end().result {
+        match request.into_outcome().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
             Err(Unanswered::Refused(PartitionRequestError::OutOfRange { start, end })) => {
-                Ok(position.is_none() && start < end)
+                // A consumer without an offset starts at the start of the log.
+                Ok(offset.is_none() && start < end)
             }
             Err(timeout_error @ Unanswered::TooLate(_)) => Err(timeout_error.into()),
             // The read reports any other failure itself.
@@ -90,6 +94,7 @@ impl Consumer {
         }
     }
 
+    /// Reads records, and releases the reservation if the node stalls.
     async fn read_reserved(
         &mut self,
         reservation: &mut Reservation,
@@ -99,13 +104,15 @@ impl Consumer {
         let route = self.target.route().ok();
         let mut read = pin!(self.read_records(self.share.read_bytes(), wait));
         while reservation.bytes() > 0 {
-            if let Ok(read) = timeout(STALL_TIMEOUT, &mut read).await {
-                return read;
+            if let Ok(result) = timeout(STALL_TIMEOUT, &mut read).await {
+                return result;
             }
             let last_progress_at =
                 route.as_ref().and_then(|route| partitions.exchanges().last_progress_at(&route.address));
-            if last_progress_at.is_none_or(|progress_at| progress_at.elapsed() >= STALL_TIMEOUT) {
-                reservation.try_resize(0);
+            let is_stalled =
+                last_progress_at.is_none_or(|progress_at| progress_at.elapsed() >= STALL_TIMEOUT);
+            if is_stalled {
+                reservation.release();
             }
         }
         read.await

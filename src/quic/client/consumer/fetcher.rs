@@ -34,14 +34,16 @@ const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
 /// The requests in progress.
 #[derive(Default)]
 pub(super) struct Fetcher {
-    /// The request at the position.
+    /// The request at the consumer's position.
     current: Option<LeaderRequest>,
-    /// Consecutive ranges after it.
+    /// Consecutive ranges after that request.
     prefetches: VecDeque<Prefetch>,
 }
 
+/// The read of a range ahead of the position.
 struct Prefetch {
     request: LeaderRequest,
+    /// The offset after the range.
     end: Offset,
     /// Its part of the manager's memory.
     reservation: Reservation,
@@ -81,7 +83,7 @@ fn has_batches(request: &LeaderRequest) -> bool {
 }
 
 impl Fetcher {
-    /// Returns the outcome of a read. `validated_offset` is the consumer's offset, if it reads on in a log that it has validated.
+    /// Returns the outcome of a read. `validated_offset` is the consumer's offset, if it has validated that against the log.
     pub(super) async fn fetch(
         &mut self,
         target: &TargetPartition,
@@ -99,16 +101,16 @@ impl Fetcher {
             && can_stand_in_for(earlier_request.question(), &question)
         {
             wait(target, earlier_request).await?;
-            // Any other result may be old.
+            // Records stay valid, but an error or an empty answer may be out of date.
             if let Some(earlier_request) =
                 self.current.take_if(|earlier_request| has_batches(earlier_request))
             {
-                return Ok(earlier_request.end());
+                return Ok(earlier_request.into_outcome());
             }
         }
         let request = self.current.insert(begin(target, ExpectedLog::partition(partition_id), question));
         wait(target, request).await?;
-        Ok(self.current.take().expect("it was just inserted").end())
+        Ok(self.current.take().expect("it was just inserted").into_outcome())
     }
 
     /// Returns the answer that continues at `from`, unless nothing was read ahead or that has failed.
@@ -120,25 +122,33 @@ impl Fetcher {
         while let Some(prefetch) = self.prefetches.front_mut() {
             wait(target, &mut prefetch.request).await?;
             let Some(batches) = batches_of(&prefetch.request) else { break };
-            if batches.last().is_none_or(|last_batch| last_batch.end() <= from) {
+            let has_new_records = batches.last().is_some_and(|last_batch| last_batch.end() > from);
+            if !has_new_records {
                 self.prefetches.pop_front();
                 continue;
             }
             let first_offset = batches[0].first;
             if first_offset <= from {
-                return Ok(self.prefetches.pop_front().map(|prefetch| prefetch.request.end()));
+                return Ok(self.prefetches.pop_front().map(|prefetch| prefetch.request.into_outcome()));
             }
             let gap_question = range_question(from, first_offset, prefetch.reservation.bytes());
-            self.current.take_if(|earlier_request| *earlier_request.question() != gap_question);
+            if self
+                .current
+                .as_ref()
+                .is_some_and(|earlier_request| *earlier_request.question() != gap_question)
+            {
+                self.current = None;
+            }
             let request =
                 self.current.get_or_insert_with(|| begin(target, ExpectedLog::default(), gap_question));
             wait(target, request).await?;
-            return Ok(self.current.take().filter(has_batches).map(LeaderRequest::end));
+            let gap_request = self.current.take().expect("it was just inserted");
+            return Ok(if has_batches(&gap_request) { Some(gap_request.into_outcome()) } else { None });
         }
         Ok(None)
     }
 
-    /// Asks for the records between `last_batches` and the high watermark, as far as the window has room.
+    /// Asks for the records between `last_batches` and the high watermark, as far as the window has space.
     pub(super) fn read_ahead(
         &mut self,
         target: &TargetPartition,
@@ -147,28 +157,22 @@ impl Fetcher {
         last_batches: &[Batch],
         high_watermark: Offset,
     ) {
-        let Some(end) = last_batches.last().map(Batch::end).filter(|end| *end < high_watermark) else {
+        let Some(read_end) = last_batches.last().map(Batch::end) else { return };
+        if read_end >= high_watermark {
             return;
-        };
+        }
         let link = target.partitions.exchanges().link(Direction::Read, &route.address);
         let window_bytes = link.window_bytes();
-        let mean_batch_bytes = last_batches
-            .iter()
-            .map(|batch| batch.records.len())
-            .sum::<usize>()
-            .div_ceil(last_batches.len())
-            .max(1);
-        let mean_batch_records = last_batches
-            .iter()
-            .map(|batch| u64::from(batch.count))
-            .sum::<u64>()
-            .div_ceil(to_u64(last_batches.len()));
-        // Half a chunk leaves room for larger records.
-        let batches_per_range =
-            (window_bytes / CHUNKS_PER_WINDOW / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
+        let total_bytes: usize = last_batches.iter().map(|batch| batch.records.len()).sum();
+        let total_records: u64 = last_batches.iter().map(|batch| u64::from(batch.count)).sum();
+        let mean_batch_bytes = total_bytes.div_ceil(last_batches.len()).max(1);
+        let mean_batch_records = total_records.div_ceil(to_u64(last_batches.len()));
+        let chunk_bytes = window_bytes / CHUNKS_PER_WINDOW;
+        // Half a chunk leaves space for larger records.
+        let batches_per_range = (chunk_bytes / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let range_bytes = batches_per_range * mean_batch_bytes;
         let records_per_range = to_u64(batches_per_range) * mean_batch_records;
-        let mut from = self.prefetches.back().map_or(end, |prefetch| prefetch.end.max(end));
+        let mut from = self.prefetches.back().map_or(read_end, |prefetch| prefetch.end.max(read_end));
         let mut prefetched_bytes: usize =
             self.prefetches.iter().map(|prefetch| prefetch.reservation.bytes()).sum();
         while from < high_watermark && self.prefetches.len() < PREFETCHES_MAX {
@@ -193,9 +197,7 @@ impl Fetcher {
 
 /// Returns the request for a range that has about this many bytes.
 fn range_question(from: Offset, until: Offset, estimated_bytes: usize) -> Question {
-    let estimated_bytes = saturating_u32(2 * estimated_bytes);
-    Question::Range(
-        Consume { from, bytes: estimated_bytes, wait: Duration::ZERO, from_anybody: false },
-        until,
-    )
+    // The margin keeps the answer from being cut short if the records are larger.
+    let bytes = saturating_u32(2 * estimated_bytes);
+    Question::Range(Consume { from, bytes, wait: Duration::ZERO, from_anybody: false }, until)
 }

@@ -4,11 +4,11 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use super::offsets::Offsets;
-use super::{ConsumeFailure, Consumer, decode_whole_batch, fetcher};
+use super::{ConsumeFailure, Consumer, ONE_BATCH_BYTES, PendingSkip, decode_whole_batch, fetcher};
 use crate::base::id::{LeaderEpoch, Offset};
 use crate::base::time::WallSeconds;
 use crate::client::ClientError;
-use crate::client::{Discontinuity, PartitionError, Reader, RecordPosition, StartAt, Unanswered};
+use crate::client::{Discontinuity, PartitionError, RecordPosition, Unanswered};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
@@ -74,13 +74,15 @@ impl Consumer {
     /// Fails like [`Consumer::next`].
     pub async fn offset_at(&mut self, time: WallSeconds) -> Result<Offset, ConsumeFailure> {
         // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one too low.
-        let time = WallSeconds(time.0.saturating_sub(1));
-        let range = if self.target.partitions.has_fencing() {
-            offsets_of(self.request(Question::Search(time)).await?)?
+        let earliest_timestamp = WallSeconds(time.0.saturating_sub(1));
+        // From the feature level of fencing on, the leader can narrow the range.
+        let can_search = self.target.partitions.has_fencing();
+        let range = if can_search {
+            offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
         } else {
             self.offsets().await?
         };
-        self.bisect(range, |batch| time <= batch.time).await
+        self.bisect(range, |batch| earliest_timestamp <= batch.time).await
     }
 
     /// Returns the offset of the first batch that satisfies `is_late_enough`, or the high watermark if there is none.
@@ -108,7 +110,8 @@ impl Consumer {
         let mut high = range.high_watermark;
         while low < high {
             let middle = Offset::new(low.value().midpoint(high.value()));
-            let consume = Consume { from: middle, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
+            let consume =
+                Consume { from: middle, bytes: ONE_BATCH_BYTES, wait: SEARCH_WAIT, from_anybody: false };
             match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
                 Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                     if is_late_enough(&batches[0]) {
@@ -172,7 +175,10 @@ impl Consumer {
                     }
                     epoch = self.validate_position().await.map_err(closed_as_timeout)?;
                 }
-                answer => return Ok(offsets_of(answer.map_err(closed_as_timeout)?)?.start),
+                result => {
+                    let answer = result.map_err(closed_as_timeout)?;
+                    return Ok(offsets_of(answer)?.start);
+                }
             }
         }
     }
@@ -190,14 +196,16 @@ impl Consumer {
         }
         let mut probe = Consumer::resume(self.target.partitions.clone(), &self.target.topic, position);
         while !probe.is_checked() {
-            match probe.step(1, SEARCH_WAIT, decode_whole_batch).await {
+            match probe.step(ONE_BATCH_BYTES, SEARCH_WAIT, decode_whole_batch).await {
                 Ok(Some(_)) if !probe.is_checked() => return Err(not_available_error()),
                 Ok(_) => {}
-                Err(failure) => match probe.discontinuity.take() {
+                Err(failure) => match probe.pending_skip.take() {
                     // The log starts after the position, so the records before it are gone already.
-                    Some((Discontinuity::Deleted { .. }, reader_at_start)) => probe.reader = reader_at_start,
-                    discontinuity => {
-                        self.discontinuity = discontinuity;
+                    Some(PendingSkip { cause: Discontinuity::Deleted { .. }, next_reader }) => {
+                        probe.reader = next_reader
+                    }
+                    pending_skip => {
+                        self.pending_skip = pending_skip;
                         return Err(failure);
                     }
                 },
@@ -217,43 +225,46 @@ impl Consumer {
         question: Question,
     ) -> Result<Answer, ConsumeFailure> {
         self.check_open().await?;
-        let expected_log = ExpectedLog {
-            partition: self.position().map(RecordPosition::partition).or(self.partition_id),
-            epoch,
-        };
-        if self
-            .target
-            .route()
-            .is_ok_and(|route| expected_log.partition.is_some_and(|id| id != route.partition))
+        let expected_partition = self.known_partition();
+        let expected_log = ExpectedLog { partition: expected_partition, epoch };
+        if let Ok(route) = self.target.route()
+            && expected_partition.is_some_and(|partition| partition != route.partition)
         {
             // The position may be newer than the client's metadata.
             self.refresh_metadata().await?;
         }
         let mut request = fetcher::begin(&self.target, expected_log, question);
         fetcher::wait(&self.target, &mut request).await?;
-        let outcome = request.end();
+        let outcome = request.into_outcome();
         if self.is_replaced(&outcome) {
-            self.discontinuity = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
+            self.pending_skip = Some(PendingSkip::to_new_topic());
             return Err(PartitionError::TopicReplaced(self.target.topic.clone()).into());
         }
-        if matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_))) {
-            self.partition_id = outcome.route.map(|route| route.partition).or(self.partition_id);
+        if is_answered(&outcome)
+            && let Some(route) = &outcome.route
+        {
+            self.partition_id = Some(route.partition);
         }
         Ok(outcome.result?)
     }
 
     /// Returns whether a request has found another topic or another cluster than the consumer knows.
     fn is_replaced(&self, outcome: &RequestOutcome) -> bool {
-        let is_answered = matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_)));
-        if !is_answered {
+        if !is_answered(outcome) {
             return matches!(outcome.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
         }
         let Some(expected_cluster) = self.position().and_then(RecordPosition::cluster) else { return false };
         match outcome.cluster {
             Some(cluster) => cluster != expected_cluster,
+            // The position has a cluster ID, so it cannot come from a cluster below the feature level that introduces IDs.
             None => !self.target.partitions.has_exchanges(),
         }
     }
+}
+
+/// Returns whether a leader has answered, even if with a refusal.
+fn is_answered(outcome: &RequestOutcome) -> bool {
+    matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_)))
 }
 
 fn not_available_error() -> ConsumeFailure {

@@ -35,7 +35,10 @@ const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
 const FETCH_BYTES_MAX: u32 = READ_BYTES_MAX;
 
-/// Adds what a caller wants of a batch, from an offset on, to its result.
+/// Size of a fetch that returns a single batch. A leader returns the first batch whatever its size.
+const ONE_BATCH_BYTES: u32 = 1;
+
+/// Decodes a batch from an offset on, and appends the items: either its records, or the whole batch.
 type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
 
 /// The reason why a consumer could not read records.
@@ -162,17 +165,40 @@ impl From<Unanswered> for ConsumeFailure {
 pub struct Consumer {
     target: TargetPartition,
     fetcher: Fetcher,
-    /// The memory for what it reads ahead.
+    /// The memory for the records that the consumer reads ahead.
     share: MemoryShare,
-    /// Memory that its last records have taken, if they were read within a share.
+    /// Memory that the last read within a share has taken; 0 before the first.
     last_read_bytes: usize,
     /// The last high watermark that a leader has reported.
     high_watermark: Offset,
     /// ID of the partition, known after the first request.
     partition_id: Option<PartitionId>,
+    /// Tracks the position, and validates it against each leader's log.
     reader: Reader,
-    /// Reason why the last read has failed, and the reader that continues after it.
-    discontinuity: Option<(Discontinuity, Reader)>,
+    /// Set if the last read has failed with a discontinuity.
+    pending_skip: Option<PendingSkip>,
+}
+
+/// The result of [`Consumer::probe`].
+pub(super) enum Probe {
+    /// The leader has told what it knows. If the position is still not validated, the next probe should wait.
+    Answered,
+    /// Another request has to follow at once.
+    NeedsFollowUp,
+}
+
+/// What [`Consumer::skip_to_valid`] would do.
+struct PendingSkip {
+    cause: Discontinuity,
+    /// The reader that continues after the discontinuity.
+    next_reader: Reader,
+}
+
+impl PendingSkip {
+    /// Returns the skip to the start of a topic that has replaced the consumer's.
+    fn to_new_topic() -> PendingSkip {
+        PendingSkip { cause: Discontinuity::Replaced, next_reader: Reader::new(StartAt::Earliest) }
+    }
 }
 
 impl Consumer {
@@ -192,7 +218,7 @@ impl Consumer {
             high_watermark: Offset::default(),
             partition_id: None,
             reader: Reader::new(from),
-            discontinuity: None,
+            pending_skip: None,
         }
     }
 
@@ -229,11 +255,11 @@ impl Consumer {
     ///
     /// Returns `None` and does nothing if the last read had any other result.
     pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
-        let (discontinuity, reader) = self.discontinuity.take()?;
-        self.reader = reader;
+        let PendingSkip { cause, next_reader } = self.pending_skip.take()?;
+        self.reader = next_reader;
         self.partition_id = None;
         self.fetcher = Fetcher::default();
-        Some(discontinuity)
+        Some(cause)
     }
 
     /// Moves the consumer to another position.
@@ -243,7 +269,7 @@ impl Consumer {
         self.reader = Reader::new(to);
         self.high_watermark = Offset::default();
         self.partition_id = None;
-        self.discontinuity = None;
+        self.pending_skip = None;
         self.fetcher = Fetcher::default();
     }
 
@@ -296,9 +322,17 @@ impl Consumer {
         self.read(bytes_max, wait, decode_records).await
     }
 
-    /// Sends one request that establishes or validates the position. Returns whether no further request has to follow at once.
-    pub(super) async fn probe(&mut self) -> Result<bool, ConsumeFailure> {
-        Ok(self.step(1, Duration::ZERO, decode_whole_batch).await?.is_some())
+    /// Sends one request that establishes or validates the position.
+    pub(super) async fn probe(&mut self) -> Result<Probe, ConsumeFailure> {
+        match self.step(ONE_BATCH_BYTES, Duration::ZERO, decode_whole_batch).await? {
+            Some(_) => Ok(Probe::Answered),
+            None => Ok(Probe::NeedsFollowUp),
+        }
+    }
+
+    /// Returns the partition of the position, or else the one that has answered last.
+    fn known_partition(&self) -> Option<PartitionId> {
+        self.position().map(RecordPosition::partition).or(self.partition_id)
     }
 
     pub(super) fn high_watermark(&self) -> Offset {
@@ -312,7 +346,7 @@ impl Consumer {
         decode: Decode<T>,
     ) -> Result<Vec<T>, ConsumeFailure> {
         self.check_open().await?;
-        self.discontinuity = None;
+        self.pending_skip = None;
         loop {
             if let Some(records) = self.step(bytes_max, wait, decode).await? {
                 return Ok(records);
@@ -329,7 +363,9 @@ impl Consumer {
         let PartitionRequest::Consume(mut consume) = self.reader.request(bytes_max, wait) else {
             return Question::Plain(PartitionRequest::Offsets);
         };
-        if self.reader.offset().is_none_or(|offset| consume.from < offset) {
+        // A read without a position, or before it, only serves to learn a leader epoch.
+        let needs_only_epoch = self.reader.offset().is_none_or(|offset| consume.from < offset);
+        if needs_only_epoch {
             return Question::Epoch(consume);
         }
         if let Ok(route) = self.target.route()
@@ -338,7 +374,7 @@ impl Consumer {
             let window_bytes =
                 self.target.partitions.exchanges().link(Direction::Read, &route.address).window_bytes();
             consume.bytes = consume.bytes.min(saturating_u32(window_bytes));
-            // The leader lets the reads of consumers that have reached the end go first.
+            // A backlog is read as a range, so that the leader can serve the consumers at the end of the log first.
             if self.is_checked() && consume.from < self.high_watermark {
                 return Question::Range(consume, self.high_watermark);
             }
@@ -369,7 +405,7 @@ impl Consumer {
                 return Ok(None);
             }
             (_, Err(Unanswered::Failed(replaced @ PartitionError::TopicReplaced(_)))) => {
-                self.discontinuity = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
+                self.pending_skip = Some(PendingSkip::to_new_topic());
                 return Err(replaced.into());
             }
             (_, Err(unanswered)) => return Err(unanswered.into()),
@@ -381,28 +417,31 @@ impl Consumer {
         {
             answer = Ok(intact_answer);
         }
-        let (decoded, decode_failure) = self.decode(&mut answer, decode);
-        let mut reader = self.reader.clone();
-        let step = reader.advance(cluster, route.partition, route.epoch, &answer);
+        let (items, decode_failure) = self.decode_new_batches(&mut answer, decode);
+        // The position must not move if the first new batch cannot be decoded.
+        let mut advanced_reader = self.reader.clone();
+        let step = advanced_reader.advance(cluster, route.partition, route.epoch, &answer);
         if matches!(step, ReaderStep::Records(_))
             && let Some(failure) = decode_failure
         {
             return Err(failure);
         }
-        self.reader = reader;
-        self.partition_id = self.position().map(RecordPosition::partition).or(self.partition_id);
+        self.reader = advanced_reader;
+        self.partition_id = self.known_partition();
         if let Some(high_watermark) = high_watermark_of(&answer) {
             self.high_watermark = high_watermark;
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
+                // Only an exchange names its cluster, and only exchanges can read ranges.
+                let is_from_exchange = cluster.is_some();
                 if let Ok(Answer::Consumed { batches, .. }) = &answer
-                    && cluster.is_some()
-                    && bytes_max > 1
+                    && is_from_exchange
+                    && bytes_max > ONE_BATCH_BYTES
                 {
                     self.fetcher.read_ahead(&self.target, &self.share, &route, batches, self.high_watermark);
                 }
-                Ok(Some(decoded))
+                Ok(Some(items))
             }
             ReaderStep::Records(_) => Ok(Some(Vec::new())),
             ReaderStep::Again => Ok(None),
@@ -411,15 +450,18 @@ impl Consumer {
                 error,
             }),
             ReaderStep::Refused(error) => Err(error.into()),
-            ReaderStep::Stopped(discontinuity, reader) => {
-                self.fail_on_discontinuity(cluster, &route, answer.err(), discontinuity, reader).await?;
+            ReaderStep::Stopped(cause, next_reader) => {
+                let skip = PendingSkip { cause, next_reader };
+                self.fail_on_discontinuity(cluster, &route, answer.err(), skip).await?;
                 Ok(None)
             }
         }
     }
 
-    /// Decodes the new batches of an answer. It is cut before a batch that fails, unless that is the first new one.
-    fn decode<T>(
+    /// Decodes the batches of an answer from the position on.
+    ///
+    /// If the first of them fails, this returns that failure. If a later one fails, it truncates the answer before that batch.
+    fn decode_new_batches<T>(
         &self,
         answer: &mut Result<Answer, PartitionRequestError>,
         decode: Decode<T>,
@@ -427,7 +469,8 @@ impl Consumer {
         let mut items = Vec::new();
         let Ok(Answer::Consumed { batches, .. }) = answer else { return (items, None) };
         let Some(from) = self.reader.offset() else { return (items, None) };
-        for index in batches.partition_point(|batch| batch.end() <= from)..batches.len() {
+        let first_new_index = batches.partition_point(|batch| batch.end() <= from);
+        for index in first_new_index..batches.len() {
             match decode(&self.target.partitions, &batches[index], from, &mut items) {
                 Ok(()) => {}
                 Err(failure) if items.is_empty() => return (items, Some(failure)),
@@ -446,10 +489,9 @@ impl Consumer {
         cluster: Option<ClusterId>,
         route: &Route,
         refusal: Option<PartitionRequestError>,
-        discontinuity: Discontinuity,
-        next_reader: Reader,
+        skip: PendingSkip,
     ) -> Result<(), ConsumeFailure> {
-        let failure = match discontinuity {
+        let failure = match skip.cause {
             Discontinuity::Deleted { start, .. } => {
                 refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
             }
@@ -461,11 +503,13 @@ impl Consumer {
             Discontinuity::Differs { had, from } => ConsumeFailure::Differs { had, from },
             Discontinuity::Replaced => PartitionError::TopicReplaced(self.target.topic.clone()).into(),
         };
-        self.discontinuity = Some((discontinuity, next_reader));
+        self.pending_skip = Some(skip);
         Err(failure)
     }
 
-    /// Checks with a quorum that a route still leads to the leader, and that an answer without a cluster ID had to lack it.
+    /// Checks with a quorum that a route still leads to the leader.
+    ///
+    /// An answer without a cluster ID is out of date if the cluster has since reached the feature level that adds the ID.
     async fn is_route_current(
         &self,
         cluster: Option<ClusterId>,
@@ -474,8 +518,10 @@ impl Consumer {
         self.refresh_metadata().await?;
         let has_same_leader =
             |current: Route| current.partition == route.partition && current.epoch == route.epoch;
-        Ok(self.target.route().is_ok_and(has_same_leader)
-            && (cluster.is_some() || !self.target.partitions.has_exchanges()))
+        if !self.target.route().is_ok_and(has_same_leader) {
+            return Ok(false);
+        }
+        Ok(cluster.is_some() || !self.target.partitions.has_exchanges())
     }
 
     /// Updates the client's metadata with a linearizable read.
@@ -492,9 +538,14 @@ impl Consumer {
     async fn fetch_from_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
         let client = self.target.partitions.client();
         let follower_addresses: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
-            let in_sync_followers =
-                metadata.partition(route.partition)?.in_sync.iter().filter(|node| **node != route.leader);
-            in_sync_followers.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()
+            let partition = metadata.partition(route.partition)?;
+            let mut addresses = Vec::new();
+            for &node in &partition.in_sync {
+                if node != route.leader {
+                    addresses.push(metadata.node(node)?.address.clone());
+                }
+            }
+            Some(addresses)
         })?;
         for address in follower_addresses {
             let partition_request =

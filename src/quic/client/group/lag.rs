@@ -32,6 +32,7 @@ impl Progress {
 impl Lags {
     pub(super) fn new(group: &str, topic: &str) -> Lags {
         let gauge = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
+        // This makes the metric appear before the first read.
         gauge.increment(0);
         Lags { by_partition: SortedMap::new(), gauge }
     }
@@ -58,12 +59,9 @@ impl Lags {
     }
 
     pub(super) fn record_delivered(&mut self, partition: u32, next_offset: Offset) {
-        self.set(
-            partition,
-            self.by_partition
-                .get(&partition)
-                .map(|previous| Progress { next_offset, high_watermark: previous.high_watermark }),
-        );
+        let progress =
+            self.by_partition.get(&partition).map(|previous| Progress { next_offset, ..*previous });
+        self.set(partition, progress);
     }
 
     pub(super) fn remove(&mut self, partition: u32) {
@@ -80,6 +78,7 @@ impl Lags {
         self.by_partition.iter().map(|(partition, progress)| (*partition, progress.lag())).collect()
     }
 
+    /// Replaces or removes the progress of a partition, and adjusts the gauge.
     fn set(&mut self, partition: u32, progress: Option<Progress>) {
         let previous = match progress {
             Some(progress) => self.by_partition.insert(partition, progress),

@@ -13,7 +13,7 @@ use super::reader::PartitionReader;
 use super::shared::{Member, Shared, State};
 use crate::base::machine::Machine as _;
 use crate::base::sorted_map::SortedMap;
-use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};
+use crate::client::{ClientError, Group, GroupInput, GroupOutput, WatchPosition};
 use crate::quic::client::Client;
 use crate::quic::client::budget::MemoryShare;
 use crate::quic::client::lease::Lease;
@@ -37,7 +37,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             if !is_evicted(&shared, &state) || state.is_closing {
                 state.lags.clear();
             }
-            state.commit_result.get_or_insert(Err(result.clone().err().unwrap_or(GroupFailure::Lost)));
+            // A commit that still waits for its result fails with the session.
+            if state.commit_result.is_none() {
+                let failure = result.clone().err().unwrap_or(GroupFailure::Lost);
+                state.commit_result = Some(Err(failure));
+            }
             shared.application_wakeup.notify_one();
             if state.is_closing || client.has_reached(Stage::Draining) {
                 state.close_result = Some(result);
@@ -86,6 +90,7 @@ async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     result
 }
 
+/// The membership in the group under one lease.
 struct Session<'a> {
     shared: &'a Arc<Shared>,
     lease: Lease,
@@ -108,13 +113,14 @@ impl Session<'_> {
         let client = shared.positions.unprefixed_client();
         let partition_count_now = || positions.partitions.partitions(&positions.topic);
         let mut partition_count = partition_count_now()?;
-        let mut input = None;
+        let mut next_input = None;
         let mut is_leaving = false;
         let keys = positions.keys.clone();
         let session = self.lease.session().id();
         let group =
             Group::join(keys, session, shared.options.settings.clone(), partition_count, client.now());
         shared.state().member = Some(Member { group, lease: self.lease.clone() });
+        // Makes a shutdown wait until the member has left.
         let mut release_guard = None;
         loop {
             let wake_at = {
@@ -129,7 +135,7 @@ impl Session<'_> {
                     is_leaving = true;
                     group.handle(client.now(), GroupInput::Leave);
                 }
-                match input.take() {
+                match next_input.take() {
                     Some(input) => group.handle(client.now(), input),
                     None => group.handle_timeout(client.now()),
                 }
@@ -139,11 +145,10 @@ impl Session<'_> {
                     group.handle(client.now(), GroupInput::Partitions(current_count));
                 }
                 while let Some(output) = group.poll() {
-                    if let GroupOutput::Committed(done) = output {
-                        state.commit_result = Some(Ok(done));
+                    if let GroupOutput::Committed(transacted) = output {
+                        state.commit_result = Some(Ok(transacted));
                     } else if let GroupOutput::Ended(result) = output {
-                        let is_removed = result == Err(ClientError::LeaseLost);
-                        return if is_removed { Err(GroupFailure::Lost) } else { Ok(result?) };
+                        return result.map_err(session_failure);
                     } else {
                         if let GroupOutput::Stop(number) = output {
                             state.lags.remove(number);
@@ -152,15 +157,21 @@ impl Session<'_> {
                     }
                 }
                 let next_check_at = client.now() + RETRY_DELAY;
-                [group.deadline(), eviction_deadline].into_iter().flatten().fold(next_check_at, Ord::min)
+                let wake_at = group.deadline().map_or(next_check_at, |deadline| deadline.min(next_check_at));
+                eviction_deadline.map_or(wake_at, |deadline| deadline.min(wake_at))
             };
             shared.application_wakeup.notify_one();
             tokio::select! {
                 biased;
-                Some(done) = self.tasks.join_next() => input = done.ok().transpose()?,
+                Some(joined) = self.tasks.join_next() => {
+                    // An aborted reader has no result.
+                    if let Ok(result) = joined {
+                        next_input = Some(result?);
+                    }
+                }
                 () = client.reached(Stage::Draining), if release_guard.is_none() => {
                     release_guard = Some(client.begin_release());
-                    input = Some(GroupInput::Leave);
+                    next_input = Some(GroupInput::Leave);
                 }
                 () = self.lease.expired() => {
                     return Err(ClientError::Unknown("the lease of the member was lost".to_owned()).into());
@@ -213,14 +224,13 @@ impl Session<'_> {
     }
 }
 
+/// Returns the failure for a group that has ended with an error. `LeaseLost` means that the member was removed.
+fn session_failure(error: ClientError) -> GroupFailure {
+    if error == ClientError::LeaseLost { GroupFailure::Lost } else { error.into() }
+}
+
 async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
-    let query = position.query();
-    let on_answer = |answer: &Answered| {
-        let changes = position.answered(answer.applied, &answer.answer)?;
-        let has_changes = !changes.changes.is_empty();
-        Ok((changes, has_changes))
-    };
-    let changes = client.query_or_watch_store(&query, on_answer).await.ok();
+    let changes = client.poll_changes(&mut position).await.ok();
     if changes.is_none() {
         sleep(RETRY_DELAY).await;
     }

@@ -79,8 +79,15 @@ pub struct GroupConsumer {
     task: AbortHandle,
     /// Whether the last call for records has returned some.
     has_records: bool,
-    /// The offset after them, until the application has finished or committed all.
+    /// The offset after those records, until the application has finished or committed all of them.
     unfinished_end: Option<Offset>,
+}
+
+/// What a call for records does when the member has reached the end of all of its partitions.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum AtEnd {
+    Wait,
+    Return,
 }
 
 /// Marks a call for records as in progress until it is dropped.
@@ -168,7 +175,7 @@ impl GroupConsumer {
     /// this again.
     pub async fn next(&mut self) -> Result<GroupRecords, GroupFailure> {
         loop {
-            if let Some(records) = self.receive(false).await? {
+            if let Some(records) = self.receive(AtEnd::Wait).await? {
                 return Ok(records);
             }
         }
@@ -180,15 +187,17 @@ impl GroupConsumer {
     ///
     /// Fails like [`GroupConsumer::next`].
     pub async fn next_before_end(&mut self) -> Result<Option<GroupRecords>, GroupFailure> {
-        self.receive(true).await
+        self.receive(AtEnd::Return).await
     }
 
-    async fn receive(&mut self, stops_at_end: bool) -> Result<Option<GroupRecords>, GroupFailure> {
+    async fn receive(&mut self, at_end: AtEnd) -> Result<Option<GroupRecords>, GroupFailure> {
         self.shared.check_open().await?;
         if let Some(Member { group, .. }) = &mut self.shared.state().member {
+            // After a partial finish or commit, the remaining records are delivered again.
             let had_work = group.has_work();
             group.put_back();
-            if had_work && !group.has_work() {
+            let has_put_back = had_work && !group.has_work();
+            if has_put_back {
                 self.unfinished_end = None;
             }
         }
@@ -204,13 +213,17 @@ impl GroupConsumer {
             }
             let group = state.group()?;
             let records = group.take_at_most(self.shared.options.records_max);
-            if records.is_none() && !(stops_at_end && group.is_at_end()) {
-                return None;
+            if records.is_none() {
+                let must_wait = at_end == AtEnd::Wait || !group.is_at_end();
+                if must_wait {
+                    return None;
+                }
             }
             state.has_lost_progress = false;
             if let Some(GroupRecords { position, .. }) = &records {
-                state.lags.record_delivered(position.partition().number, position.offset());
-                state.delivered_positions.insert(position.partition().number, position.clone());
+                let partition = position.partition().number;
+                state.lags.record_delivered(partition, position.offset());
+                state.delivered_positions.insert(partition, position.clone());
             }
             Some(Ok(records))
         });
@@ -224,7 +237,7 @@ impl GroupConsumer {
     pub fn finish(&mut self) {
         let mut state = self.shared.state();
         self.has_records = false;
-        state.has_lost_progress |= self.unfinished_end.is_some() && !state.has_work();
+        self.record_lost_progress(&mut state);
         self.unfinished_end = None;
         self.shared.handle_input(&mut state, GroupInput::Finished);
     }
@@ -235,12 +248,21 @@ impl GroupConsumer {
     #[doc(alias = "store_offset")]
     pub fn finish_before(&mut self, offset: Offset) {
         let mut state = self.shared.state();
-        state.has_lost_progress |= self.unfinished_end.is_some() && !state.has_work();
-        self.unfinished_end.take_if(|end| *end <= offset);
+        self.record_lost_progress(&mut state);
+        if self.unfinished_end.is_some_and(|end| end <= offset) {
+            self.unfinished_end = None;
+        }
         if let Some(Member { group, .. }) = &mut state.member {
             group.finish_before(self.shared.now(), offset);
         }
         self.shared.task_wakeup.notify_one();
+    }
+
+    /// Records a loss of progress if the application finishes records whose partition the member has lost.
+    fn record_lost_progress(&self, state: &mut State) {
+        if self.unfinished_end.is_some() && !state.has_work() {
+            state.has_lost_progress = true;
+        }
     }
 
     /// Returns whether this member still reads the partition of these records.
@@ -268,7 +290,8 @@ impl GroupConsumer {
     ///
     /// Fails like [`GroupConsumer::commit_with`].
     pub async fn commit(&mut self) -> Result<(), GroupFailure> {
-        self.commit_with(Transaction::new()).await.map(drop)
+        self.commit_with(Transaction::new()).await?;
+        Ok(())
     }
 
     /// Commits like [`GroupConsumer::commit`], and applies `changes` to the key-value store in the same transaction.
@@ -307,33 +330,43 @@ impl GroupConsumer {
         offset: Option<Offset>,
         changes: Transaction,
     ) -> Result<Transacted, GroupFailure> {
-        if !changes.otherwise.is_empty() || changes.then.len().max(changes.conditions.len()) >= OPERATIONS_MAX
-        {
+        // The commit adds a condition and an operation of its own.
+        let is_too_large = changes.then.len() >= OPERATIONS_MAX || changes.conditions.len() >= OPERATIONS_MAX;
+        if is_too_large || !changes.otherwise.is_empty() {
             return Err(GroupFailure::Unfit);
         }
         let shared = &self.shared;
         let has_records = self.has_records;
         shared.check_open().await?;
         let namespace = &shared.positions.partitions.client().namespace;
-        let mut changes = Some(namespace.transaction(changes));
-        // A commit whose call was cancelled may still be in progress.
-        let commit_start = shared.wait_for(|state| match &mut state.member {
-            Some(Member { group, .. }) if group.is_committing() => None,
-            Some(Member { group, .. }) if group.has_work() == has_records => {
-                state.commit_result = None;
-                match offset {
-                    Some(offset) => group.commit_before(shared.now(), offset, changes.take()?),
-                    None => group.handle(shared.now(), GroupInput::Commit(changes.take()?)),
-                }
-                shared.task_wakeup.notify_one();
-                Some(Ok(()))
+        let mut prefixed_changes = Some(namespace.transaction(changes));
+        let commit_start = shared.wait_for(|state| {
+            let Some(Member { group, .. }) = &mut state.member else { return Some(Err(GroupFailure::Lost)) };
+            // A commit whose call was cancelled may still be in progress.
+            if group.is_committing() {
+                return None;
             }
-            Some(_) | None => Some(Err(GroupFailure::Lost)),
+            let has_lost_records = group.has_work() != has_records;
+            if has_lost_records {
+                return Some(Err(GroupFailure::Lost));
+            }
+            state.commit_result = None;
+            let changes = prefixed_changes.take()?;
+            match offset {
+                Some(offset) => group.commit_before(shared.now(), offset, changes),
+                None => group.handle(shared.now(), GroupInput::Commit(changes)),
+            }
+            shared.task_wakeup.notify_one();
+            Some(Ok(()))
         });
         commit_start.await?;
         let transacted = shared.wait_for(|state| state.commit_result.take()).await?;
-        if transacted.is_met {
-            self.unfinished_end.take_if(|end| offset.is_none_or(|offset| *end <= offset));
+        let covers_all_records = match (offset, self.unfinished_end) {
+            (Some(offset), Some(end)) => end <= offset,
+            _ => true,
+        };
+        if transacted.is_met && covers_all_records {
+            self.unfinished_end = None;
         }
         Ok(namespace.transacted(transacted))
     }
@@ -372,7 +405,8 @@ impl GroupConsumer {
             self.shared.handle_input(&mut state, GroupInput::Leave);
             earlier_sessions_result
         };
-        self.shared.wait_for(|state| state.close_result.take()).await.and(earlier_sessions_result)
+        self.shared.wait_for(|state| state.close_result.take()).await?;
+        earlier_sessions_result
     }
 }
 

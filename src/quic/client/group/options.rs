@@ -8,7 +8,7 @@ use crate::base::id::LogIndex;
 use crate::client::{GroupSettings, RecordPosition};
 use crate::quic::BoxFuture;
 
-/// Looks up the application's position in a partition.
+/// Looks up the application's position, given the number of a partition and the member's fencing token.
 type Lookup = dyn Fn(u32, LogIndex) -> BoxFuture<Result<Option<RecordPosition>, String>> + Send + Sync;
 
 /// The configuration for [`GroupConsumer::join_with`](crate::GroupConsumer::join_with).

@@ -14,7 +14,7 @@ use crate::base::id::{LogIndex, Offset};
 use crate::client::{Discontinuity, GroupInput, GroupRecords, PartitionError, RecordPosition, StartAt};
 use crate::partition::replicas::io::PartitionRequestError;
 use crate::quic::client::budget::MemoryShare;
-use crate::quic::client::consumer::{ConsumeFailure, Consumer};
+use crate::quic::client::consumer::{ConsumeFailure, Consumer, Probe};
 
 /// Time for which a node holds the read of a partition without new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
@@ -25,13 +25,17 @@ const PROBE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct PartitionReader {
     pub(super) shared: Arc<Shared>,
+    /// The number of the partition.
     pub(super) number: u32,
+    /// The fencing token of the member's ownership.
     pub(super) token: LogIndex,
     pub(super) memory_share: MemoryShare,
 }
 
 impl PartitionReader {
     /// Reads from the group's position on, and waits for `resume` after each batch.
+    ///
+    /// This never returns. `T` is the result of the other tasks in the same `JoinSet`.
     pub(super) async fn run<T>(self, committed_position: Option<RecordPosition>, resume: Arc<Notify>) -> T {
         let supplied_position = self.look_up_position().await;
         let delivered_position = self.shared.state().delivered_positions.get(&self.number).cloned();
@@ -48,15 +52,16 @@ impl PartitionReader {
         let mut wait = Duration::ZERO;
         loop {
             // A read that should not wait may still have to, for memory.
-            let first = consumer.position().map(RecordPosition::offset);
-            let read = {
+            let first_offset = consumer.position().map(RecordPosition::offset);
+            let result = {
                 let read = pin!(consumer.next_in(&self.memory_share, wait));
-                if wait.is_zero() { self.track_lag_during(first, read).await } else { read.await }
+                if wait.is_zero() { self.track_lag_during(first_offset, read).await } else { read.await }
             };
-            let (records, _reservation) = match read {
-                Ok(read) => read,
+            let (records, _reservation) = match result {
+                Ok(records_and_reservation) => records_and_reservation,
                 Err(failure) => {
-                    if !self.skip_or_report(&mut consumer, failure) {
+                    let has_skipped = self.skip_or_report(&mut consumer, failure);
+                    if !has_skipped {
                         sleep(RETRY_DELAY).await;
                     }
                     wait = Duration::ZERO;
@@ -74,14 +79,12 @@ impl PartitionReader {
             wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
             {
                 let mut state = self.shared.state();
-                let next_offset = records.first().map_or(position.offset(), |first| first.offset);
-                state.lags.record_read(
-                    self.number,
-                    next_offset,
-                    consumer.high_watermark().max(position.offset()),
-                );
-                let read = GroupRecords { records, position: position.clone(), token: self.token };
-                self.shared.handle_input(&mut state, GroupInput::Read(read));
+                let next_offset =
+                    records.first().map_or(position.offset(), |first_record| first_record.offset);
+                let high_watermark = consumer.high_watermark().max(position.offset());
+                state.lags.record_read(self.number, next_offset, high_watermark);
+                let batch = GroupRecords { records, position: position.clone(), token: self.token };
+                self.shared.handle_input(&mut state, GroupInput::Read(batch));
             }
             if has_records {
                 self.track_lag_during(None, resume.notified()).await;
@@ -89,7 +92,9 @@ impl PartitionReader {
         }
     }
 
-    /// Waits for something, and keeps the lag up to date meanwhile. `first_offset` is the offset at which reading begins, if it has not.
+    /// Awaits a future, and keeps the lag up to date meanwhile.
+    ///
+    /// `first_offset` is the offset at which reading will begin. It matters only before the first read.
     async fn track_lag_during<T>(&self, first_offset: Option<Offset>, future: impl Future<Output = T>) -> T {
         let track_lag = async {
             loop {
@@ -125,6 +130,7 @@ impl PartitionReader {
     /// Returns where to start in a log of which the group has read nothing.
     fn start_of_unread(&self) -> StartAt {
         if self.shared.options.stops_at_deletion {
+            // Unlike `Earliest`, offset 0 fails if records were deleted.
             StartAt::Offset(Offset::default())
         } else {
             StartAt::Earliest
@@ -154,19 +160,20 @@ impl PartitionReader {
         }
     }
 
-    /// Reports it if the log lacks records that this member has delivered earlier. A restore rolls the group's position back with
-    /// the log, so only the member can notice that.
+    /// Reports a divergence if the log lacks records that this member has delivered earlier.
+    ///
+    /// A restore rolls the group's position back with the log, so only the member can notice that.
     async fn check_delivered_records(&self, delivered_position: RecordPosition) {
         let mut consumer = self.new_consumer(Some(delivered_position));
         while !consumer.is_checked() {
             match consumer.probe().await {
-                Ok(true) | Err(ConsumeFailure::TooLate(_)) => sleep(PROBE_RETRY_DELAY).await,
-                Ok(false) => {}
+                Ok(Probe::Answered) | Err(ConsumeFailure::TooLate(_)) => sleep(PROBE_RETRY_DELAY).await,
+                Ok(Probe::NeedsFollowUp) => {}
                 Err(failure @ ConsumeFailure::Differs { .. }) => {
                     self.skip_or_report(&mut consumer, failure);
                     break;
                 }
-                // The read at the group's position finds these itself, if they matter.
+                // The read at the group's position finds any other failure itself, if it matters.
                 Err(_) => break,
             }
         }
@@ -174,6 +181,8 @@ impl PartitionReader {
     }
 
     /// Moves the consumer to a valid position if the settings allow it, and reports the failure otherwise.
+    ///
+    /// Returns whether the consumer has moved.
     fn skip_or_report(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
         let number = self.number;
         let shared = &self.shared;
@@ -184,16 +193,16 @@ impl PartitionReader {
         let is_deleted = matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
         let must_stop = (has_diverged && shared.options.settings.stops_at_difference)
             || (is_deleted && shared.options.stops_at_deletion);
-        let skipped: Option<Discontinuity> = if must_stop { None } else { consumer.skip_to_valid() };
-        if skipped == Some(Discontinuity::Replaced) {
+        let skip_cause = if must_stop { None } else { consumer.skip_to_valid() };
+        let Some(discontinuity) = skip_cause else {
+            shared.report_failure(GroupFailure::Partition { number, failure });
+            return false;
+        };
+        if discontinuity == Discontinuity::Replaced {
             consumer.seek(self.start_of_unread());
         }
-        if let Some(discontinuity) = skipped {
-            tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
-            shared.events.send(GroupEvent::WentOn(number, discontinuity));
-        } else {
-            shared.report_failure(GroupFailure::Partition { number, failure });
-        }
-        skipped.is_some()
+        tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
+        shared.events.send(GroupEvent::WentOn(number, discontinuity));
+        true
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct State {
     pub(super) close_result: Option<Result<(), GroupFailure>>,
     /// Time at which the last call for records has ended; `None` during a call.
     pub(super) last_polled_at: Option<Instant>,
-    /// Whether processed records were lost with a session, and the application has not got any since.
+    /// Whether processed records were lost with a session, and the application has got no records since.
     pub(super) has_lost_progress: bool,
     /// Position after the last records that the application has got from each partition, in any session.
     pub(super) delivered_positions: SortedMap<u32, RecordPosition>,
@@ -55,6 +55,7 @@ pub(super) struct Member {
 }
 
 impl State {
+    /// Returns whether the application has unfinished records of a partition that the member still owns.
     pub(super) fn has_work(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.group.has_work())
     }
@@ -62,7 +63,8 @@ impl State {
     /// Returns the member's protocol state, unless the lease may have expired.
     pub(super) fn group(&mut self) -> Option<&mut Group> {
         let member = self.member.as_mut()?;
-        member.lease.remaining().is_some().then_some(&mut member.group)
+        let is_lease_valid = member.lease.remaining().is_some();
+        is_lease_valid.then_some(&mut member.group)
     }
 }
 
@@ -103,6 +105,7 @@ impl Shared {
         self.application_wakeup.notify_one();
     }
 
+    /// Waits until `find` returns a value. It is called whenever the application is woken.
     pub(super) async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let value = find(&mut self.state());

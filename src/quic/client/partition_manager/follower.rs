@@ -38,8 +38,9 @@ pub(super) struct MetadataCopy {
 pub(super) struct MetadataFollower {
     pub(super) client: Client,
     pub(super) local_copy: Arc<RwLock<MetadataCopy>>,
-    /// Size of the cluster's ring, once that is final. It is `None` if each client decides.
+    /// Virtual nodes of the cluster's ring. It is set once the number is final, and to `None` if each client decides.
     pub(super) virtual_nodes: Arc<OnceLock<Option<u32>>>,
+    /// The index of the local copy, for tasks that wait for it.
     pub(super) applied_index: Signal<LogIndex>,
     pub(super) events: Arc<Events<MetadataEvent>>,
 }
@@ -55,9 +56,10 @@ impl MetadataFollower {
             if self.learn_ring_size().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
-            let after = self.applied_index.get();
-            match self.client.watch_metadata(after).await {
+            let applied_index = self.applied_index.get();
+            match self.client.watch_metadata(applied_index).await {
                 Ok(Some(followed)) => self.apply_commands(followed),
+                // The node no longer has the commands, so a full copy is needed.
                 Ok(None) => match self.client.metadata().await {
                     Ok((applied_index, metadata)) => self.replace(applied_index, metadata),
                     Err(_) => sleep(RETRY_DELAY).await,
@@ -72,10 +74,15 @@ impl MetadataFollower {
         let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
         if self.virtual_nodes.get().is_none() && feature_level >= SIZED_RINGS {
             let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
-            let _ =
-                self.virtual_nodes.set(reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?);
+            let virtual_nodes = reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?;
+            let _ = self.virtual_nodes.set(virtual_nodes);
         }
         Ok(())
+    }
+
+    /// Returns the number of virtual nodes that the cluster prescribes, if it does and the number is known.
+    pub(super) fn cluster_virtual_nodes(&self) -> Option<u32> {
+        self.virtual_nodes.get().copied().flatten()
     }
 
     fn apply_commands(&self, followed: Followed) {
@@ -95,6 +102,7 @@ impl MetadataFollower {
         self.applied_index.set(local_copy.applied_index);
     }
 
+    /// Replaces the local copy with a full one, if that is newer.
     pub(super) fn replace(&self, applied_index: LogIndex, metadata: Metadata) {
         let mut local_copy = unpoisoned(self.local_copy.write());
         if applied_index > local_copy.applied_index {

@@ -238,12 +238,13 @@ pub struct PartitionManager {
     applied_index: Signal<LogIndex>,
     events: Arc<Events<MetadataEvent>>,
     follower_task: JoinHandle<()>,
-    /// Updates the copy on a refresh, concurrently with that task.
+    /// A clone of the follower in `follower_task`, through which a refresh updates the copy.
     follower: MetadataFollower,
     /// Time at which the last successful refresh began.
     last_refresh_at: tokio::sync::Mutex<Option<Instant>>,
     exchanges: Exchanges,
     budget: Budget,
+    /// The decoders of opaque batches, by format.
     decoders: RwLock<SortedMap<u8, Arc<Decoder>>>,
 }
 
@@ -272,8 +273,8 @@ impl PartitionManager {
             virtual_nodes: Arc::default(),
         };
         follower.learn_ring_size().await?;
-        if let Some(Some(cluster_virtual_nodes)) = follower.virtual_nodes.get()
-            && settings.virtual_nodes != *cluster_virtual_nodes
+        if let Some(cluster_virtual_nodes) = follower.cluster_virtual_nodes()
+            && settings.virtual_nodes != cluster_virtual_nodes
             && settings.virtual_nodes != VIRTUAL_NODES
         {
             tracing::warn!(
@@ -331,19 +332,19 @@ impl PartitionManager {
             Ok(Command::CreateTopic { spec: spec.clone(), assignments })
         };
         let client = self.client.begin_operation().await?;
-        let mut created = self.propose_planned(&client, plan_command).await;
-        if matches!(created, Err(PartitionError::Assign(_))) {
+        let mut creation_result = self.propose_planned(&client, plan_command).await;
+        if matches!(creation_result, Err(PartitionError::Assign(_))) {
             self.refresh().await?;
-            created = self.propose_planned(&client, plan_command).await;
+            creation_result = self.propose_planned(&client, plan_command).await;
         }
-        let created = match created {
+        let outcome = match creation_result {
             // The topic may exist already, even if there are too few active nodes for a new one.
             Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
                 return self.compare_with_existing(&spec, partition_count).unwrap_or(Err(error));
             }
             result => result?,
         };
-        match created {
+        match outcome {
             Outcome::Created(id) => Ok(id),
             other @ (Outcome::Changed
             | Outcome::Same
@@ -367,17 +368,17 @@ impl PartitionManager {
         let topic_unknown = || PartitionError::TopicUnknown(name.to_owned());
         let partition_count_of =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
-        let from = self.with_metadata(partition_count_of).ok_or_else(topic_unknown)?;
-        let from = saturating_u32(from);
+        let old_count = saturating_u32(self.with_metadata(partition_count_of).ok_or_else(topic_unknown)?);
         let plan_command = |metadata: &Metadata| {
             let (topic, topic_record) = metadata.topic_named(name).ok_or_else(topic_unknown)?;
-            let assignments = planning::assign(metadata, name, (from, count), topic_record.spec.replicas)?;
-            Ok(Command::AddPartitions { topic, from, assignments })
+            let assignments =
+                planning::assign(metadata, name, (old_count, count), topic_record.spec.replicas)?;
+            Ok(Command::AddPartitions { topic, from: old_count, assignments })
         };
         match self.propose_planned(&client, plan_command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
-                if current == from.saturating_add(count) =>
+                if current == old_count.saturating_add(count) =>
             {
                 Ok(())
             }
@@ -400,14 +401,13 @@ impl PartitionManager {
         let (topic, version) = id_and_version.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
+        let is_applied = |metadata: &Metadata| {
+            metadata.topic(topic).is_some_and(|topic_record| changes.are_applied_to(&topic_record.spec))
+        };
         match self.propose(&client, command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
-                if self.with_metadata(|metadata| {
-                    metadata
-                        .topic(topic)
-                        .is_some_and(|topic_record| changes.are_applied_to(&topic_record.spec))
-                }) =>
+                if self.with_metadata(is_applied) =>
             {
                 Ok(())
             }
@@ -446,15 +446,15 @@ impl PartitionManager {
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let mut plan_id = None;
         let part_length = Knob::PlanPart.or(PLAN_PART);
-        for (part_index, part) in changes.chunks(part_length).enumerate() {
-            let from = saturating_u32(part_index * part_length);
-            let is_last = part_index * part_length + part.len() == changes.len();
+        for (part_index, part_changes) in changes.chunks(part_length).enumerate() {
+            let first_index = part_index * part_length;
+            let is_last = first_index + part_changes.len() == changes.len();
             let last_plan = self.with_metadata(|metadata| metadata.last_plan());
-            let position = match plan_id {
+            let part = match plan_id {
                 None => PlanPart::First { last: last_plan },
-                Some(plan) => PlanPart::Further { plan, from },
+                Some(plan) => PlanPart::Further { plan, from: saturating_u32(first_index) },
             };
-            let command = Command::SubmitPlan { part: position, changes: part.to_vec(), is_last };
+            let command = Command::SubmitPlan { part, changes: part_changes.to_vec(), is_last };
             let Outcome::Planned(plan) = self.propose(&client, command).await? else { continue };
             plan_id = Some(plan);
         }
@@ -578,7 +578,7 @@ impl PartitionManager {
     ///
     /// Fails if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
-        let cluster_virtual_nodes = self.follower.virtual_nodes.get().copied().flatten();
+        let cluster_virtual_nodes = self.follower.cluster_virtual_nodes();
         let mut ring = HashRing::new(cluster_virtual_nodes.unwrap_or(self.settings.virtual_nodes));
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
             let active_nodes = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
@@ -602,7 +602,9 @@ impl PartitionManager {
     /// Fails if `more` contains a node that already exists.
     pub fn plan(&self, more: Vec<PlanNode>) -> Result<Plan, PlanError> {
         self.with_metadata(|metadata| {
-            let mut nodes = planning::nodes(metadata, |_| false);
+            // Only the controller knows which nodes have been down for too long.
+            let is_given_up = |_| false;
+            let mut nodes = planning::nodes(metadata, is_given_up);
             nodes.extend(more);
             planning::rebalance(metadata, &nodes)
         })
@@ -634,7 +636,9 @@ impl PartitionManager {
     pub fn progress(&self) -> Option<(ActivePlan, Schedule)> {
         self.with_metadata(|metadata| {
             let plan = metadata.plan()?;
-            Some((plan.clone(), schedule(plan, metadata, steps::Limits::default(), |_| false)))
+            // Only the controller knows which moves were refused.
+            let is_refused = |_| false;
+            Some((plan.clone(), schedule(plan, metadata, steps::Limits::default(), is_refused)))
         })
     }
 
@@ -712,11 +716,13 @@ impl PartitionManager {
         }
     }
 
+    /// Refreshes the local copy, unless another refresh has begun after `called_at` and succeeded.
     async fn refresh_since(&self, called_at: Instant) -> Result<(), ClientError> {
         let last_refresh_at = timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await;
         let mut last_refresh_at =
             last_refresh_at.map_err(|_| ClientError::Unavailable(NO_METADATA_REASON.to_owned()))?;
-        if last_refresh_at.is_none_or(|began_at| began_at <= called_at) {
+        let is_refreshed = last_refresh_at.is_some_and(|began_at| began_at > called_at);
+        if !is_refreshed {
             let began_at = Instant::now();
             let (applied_index, metadata) = self.client.metadata().await?;
             self.follower.replace(applied_index, metadata);
@@ -727,7 +733,7 @@ impl PartitionManager {
 
     /// Admits a change, and refreshes the copy on which it is based. Returns the client that sends it.
     ///
-    /// A refusal would come too late for that: it cannot tell a stale copy from a command that was sent twice.
+    /// Refreshing only after a refusal would not do: a refusal cannot tell a stale copy from a command that was sent twice.
     async fn begin_change(&self) -> Result<Client, ClientError> {
         let client = self.client.begin_operation().await?;
         self.refresh().await?;
@@ -754,15 +760,17 @@ impl PartitionManager {
     /// Executes a command and waits until the local copy includes it.
     async fn propose(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
         let deadline = Instant::now() + self.client.request_timeout();
-        let ordered = client.propose_metadata(command).await?;
+        let result = client.propose_metadata(command).await?;
+        let command_index = result.at.index;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
-        let copy_caught_up = self.applied_index.wait_for(|at| (at >= ordered.at.index).then_some(()));
+        let copy_caught_up =
+            self.applied_index.wait_for(|applied_index| (applied_index >= command_index).then_some(()));
         // After a timeout the copy is only behind. The command itself has been executed.
         let _ = timeout_at(deadline, self.client.unless_closed(copy_caught_up)).await;
-        match ordered.answer {
+        match result.answer {
             // An earlier attempt of this very command can cause these refusals, which only a current copy shows.
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
-                if self.applied_index.get() < ordered.at.index =>
+                if self.applied_index.get() < command_index =>
             {
                 let reason = format!("{NO_METADATA_REASON}; the last answer was: {refusal}");
                 Err(ClientError::Unknown(reason).into())

@@ -27,7 +27,8 @@ impl PartitionManager {
             return Ok(());
         };
         match client.call(|| NodeRequest::SetFactor(change).into()).await? {
-            // The entry has no effect after a concurrent change, and a repeated request meets the effect of the first one.
+            // These replies do not tell whether the factor is set: a concurrent change voids the entry, and a repeated request is
+            // stale because of the first one. The metadata decides below.
             Reply::Done { .. } => {}
             Reply::Ordered { answer, .. } => match *answer {
                 Ok(_) | Err(Refusal::TopicVersionStale { .. }) => {}
@@ -68,14 +69,14 @@ fn factor_change(
     name: &str,
     replicas: u16,
 ) -> Result<Option<FactorChange>, PartitionError> {
-    let (topic_id, record) =
+    let (topic_id, topic) =
         metadata.topic_named(name).ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
-    let node_count = metadata.nodes().filter(|(_, record)| !record.is_draining).count();
-    if replicas > record.spec.replicas && usize::from(replicas) > node_count {
+    let node_count = metadata.nodes().filter(|(_, node)| !node.is_draining).count();
+    if replicas > topic.spec.replicas && usize::from(replicas) > node_count {
         return Err(AssignError::TooFewNodes { replicas, nodes: node_count }.into());
     }
-    if replicas == record.spec.replicas {
+    if replicas == topic.spec.replicas {
         return Ok(None);
     }
-    Ok(Some(FactorChange { topic: topic_id, version: record.version, replicas }))
+    Ok(Some(FactorChange { topic: topic_id, version: topic.version, replicas }))
 }

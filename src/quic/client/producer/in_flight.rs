@@ -6,9 +6,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::queued::{Caller, ProduceFailure, Written};
-use crate::base::id::Offset;
+
 use crate::base::primitives::to_u64;
 use crate::client::{ProducerSlot, Unanswered};
+use crate::partition::replica::io::Stamp;
 use crate::partition::replicas::io::Answer;
 use crate::quic::client::leader_request::{LeaderRequest, RequestOutcome, TargetPartition};
 use crate::quic::client::rounds::Round;
@@ -18,10 +19,11 @@ pub(super) struct InFlightBatch {
     /// `None` unless the producer is idempotent.
     pub(super) producer_slot: Option<ProducerSlot>,
     pub(super) bytes: usize,
-    /// The senders of its last records, with their deadlines.
+    /// The senders of the records that have no outcome yet, with their deadlines. Those records end the batch.
     callers: VecDeque<(Instant, Caller)>,
-    /// Number of the records before those, whose outcome was reported as unknown.
+    /// Number of the records at the start of the batch that have expired, and whose senders have their result.
     expired_count: u64,
+    /// Keeps the round of this batch from completing.
     _round: Option<Arc<Round>>,
 }
 
@@ -34,6 +36,11 @@ impl InFlightBatch {
         round: Option<Arc<Round>>,
     ) -> InFlightBatch {
         InFlightBatch { request, producer_slot, bytes, callers, expired_count: 0, _round: round }
+    }
+
+    /// Returns the producer ID and sequence number of the batch, if the producer is idempotent.
+    pub(super) fn stamp(&self) -> Option<Stamp> {
+        self.producer_slot.as_ref().map(ProducerSlot::stamp)
     }
 
     /// Returns the deadline of its oldest record that has no outcome yet.
@@ -50,22 +57,23 @@ impl InFlightBatch {
             return true;
         }
         let kept_count = self.callers.len() - newly_expired;
-        let unwritten_reason = self.request.keep_last(target, kept_count);
-        let outcome = match (&unwritten_reason, self.request.outcome()) {
-            (Some(reason), _) => Err(ProduceFailure::TooLate(reason.clone())),
-            // It waits only for the batches before it.
+        let unwritten_reason = self.request.trim_if_unwritten(target, kept_count);
+        let is_trimmed = unwritten_reason.is_some();
+        let result = match (unwritten_reason, self.request.outcome()) {
+            (Some(reason), _) => Err(ProduceFailure::TooLate(reason)),
+            // The batch has its outcome, and waits only for the batches before it.
             (None, Some(outcome)) => first_record_result(&outcome),
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
-        notify_callers(self.callers.drain(..newly_expired), self.expired_count, &outcome);
-        self.expired_count =
-            if unwritten_reason.is_some() { 0 } else { self.expired_count + to_u64(newly_expired) };
-        kept_count > 0 || unwritten_reason.is_none()
+        notify_callers(self.callers.drain(..newly_expired), self.expired_count, &result);
+        self.expired_count = if is_trimmed { 0 } else { self.expired_count + to_u64(newly_expired) };
+        let is_empty = is_trimmed && kept_count == 0;
+        !is_empty
     }
 
     /// Reports the result of a batch that has ended to its senders, and returns it.
     pub(super) fn report(self) -> Result<Answer, Unanswered> {
-        let outcome = self.request.end();
+        let outcome = self.request.into_outcome();
         let result = first_record_result(&outcome);
         if let Err(error) = &result {
             tracing::debug!("a batch of {} bytes: {error}", self.bytes);
@@ -89,17 +97,19 @@ fn first_record_result(outcome: &RequestOutcome) -> Result<Written, ProduceFailu
     }
 }
 
-/// Passes the result of a batch to the senders of its records from `index` on.
+/// Passes the result of a batch to the senders of consecutive records, the first of which has `first_index` in the batch.
 fn notify_callers(
     callers: impl Iterator<Item = (Instant, Caller)>,
-    index: u64,
-    result: &Result<Written, ProduceFailure>,
+    first_index: u64,
+    batch_result: &Result<Written, ProduceFailure>,
 ) {
-    for ((_, caller), index) in callers.zip(index..) {
-        let for_this_record =
-            |first: Written| Written { offset: first.offset.map(|first: Offset| first.plus(index)), ..first };
+    for ((_deadline, caller), index) in callers.zip(first_index..) {
+        let mut record_result = batch_result.clone();
+        if let Ok(Written { offset: Some(offset), .. }) = &mut record_result {
+            *offset = offset.plus(index);
+        }
         // The sender may have given up.
-        let _ = caller.result.send(result.clone().map(for_this_record));
+        let _ = caller.result.send(record_result);
     }
 }
 
@@ -110,6 +120,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::base::id::Offset;
     use crate::client::Payload;
     use crate::partition::replica::io::Acks;
     use crate::partition::replicas::exchange::Question;

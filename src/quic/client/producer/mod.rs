@@ -182,42 +182,60 @@ impl Producer {
         self.write(Some(partition), Content::Batch(batch)).await
     }
 
-    async fn write(&self, partition: Option<u32>, content: Content) -> Result<Written, ProduceFailure> {
+    async fn write(
+        &self,
+        requested_partition: Option<u32>,
+        content: Content,
+    ) -> Result<Written, ProduceFailure> {
         let client = self.partitions.client();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
-        let (result, mut written) = oneshot::channel();
+        let (result_sender, mut result_receiver) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
-        let has_no_earlier_waiter = self.metadata_lock.try_read().is_ok();
-        let (partition, metadata_guard) =
-            if has_no_earlier_waiter && let Ok(partition) = self.select_partition(partition, &content) {
-                (partition, None)
-            } else {
-                let (partition, metadata_guard) =
-                    Box::pin(self.select_partition_in_order(partition, &content, deadline)).await?;
-                (partition, Some(metadata_guard))
-            };
+        let has_earlier_waiter = self.metadata_lock.try_read().is_err();
+        let (partition, metadata_guard) = if !has_earlier_waiter
+            && let Ok(partition) = self.select_partition(requested_partition, &content)
+        {
+            (partition, None)
+        } else {
+            let (partition, metadata_guard) =
+                Box::pin(self.select_partition_in_order(requested_partition, &content, deadline)).await?;
+            (partition, Some(metadata_guard))
+        };
         let claim = Claim::default();
-        let queued_record =
-            Queued { content, deadline, claim: claim.clone(), caller: Caller { result, _write } };
+        let caller = Caller { result: result_sender, _write };
+        let queued_record = Queued { content, deadline, claim: claim.clone(), caller };
         let queue = self.queue(partition);
         let enqueue_result = timeout_at(deadline, queue.send(queued_record)).await;
         drop(metadata_guard);
-        let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
-        let writer_ended = || {
+        let queue_timeout_failure =
+            || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
+        let writer_ended_failure = || {
             if !client.has_reached(Stage::Closed) {
                 ProduceFailure::Ended
             } else if claim.try_take() {
+                // The writer had not claimed the record, so it was not written.
                 PartitionError::from(ClientError::Closed).into()
             } else {
                 ProduceFailure::Unknown(CLOSED_REASON.to_owned())
             }
         };
-        enqueue_result.map_err(|_| too_late())?.map_err(|_| writer_ended())?;
-        match timeout_at(deadline, &mut written).await {
-            Ok(written) => written.map_err(|_| writer_ended())?,
-            Err(_) if claim.try_take() => Err(too_late()),
-            Err(_) => written.await.map_err(|_| writer_ended())?,
+        match enqueue_result {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return Err(writer_ended_failure()),
+            Err(_) => return Err(queue_timeout_failure()),
         }
+        let received = match timeout_at(deadline, &mut result_receiver).await {
+            Ok(received) => received,
+            Err(_) => {
+                let is_withdrawn = claim.try_take();
+                if is_withdrawn {
+                    return Err(queue_timeout_failure());
+                }
+                // The writer has claimed the record, and reports its outcome.
+                result_receiver.await
+            }
+        };
+        received.unwrap_or_else(|_| Err(writer_ended_failure()))
     }
 
     /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.
@@ -268,15 +286,17 @@ impl Producer {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let accepts_records = |partition: &Partition| {
                 let has_min_isr = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
-                partition.leader.is_some() && (has_min_isr || self.settings.acks != Acks::All)
+                let needs_min_isr = self.settings.acks == Acks::All;
+                partition.leader.is_some() && (has_min_isr || !needs_min_isr)
             };
             let mut candidates =
                 (1..=partition_count).map(|step| (queues.last_partition + step) % partition_count);
-            candidates.find(|number| {
-                topic.partitions.get(to_usize(*number)).is_some_and(accepts_records) && !is_failing(*number)
+            candidates.find(|&number| {
+                topic.partitions.get(to_usize(number)).is_some_and(accepts_records) && !is_failing(number)
             })
         });
-        queues.last_partition = accepting_partition.unwrap_or((queues.last_partition + 1) % partition_count);
+        let following_partition = (queues.last_partition + 1) % partition_count;
+        queues.last_partition = accepting_partition.unwrap_or(following_partition);
         Ok(queues.last_partition)
     }
 
@@ -294,7 +314,7 @@ impl Producer {
             let rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
-            let is_failing = writer.is_failing();
+            let is_failing = writer.failing_flag();
             self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             PartitionQueue { sender, is_failing }
         };

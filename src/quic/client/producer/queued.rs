@@ -81,6 +81,7 @@ pub(super) struct Claim(Arc<AtomicBool>);
 impl Claim {
     /// Returns whether this was the first claim.
     pub(super) fn try_take(&self) -> bool {
-        !self.0.swap(true, Ordering::AcqRel)
+        let was_claimed = self.0.swap(true, Ordering::AcqRel);
+        !was_claimed
     }
 }

@@ -30,7 +30,7 @@ use super::settings::ProducerSettings;
 use crate::base::flow::Window;
 use crate::base::primitives::to_usize;
 use crate::base::rng::Stream;
-use crate::client::{Payload, ProducerSlot, ProducerState, Unanswered};
+use crate::client::{Payload, ProducerState, Unanswered};
 use crate::partition::records;
 use crate::partition::replica::io::Acks;
 use crate::partition::replica::producers::PRODUCER_SLOTS;
@@ -49,10 +49,11 @@ pub(super) struct Writer {
     settings: ProducerSettings,
     rounds: Arc<Rounds>,
     producer_state: ProducerState,
-    /// Records for the next batch, and their bytes. Their senders can still time out.
+    /// Records for the next batch. Their senders can still time out.
     open_batch: VecDeque<Queued>,
     open_batch_bytes: usize,
     in_flight: VecDeque<InFlightBatch>,
+    /// Limits the bytes in flight.
     window: Window,
     /// Whether the last batch was full or pipelined, and no batch in flight has failed.
     may_pipeline: bool,
@@ -81,10 +82,12 @@ impl Writer {
         }
     }
 
-    pub(super) fn is_failing(&self) -> Arc<AtomicBool> {
+    /// Returns the flag that tells the producer whether this partition fails.
+    pub(super) fn failing_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_failing)
     }
 
+    /// Writes the records of a queue until the producer is dropped. A batch that is sent with `None` waits for no round.
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued>) {
         loop {
             self.fill_open_batch(&mut queue);
@@ -102,12 +105,12 @@ impl Writer {
                     () = async { sleep_until(linger_deadline.unwrap_or_else(Instant::now)).await }, if linger_deadline.is_some() => self.send(None),
                 }
             } else if self.open_batch.is_empty() {
-                let next = tokio::select! {
+                let next_record = tokio::select! {
                     biased;
-                    next = queue.recv() => next,
+                    next_record = queue.recv() => next_record,
                     () = self.probe(), if self.is_failing.load(Ordering::Relaxed) => continue,
                 };
-                let Some(queued) = next else { return };
+                let Some(queued) = next_record else { return };
                 self.push(queued);
             } else {
                 let round = self.rounds.wait().await;
@@ -123,10 +126,14 @@ impl Writer {
             self.is_failing.store(false, Ordering::Relaxed);
             return;
         }
-        let question = Question::Admits(self.settings.acks, 1);
+        let smallest_batch_bytes = 1;
+        let question = Question::Admits(self.settings.acks, smallest_batch_bytes);
         let until = self.target.partitions.client().now() + PROBE_TIMEOUT;
         let mut request = LeaderRequest::begin(&self.target, ExpectedLog::default(), question, until);
-        let result = request.wait(&self.target, PROBE_TIMEOUT).await.and_then(|()| request.end().result);
+        let result = match request.wait(&self.target, PROBE_TIMEOUT).await {
+            Ok(()) => request.into_outcome().result,
+            Err(unanswered) => Err(unanswered),
+        };
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
     }
 
@@ -139,6 +146,7 @@ impl Writer {
     fn encoded_bytes(&self, queued: &Queued) -> usize {
         match &queued.content {
             Content::Record(record) => records::length(record),
+            // The cap keeps sums of sizes from overflowing.
             Content::Batch(_) => self.settings.batch_bytes.saturating_add(1).min(usize::MAX / 2),
         }
     }
@@ -162,7 +170,8 @@ impl Writer {
     /// Returns the time at which the next batch stops waiting for more records: after a quarter of its oldest record's timeout.
     fn linger_deadline(&self) -> Option<Instant> {
         let ProducerSettings { timeout, patience, .. } = self.settings;
-        let queued_at = self.open_batch.front()?.deadline.checked_sub(timeout + patience)?;
+        let oldest_record = self.open_batch.front()?;
+        let queued_at = oldest_record.deadline.checked_sub(timeout + patience)?;
         Some(queued_at + LINGER_MIN.max(timeout / 4))
     }
 
@@ -180,45 +189,52 @@ impl Writer {
     fn take_batch(&mut self) -> Vec<Queued> {
         let mut batch = Vec::<Queued>::new();
         let mut batch_bytes = 0;
-        while let Some(next) = self.open_batch.front() {
-            let record_bytes = self.encoded_bytes(next);
-            let is_opaque = |queued: &Queued| matches!(queued.content, Content::Batch(_));
-            if batch.first().is_some_and(|first| {
-                is_opaque(first) || is_opaque(next) || batch_bytes + record_bytes > self.settings.batch_bytes
-            }) {
-                break;
+        let is_opaque = |queued: &Queued| matches!(queued.content, Content::Batch(_));
+        while let Some(candidate) = self.open_batch.front() {
+            let record_bytes = self.encoded_bytes(candidate);
+            // The first record always fits. An opaque batch is sent alone.
+            if let Some(first_record) = batch.first() {
+                let needs_own_batch = is_opaque(first_record) || is_opaque(candidate);
+                if needs_own_batch || batch_bytes + record_bytes > self.settings.batch_bytes {
+                    break;
+                }
             }
             self.open_batch_bytes -= record_bytes;
-            if let Some(next) = self.open_batch.pop_front()
-                && next.claim.try_take()
-            {
+            let Some(queued) = self.open_batch.pop_front() else { break };
+            // The claim fails if the sender has timed out.
+            let is_claimed = queued.claim.try_take();
+            if is_claimed {
                 batch_bytes += record_bytes;
-                batch.push(next);
+                batch.push(queued);
             }
         }
         batch
     }
 
+    /// Sends the next batch, as part of a round if there is one.
     fn send(&mut self, round: Option<Arc<Round>>) {
         let ProducerSettings { acks, timeout, .. } = self.settings;
         let has_backlog = self.is_open_batch_full() || !self.in_flight.is_empty();
         self.may_pipeline = has_backlog && acks == Acks::All && self.target.partitions.has_exchanges();
-        let batch = self.take_batch();
-        let Some(deadline) = batch.iter().map(|queued| queued.deadline).max() else { return };
-        let mut records = Vec::with_capacity(batch.len());
+        let claimed_records = self.take_batch();
+        let Some(latest_deadline) = claimed_records.iter().map(|queued| queued.deadline).max() else {
+            return;
+        };
+        let mut records = Vec::with_capacity(claimed_records.len());
         let mut opaque_payload = None;
-        let mut callers = VecDeque::with_capacity(batch.len());
-        for Queued { content, deadline, caller, .. } in batch {
+        let mut callers = VecDeque::with_capacity(claimed_records.len());
+        for Queued { content, deadline, caller, .. } in claimed_records {
             match content {
                 Content::Record(record) => records.push(record),
-                Content::Batch(batch) => opaque_payload = Some(Payload::Opaque(batch)),
+                Content::Batch(opaque_batch) => opaque_payload = Some(Payload::Opaque(opaque_batch)),
             }
             callers.push_back((deadline, caller));
         }
         let payload = opaque_payload.unwrap_or_else(|| Payload::of(records));
-        let time_left = deadline.saturating_duration_since(Instant::now());
+        let time_left = latest_deadline.saturating_duration_since(Instant::now());
         let record_count = payload.count();
         let bytes = payload.bytes();
+        // The records are filled in from the payload when the request is sent.
         let produce = Produce {
             acks,
             timeout: time_left.min(timeout),
@@ -226,17 +242,17 @@ impl Writer {
             stamp: None,
             records: Default::default(),
         };
-        let producer_slot = (acks == Acks::All)
-            .then(|| self.producer_state.begin(record_count, self.target.partitions.has_fencing()));
+        let is_idempotent = acks == Acks::All;
+        let producer_slot = if is_idempotent {
+            Some(self.producer_state.begin(record_count, self.target.partitions.has_fencing()))
+        } else {
+            None
+        };
         let question = match &producer_slot {
             Some(producer_slot) => producer_slot.question(produce),
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
-        let predecessor = self
-            .in_flight
-            .back()
-            .and_then(|predecessor| predecessor.producer_slot.as_ref())
-            .map(ProducerSlot::stamp);
+        let predecessor = self.in_flight.back().and_then(InFlightBatch::stamp);
         let batch = NewBatch {
             payload,
             predecessor,
@@ -257,7 +273,7 @@ impl Writer {
         };
         let has_failed = ended_batch.request.has_failed();
         let producer_slot = ended_batch.producer_slot.take();
-        let record_count = ended_batch.request.count();
+        let record_count = ended_batch.request.record_count();
         let bytes = ended_batch.bytes;
         let result = ended_batch.report();
         if let Some(producer_slot) = producer_slot {
@@ -265,18 +281,27 @@ impl Writer {
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
         // The batches behind a failed one have failed, too, and so would those that are sent after them.
-        self.may_pipeline &= !has_failed;
+        if has_failed {
+            self.may_pipeline = false;
+        }
         if result.is_ok() {
             self.window.acknowledge(self.target.partitions.client().now(), bytes);
         }
-        if result.is_ok() && has_failed {
-            let mut predecessor = None;
-            for batch in &mut self.in_flight {
-                if !batch.request.resume(&self.target, predecessor) {
-                    break;
-                }
-                predecessor = batch.producer_slot.as_ref().map(ProducerSlot::stamp);
+        let has_recovered = result.is_ok() && has_failed;
+        if has_recovered {
+            self.resend_failed_batches();
+        }
+    }
+
+    /// Sends the batches in flight again, in order, up to the first one that cannot be sent.
+    fn resend_failed_batches(&mut self) {
+        let mut predecessor = None;
+        for batch in &mut self.in_flight {
+            let is_on_its_way = batch.request.resend_if_failed(&self.target, predecessor);
+            if !is_on_its_way {
+                break;
             }
+            predecessor = batch.stamp();
         }
     }
 
