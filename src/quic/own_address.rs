@@ -12,7 +12,7 @@ use crate::base::id::PeerName;
 /// The reason why no address can be derived.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum NoOwnAddress {
-    #[error("this host reaches its peers from different addresses ({})", list(.0))]
+    #[error("this host reaches its peers from different addresses ({})", join_addresses(.0))]
     SeveralRoutes(BTreeSet<IpAddr>),
     #[error(
         "the interface with the address {0}, which the cluster knows, is down (start again when it is up)"
@@ -22,13 +22,13 @@ pub(crate) enum NoOwnAddress {
     NoRoute,
     #[error("no name of a peer resolves, and this host lacks the address that its cluster knows")]
     KnownAddressMissing,
-    #[error("no peer shows which address of this host to use ({})", list(.0))]
+    #[error("no peer shows which address of this host to use ({})", join_addresses(.0))]
     SeveralInterfaces(BTreeSet<IpAddr>),
     #[error("this host has no address that other hosts can use")]
     NoInterface,
 }
 
-fn list(addresses: &BTreeSet<IpAddr>) -> String {
+fn join_addresses(addresses: &BTreeSet<IpAddr>) -> String {
     Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ")
 }
 
@@ -40,31 +40,35 @@ pub(crate) fn derive<'a>(
     peers: impl IntoIterator<Item = &'a PeerName>,
     members: &[SocketAddr],
 ) -> Result<SocketAddr, NoOwnAddress> {
-    let listens_at = |ip: &IpAddr| bind.is_ipv6() || ip.is_ipv4();
+    let accepts_family_of = |ip: &IpAddr| bind.is_ipv6() || ip.is_ipv4();
     let sources_to = |peer: &PeerName| {
-        let mut found = resolve(peer);
+        let mut addresses = resolve(peer);
         // Many systems map their own name to a loopback address.
-        found.retain(|address| peer.is_local() || !address.ip().is_loopback());
-        if found.is_empty() {
+        addresses.retain(|address| peer.is_local() || !address.ip().is_loopback());
+        if addresses.is_empty() {
             return None;
         }
-        Some(found.into_iter().filter_map(source_to).filter(listens_at).collect())
+        Some(addresses.into_iter().filter_map(source_to).filter(accepts_family_of).collect())
     };
     let all_interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let mut up_ips = BTreeSet::new();
     let mut down_ips = BTreeSet::new();
-    for interface in all_interfaces.iter().filter(|interface| listens_at(&interface.ip())) {
+    for interface in all_interfaces.iter().filter(|interface| accepts_family_of(&interface.ip())) {
         if interface.is_oper_up() {
             up_ips.insert(interface.ip());
         } else {
             down_ips.insert(interface.ip());
         }
     }
-    let host = Host {
+    let host = HostAddresses {
         routes: peers.into_iter().map(sources_to).collect(),
-        interfaces: up_ips,
-        down: down_ips,
-        members: members.iter().filter(|member| member.port() == bind.port()).map(SocketAddr::ip).collect(),
+        up_ips,
+        down_ips,
+        member_ips: members
+            .iter()
+            .filter(|member| member.port() == bind.port())
+            .map(SocketAddr::ip)
+            .collect(),
     };
     host.choose().map(|ip| SocketAddr::new(ip, bind.port()))
 }
@@ -72,10 +76,11 @@ pub(crate) fn derive<'a>(
 /// Returns whether every address of a name leads to the socket on the wildcard `bind`. This blocks for a DNS lookup.
 #[cfg(feature = "config-base")]
 pub(crate) fn is_own(name: &PeerName, bind: SocketAddr) -> bool {
-    let is_here =
+    let is_on_this_host =
         |address: &SocketAddr| address.ip().is_loopback() || source_to(*address) == Some(address.ip());
-    let found = resolve(name);
-    !found.is_empty() && found.iter().all(|address| address.port() == bind.port() && is_here(address))
+    let addresses = resolve(name);
+    !addresses.is_empty()
+        && addresses.iter().all(|address| address.port() == bind.port() && is_on_this_host(address))
 }
 
 /// Returns the addresses of a name, or none if it does not resolve.
@@ -93,24 +98,24 @@ fn source_to(peer: SocketAddr) -> Option<IpAddr> {
 }
 
 /// What a host knows about its addresses.
-struct Host {
+struct HostAddresses {
     /// For each peer, the source addresses of the routes to it, or `None` if its name does not resolve.
     routes: Vec<Option<BTreeSet<IpAddr>>>,
     /// The addresses of the interfaces that are up.
-    interfaces: BTreeSet<IpAddr>,
+    up_ips: BTreeSet<IpAddr>,
     /// The addresses of the interfaces that are down.
-    down: BTreeSet<IpAddr>,
+    down_ips: BTreeSet<IpAddr>,
     /// The addresses of the cluster's members that have the port of this node.
-    members: BTreeSet<IpAddr>,
+    member_ips: BTreeSet<IpAddr>,
 }
 
-impl Host {
+impl HostAddresses {
     /// Chooses the address to advertise. Prefers IPv4 if both versions would do.
     fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
-        let own_ips = self.usable(&self.interfaces);
-        let ip_known_to_cluster = sole_address(&own_ips.intersection(&self.members).copied().collect());
+        let own_ips = self.usable(&self.up_ips);
+        let ip_known_to_cluster = sole_address(&own_ips.intersection(&self.member_ips).copied().collect());
         if ip_known_to_cluster.is_none()
-            && let Some(down_ip) = self.down.intersection(&self.members).next()
+            && let Some(down_ip) = self.down_ips.intersection(&self.member_ips).next()
         {
             return Err(NoOwnAddress::Down(*down_ip));
         }
@@ -147,7 +152,7 @@ impl Host {
         if self.resolved_routes().any(BTreeSet::is_empty) {
             return Err(NoOwnAddress::NoRoute);
         }
-        if self.members.len() > 1 {
+        if self.member_ips.len() > 1 {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
         if own_ips.is_empty() {
@@ -157,7 +162,7 @@ impl Host {
         let has_peers = !self.routes.is_empty();
         if has_peers {
             // The names of the peers may fail to resolve because the link to them is down.
-            candidates.extend(self.usable(&self.down));
+            candidates.extend(self.usable(&self.down_ips));
         }
         match sole_address(&candidates) {
             Some(ip) if own_ips.contains(&ip) => Ok(ip),
@@ -206,7 +211,7 @@ mod tests {
     fn choose(routes: &[&str], interfaces: &str, members: &str) -> Option<String> {
         let routes = routes.iter().map(|sources| (*sources != "?").then(|| set(sources))).collect();
         let (up, down) = interfaces.split_once('/').unwrap_or((interfaces, ""));
-        let host = Host { routes, interfaces: set(up), down: set(down), members: set(members) };
+        let host = HostAddresses { routes, up_ips: set(up), down_ips: set(down), member_ips: set(members) };
         host.choose().ok().map(|ip| ip.to_string())
     }
 

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use quinn::{Connection, VarInt};
 
-use super::reason::Reason;
+use super::reason::RejectionCause;
 use crate::quic::IdentityError;
 use crate::wire::WireError;
 
@@ -86,18 +86,20 @@ impl CloseReason {
     }
 
     /// Returns the reason under which the closed connection is counted; `None` if it is not counted as rejected.
-    pub(in crate::quic) fn reason(&self) -> Option<Reason> {
+    pub(in crate::quic) fn rejection_cause(&self) -> Option<RejectionCause> {
         Some(match self {
             CloseReason::Shutdown => return None,
             CloseReason::Nameless(_) | CloseReason::OtherCluster { .. } | CloseReason::NotANode(_) => {
-                Reason::OtherName
+                RejectionCause::OtherName
             }
-            CloseReason::Untrusted(_) | CloseReason::NoLongerTrusted(_) => Reason::Untrusted,
-            CloseReason::OwnIdentity => Reason::OwnIdentity,
-            CloseReason::Wire(_) | CloseReason::Misplaced(_) | CloseReason::TooLong(_) => Reason::InvalidData,
-            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Reason::Full,
-            CloseReason::Stalled(_) => Reason::Stalled,
-            CloseReason::Unread(_) => Reason::Unread,
+            CloseReason::Untrusted(_) | CloseReason::NoLongerTrusted(_) => RejectionCause::Untrusted,
+            CloseReason::OwnIdentity => RejectionCause::OwnIdentity,
+            CloseReason::Wire(_) | CloseReason::Misplaced(_) | CloseReason::TooLong(_) => {
+                RejectionCause::InvalidData
+            }
+            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => RejectionCause::Full,
+            CloseReason::Stalled(_) => RejectionCause::Stalled,
+            CloseReason::Unread(_) => RejectionCause::Unread,
         })
     }
 

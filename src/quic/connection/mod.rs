@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 pub use self::close_reason::CloseReason;
 use self::quota::Reservation;
-use self::reason::Reason;
+use self::reason::RejectionCause;
 use self::writer::CHUNK_BYTES;
 pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, WriterQueue};
 use super::{Identity, IdentityError};
@@ -106,7 +106,7 @@ pub(super) struct FrameReader {
     /// Maximum time for each chunk of a frame that has begun.
     chunk_timeout: Duration,
     /// Deadline for the current chunk; `None` until its first byte has arrived.
-    deadline: Option<Instant>,
+    chunk_deadline: Option<Instant>,
     /// Memory reserved for a long frame; `None` if memory is not counted. It is reserved for the whole frame at once.
     /// Otherwise many unfinished frames could wait for each other's memory.
     reservation: Option<Reservation>,
@@ -123,7 +123,7 @@ impl FrameReader {
             buffer: BytesMut::new(),
             body_bytes_max,
             chunk_timeout,
-            deadline: None,
+            chunk_deadline: None,
             reservation: None,
             last_frame_bytes: 0,
             progressed_at: None,
@@ -152,22 +152,22 @@ impl FrameReader {
     /// Skips frames of unknown kinds. Cancelling the wait loses no data.
     pub(super) async fn next(&mut self) -> Result<Option<Frame>, CloseReason> {
         loop {
-            let length = self.buffer.len();
+            let buffered_bytes = self.buffer.len();
             match wire::decode(&mut self.buffer)? {
                 Decoded::Frame(frame) => {
-                    self.on_frame_removed(length);
+                    self.on_frame_removed(buffered_bytes);
                     return Ok(Some(frame));
                 }
                 Decoded::Skipped { kind } => {
-                    self.on_frame_removed(length);
+                    self.on_frame_removed(buffered_bytes);
                     drop(self.take_last_reservation());
                     tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
-                Decoded::Incomplete { missing } => {
-                    if length + missing > self.body_bytes_max + HEADER_BYTES {
+                Decoded::Incomplete { missing: missing_bytes } => {
+                    if buffered_bytes + missing_bytes > self.body_bytes_max + HEADER_BYTES {
                         return Err(CloseReason::TooLong(self.body_bytes_max));
                     }
-                    let is_open = self.read(missing).await?;
+                    let is_open = self.read_more(missing_bytes).await?;
                     if !is_open {
                         return Ok(None);
                     }
@@ -178,27 +178,27 @@ impl FrameReader {
 
     /// Updates the state after a frame was removed from a buffer of this length. Replaces an empty buffer, which
     /// would keep the memory of its longest frame.
-    fn on_frame_removed(&mut self, length: usize) {
-        self.deadline = None;
-        self.last_frame_bytes = length - self.buffer.len();
-        if self.buffer.is_empty() && length > CHUNK_BYTES {
+    fn on_frame_removed(&mut self, buffered_bytes: usize) {
+        self.chunk_deadline = None;
+        self.last_frame_bytes = buffered_bytes - self.buffer.len();
+        if self.buffer.is_empty() && buffered_bytes > CHUNK_BYTES {
             self.buffer = BytesMut::new();
         }
     }
 
     /// Waits for memory for the whole frame, and for some of its missing bytes. Returns `false` if the stream has
     /// ended.
-    async fn read(&mut self, missing: usize) -> Result<bool, CloseReason> {
-        let frame_bytes = self.buffer.len() + missing;
+    async fn read_more(&mut self, missing_bytes: usize) -> Result<bool, CloseReason> {
+        let frame_bytes = self.buffer.len() + missing_bytes;
         if frame_bytes > UNCOUNTED_BYTES
             && let Some(reservation) = &mut self.reservation
         {
-            let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
-            let grown = timeout_at(deadline, reservation.grow_to(frame_bytes)).await;
-            grown.map_err(|_| CloseReason::NoRoom(self.chunk_timeout))?;
+            let deadline = *self.chunk_deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
+            let grow_result = timeout_at(deadline, reservation.grow_to(frame_bytes)).await;
+            grow_result.map_err(|_| CloseReason::NoRoom(self.chunk_timeout))?;
         }
         let read_bytes_max = if self.reservation.is_some() {
-            missing.clamp(UNCOUNTED_BYTES, CHUNK_BYTES)
+            missing_bytes.clamp(UNCOUNTED_BYTES, CHUNK_BYTES)
         } else {
             CHUNK_BYTES
         };
@@ -208,13 +208,13 @@ impl FrameReader {
         let read_result = if !has_frame_begun {
             read.await
         } else {
-            let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
+            let deadline = *self.chunk_deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
             timeout_at(deadline, read).await.map_err(|_| CloseReason::Stalled(self.chunk_timeout))?
         };
         let Ok(Some(chunk)) = read_result else { return Ok(false) };
         let completes_chunk = (self.buffer.len() % CHUNK_BYTES) + chunk.bytes.len() >= CHUNK_BYTES;
         if completes_chunk {
-            self.deadline = None;
+            self.chunk_deadline = None;
         }
         if has_frame_begun && let Some(progressed_at) = &self.progressed_at {
             *lock(progressed_at) = Some(Instant::now());
@@ -229,31 +229,31 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
     let text = error.to_string();
     // If the peer closed the connection, it rejected our certificate; otherwise we rejected the peer's.
     let is_closed_by_peer = matches!(error, ConnectionError::ConnectionClosed(_));
-    let whose = if is_closed_by_peer { "our" } else { "its" };
-    match Reason::of(error) {
-        Reason::OtherAuthority => {
-            let verifier = if is_closed_by_peer { "its" } else { "ours" };
+    let certificate_owner = if is_closed_by_peer { "our" } else { "its" };
+    match RejectionCause::of(error) {
+        RejectionCause::OtherAuthority => {
+            let verifying_side = if is_closed_by_peer { "its" } else { "ours" };
             format!(
-                "{whose} certificate was issued by another authority than {verifier} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
+                "{certificate_owner} certificate was issued by another authority than {verifying_side} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
             )
         }
-        Reason::OtherName if is_closed_by_peer => format!(
+        RejectionCause::OtherName if is_closed_by_peer => format!(
             "our certificate is not valid for this use: check its extended key usages, and the constraints of its CA ({text})"
         ),
-        Reason::OtherName => {
+        RejectionCause::OtherName => {
             format!("its certificate is not that of a node of cluster {:?} ({text})", cluster.as_str())
         }
-        Reason::Expired => Denial::expired_certificate_reason(whose, &text),
-        Reason::NoCertificate => format!("no certificate was presented ({text})"),
-        Reason::OtherProtocol => format!("the peer uses another version of the protocol ({text})"),
-        Reason::Handshake
-        | Reason::Untrusted
-        | Reason::OwnIdentity
-        | Reason::InvalidData
-        | Reason::Stalled
-        | Reason::Unread
-        | Reason::Full
-        | Reason::TooManyHandshakes
-        | Reason::TooManyFailures => text,
+        RejectionCause::Expired => Denial::expired_certificate_reason(certificate_owner, &text),
+        RejectionCause::NoCertificate => format!("no certificate was presented ({text})"),
+        RejectionCause::OtherProtocol => format!("the peer uses another version of the protocol ({text})"),
+        RejectionCause::Handshake
+        | RejectionCause::Untrusted
+        | RejectionCause::OwnIdentity
+        | RejectionCause::InvalidData
+        | RejectionCause::Stalled
+        | RejectionCause::Unread
+        | RejectionCause::Full
+        | RejectionCause::TooManyHandshakes
+        | RejectionCause::TooManyFailures => text,
     }
 }

@@ -66,7 +66,7 @@ struct CacheEntry {
     /// Addresses in the last answer that had any.
     addresses: Vec<SocketAddr>,
     /// The lookup in progress.
-    lookup: Option<Signal<Option<LookupResult>>>,
+    pending_result: Option<Signal<Option<LookupResult>>>,
 }
 
 /// A lookup in progress.
@@ -74,7 +74,7 @@ struct Lookup {
     /// `None` until the lookup has ended.
     result: Signal<Option<LookupResult>>,
     /// Addresses in the last answer that had any.
-    cached: Vec<SocketAddr>,
+    cached_addresses: Vec<SocketAddr>,
 }
 
 /// Addresses of a name.
@@ -98,9 +98,9 @@ impl NameCache {
         self: &Arc<Self>,
         name: &PeerName,
     ) -> Result<Resolved, Arc<io::Error>> {
-        let Lookup { result, cached } = self.look_up(name);
+        let Lookup { result, cached_addresses } = self.look_up(name);
         let completion = result.wait_for(|lookup_result| lookup_result);
-        let lookup_result = if cached.is_empty() {
+        let lookup_result = if cached_addresses.is_empty() {
             completion.await
         } else {
             match timeout(STALE_FALLBACK_DELAY, completion).await {
@@ -110,8 +110,10 @@ impl NameCache {
         };
         match lookup_result {
             Ok(addresses) => Ok(Resolved { addresses, lookup_error: None }),
-            Err(error) if cached.is_empty() || error.kind() == io::ErrorKind::NotFound => Err(error),
-            Err(error) => Ok(Resolved { addresses: cached, lookup_error: Some(error) }),
+            Err(error) if cached_addresses.is_empty() || error.kind() == io::ErrorKind::NotFound => {
+                Err(error)
+            }
+            Err(error) => Ok(Resolved { addresses: cached_addresses, lookup_error: Some(error) }),
         }
     }
 
@@ -120,37 +122,37 @@ impl NameCache {
         let mut cache = lock(&self.cache);
         let entry = cache.entry(name.clone()).or_default();
         // A lookup whose resolver has panicked has ended without being recorded.
-        if let Some(lookup) = &entry.lookup
-            && lookup.get().is_none()
+        if let Some(result_signal) = &entry.pending_result
+            && result_signal.get().is_none()
         {
-            return Lookup { result: lookup.clone(), cached: entry.addresses.clone() };
+            return Lookup { result: result_signal.clone(), cached_addresses: entry.addresses.clone() };
         }
-        let lookup = Signal::new(None);
+        let result_signal = Signal::new(None);
         let mut result_guard =
-            lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
-        entry.lookup = Some(lookup.clone());
-        let names = Arc::clone(self);
+            result_signal.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
+        entry.pending_result = Some(result_signal.clone());
+        let name_cache = Arc::clone(self);
         let query = self.resolver.resolve(name);
         let name = name.clone();
-        let cached = entry.addresses.clone();
+        let cached_addresses = entry.addresses.clone();
         drop(cache);
         spawn(async move {
             let lookup_result = timeout(LOOKUP_TIMEOUT, query)
                 .await
                 .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
                 .map_err(Arc::new);
-            names.record_result(name, &lookup_result);
+            name_cache.record_result(name, &lookup_result);
             result_guard.value = Some(lookup_result);
             drop(result_guard);
         });
-        Lookup { result: lookup, cached }
+        Lookup { result: result_signal, cached_addresses }
     }
 
-    fn record_result(&self, name: PeerName, answer: &LookupResult) {
+    fn record_result(&self, name: PeerName, lookup_result: &LookupResult) {
         let mut cache = lock(&self.cache);
         let entry = cache.entry(name).or_default();
-        entry.lookup = None;
-        if let Ok(addresses) = answer
+        entry.pending_result = None;
+        if let Ok(addresses) = lookup_result
             && !addresses.is_empty()
         {
             entry.addresses.clone_from(addresses);

@@ -31,7 +31,7 @@ pub(in crate::quic) struct QuotaKey {
 
 /// Returns the key for a caller at this address. The owner of one IPv6 address usually has 2⁶⁴ of them, so the whole
 /// /64 network counts as one.
-pub(in crate::quic) fn holder(caller: Caller, address: IpAddr) -> QuotaKey {
+pub(in crate::quic) fn quota_key(caller: Caller, address: IpAddr) -> QuotaKey {
     let address = match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & IPV6_NETWORK_MASK)),
         address @ IpAddr::V4(_) => address,
@@ -41,7 +41,7 @@ pub(in crate::quic) fn holder(caller: Caller, address: IpAddr) -> QuotaKey {
 
 /// A limited resource that many holders share.
 pub(in crate::quic) struct Quota {
-    size: usize,
+    capacity: usize,
     usage: Mutex<QuotaUsage>,
     /// Metric that shows the amount in use.
     gauge: Gauge,
@@ -49,17 +49,17 @@ pub(in crate::quic) struct Quota {
 
 #[derive(Default)]
 struct QuotaUsage {
-    total: usize,
+    total_used: usize,
     by_holder: SortedMap<QuotaKey, usize>,
     /// Pending reservations, in order of arrival.
-    waiting: SortedMap<u64, Waiter>,
-    last_waiter: u64,
+    waiters: SortedMap<u64, Waiter>,
+    last_waiter_id: u64,
 }
 
 struct Waiter {
     holder: QuotaKey,
     amount: usize,
-    wake: oneshot::Sender<()>,
+    grant_sender: oneshot::Sender<()>,
 }
 
 /// A reserved part of a [`Quota`]. It is released when this is dropped.
@@ -71,9 +71,9 @@ pub(in crate::quic) struct Reservation {
 
 impl Quota {
     /// Creates a quota of this size; `gauge` reports the amount in use.
-    pub(in crate::quic) fn new(size: usize, gauge: Gauge) -> Arc<Quota> {
+    pub(in crate::quic) fn new(capacity: usize, gauge: Gauge) -> Arc<Quota> {
         gauge.set(0);
-        Arc::new(Quota { size, usage: Mutex::default(), gauge })
+        Arc::new(Quota { capacity, usage: Mutex::default(), gauge })
     }
 
     /// Creates an empty reservation for this holder.
@@ -81,49 +81,52 @@ impl Quota {
         Reservation { quota: Arc::clone(self), holder, amount: 0 }
     }
 
-    fn update_gauge(&self, total: usize) {
-        self.gauge.set(saturating_u32(total));
+    fn update_gauge(&self, total_used: usize) {
+        self.gauge.set(saturating_u32(total_used));
     }
 }
 
 impl QuotaUsage {
     /// Checks whether this holder may reserve `amount` more, in a quota of this size.
-    fn has_capacity(&self, size: usize, holder: QuotaKey, amount: usize) -> bool {
-        let Some(free) = (size - self.total).checked_sub(amount) else { return false };
+    fn has_capacity(&self, capacity: usize, holder: QuotaKey, amount: usize) -> bool {
+        let Some(free_afterwards) = (capacity - self.total_used).checked_sub(amount) else { return false };
         // Up to half of the quota, no share can be too large.
-        if self.total + amount <= free {
+        if self.total_used + amount <= free_afterwards {
             return true;
         }
-        let held = self.by_holder.get(&holder).copied().unwrap_or_default();
+        let share = self.by_holder.get(&holder).copied().unwrap_or_default();
         // A holder without a share gets whatever is free.
-        held == 0 || held.saturating_add(amount) <= free
+        share == 0 || share.saturating_add(amount) <= free_afterwards
     }
 
     fn acquire(&mut self, holder: QuotaKey, amount: usize) {
-        self.total += amount;
+        self.total_used += amount;
         *self.by_holder.entry(holder).or_default() += amount;
     }
 
     fn release(&mut self, holder: QuotaKey, amount: usize) {
-        self.total -= amount;
-        if let Some(held) = self.by_holder.get_mut(&holder) {
-            *held -= amount;
-            if *held == 0 {
+        self.total_used -= amount;
+        if let Some(share) = self.by_holder.get_mut(&holder) {
+            *share -= amount;
+            if *share == 0 {
                 self.by_holder.remove(&holder);
             }
         }
     }
 
     /// Grants pending reservations that now fit, and wakes their tasks. Skips those that were cancelled.
-    fn grant_waiting(&mut self, size: usize) {
-        let waiting: Vec<_> =
-            self.waiting.iter().map(|(number, waiter)| (*number, waiter.holder, waiter.amount)).collect();
-        for (number, holder, amount) in waiting {
-            if !self.has_capacity(size, holder, amount) {
+    fn grant_waiters(&mut self, capacity: usize) {
+        let candidates: Vec<_> = self
+            .waiters
+            .iter()
+            .map(|(waiter_id, waiter)| (*waiter_id, waiter.holder, waiter.amount))
+            .collect();
+        for (waiter_id, holder, amount) in candidates {
+            if !self.has_capacity(capacity, holder, amount) {
                 continue;
             }
-            let Some(waiter) = self.waiting.remove(&number) else { continue };
-            let is_still_waiting = waiter.wake.send(()).is_ok();
+            let Some(waiter) = self.waiters.remove(&waiter_id) else { continue };
+            let is_still_waiting = waiter.grant_sender.send(()).is_ok();
             if is_still_waiting {
                 self.acquire(holder, amount);
             }
@@ -134,10 +137,10 @@ impl QuotaUsage {
 /// A pending reservation; dropping it cancels the wait.
 struct PendingReservation<'a> {
     quota: &'a Quota,
-    number: u64,
+    waiter_id: u64,
     holder: QuotaKey,
     amount: usize,
-    woken: oneshot::Receiver<()>,
+    grant_receiver: oneshot::Receiver<()>,
     is_complete: bool,
 }
 
@@ -147,12 +150,12 @@ impl Drop for PendingReservation<'_> {
             return;
         }
         let mut usage = lock(&self.quota.usage);
-        let was_granted = usage.waiting.remove(&self.number).is_none();
+        let was_granted = usage.waiters.remove(&self.waiter_id).is_none();
         if was_granted {
             // The reservation was granted while the waiting task was being cancelled.
             usage.release(self.holder, self.amount);
-            usage.grant_waiting(self.quota.size);
-            self.quota.update_gauge(usage.total);
+            usage.grant_waiters(self.quota.capacity);
+            self.quota.update_gauge(usage.total_used);
         }
     }
 }
@@ -161,39 +164,46 @@ impl Reservation {
     /// Reserves `amount` more; returns `false` if this holder cannot get it now.
     pub(in crate::quic) fn try_grow(&mut self, amount: usize) -> bool {
         let mut usage = lock(&self.quota.usage);
-        if !usage.has_capacity(self.quota.size, self.holder, amount) {
+        if !usage.has_capacity(self.quota.capacity, self.holder, amount) {
             return false;
         }
         usage.acquire(self.holder, amount);
-        self.quota.update_gauge(usage.total);
+        self.quota.update_gauge(usage.total_used);
         self.amount += amount;
         true
     }
 
     /// Waits until at least `amount` is reserved. Cancelling the wait reserves nothing.
     pub(in crate::quic) async fn grow_to(&mut self, amount: usize) {
-        let more = amount.saturating_sub(self.amount);
-        if more == 0 {
+        let extra_amount = amount.saturating_sub(self.amount);
+        if extra_amount == 0 {
             return;
         }
-        if self.try_grow(more) {
+        if self.try_grow(extra_amount) {
             return;
         }
-        let mut waiting = {
-            let (wake, woken) = oneshot::channel();
+        let mut pending = {
+            let (grant_sender, grant_receiver) = oneshot::channel();
             let holder = self.holder;
             let mut usage = lock(&self.quota.usage);
-            usage.last_waiter += 1;
-            let number = usage.last_waiter;
-            usage.waiting.insert(number, Waiter { holder, amount: more, wake });
+            usage.last_waiter_id += 1;
+            let waiter_id = usage.last_waiter_id;
+            usage.waiters.insert(waiter_id, Waiter { holder, amount: extra_amount, grant_sender });
             // A release between the failed attempt and this registration woke no task, so try again.
-            usage.grant_waiting(self.quota.size);
-            PendingReservation { quota: &self.quota, number, holder, amount: more, woken, is_complete: false }
+            usage.grant_waiters(self.quota.capacity);
+            PendingReservation {
+                quota: &self.quota,
+                waiter_id,
+                holder,
+                amount: extra_amount,
+                grant_receiver,
+                is_complete: false,
+            }
         };
-        let _ = (&mut waiting.woken).await;
-        waiting.is_complete = true;
-        drop(waiting);
-        self.amount += more;
+        let _ = (&mut pending.grant_receiver).await;
+        pending.is_complete = true;
+        drop(pending);
+        self.amount += extra_amount;
     }
 
     /// Changes the reservation to `amount`, or keeps up to [`SLACK_MAX`] more; returns `false` if it cannot grow.
@@ -235,8 +245,8 @@ impl Drop for Reservation {
         }
         let mut usage = lock(&self.quota.usage);
         usage.release(self.holder, self.amount);
-        usage.grant_waiting(self.quota.size);
-        self.quota.update_gauge(usage.total);
+        usage.grant_waiters(self.quota.capacity);
+        self.quota.update_gauge(usage.total_used);
     }
 }
 
@@ -246,14 +256,14 @@ mod tests {
 
     use super::*;
 
-    fn holder(last: u8) -> QuotaKey {
+    fn quota_key(last: u8) -> QuotaKey {
         QuotaKey { caller: Caller::Client, address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, last)) }
     }
 
     /// Makes reservations of 1 until this holder gets no more.
     fn take_all(quota: &Arc<Quota>, last: u8) -> Vec<Reservation> {
         let one = || {
-            let mut reservation = quota.reservation_for(holder(last));
+            let mut reservation = quota.reservation_for(quota_key(last));
             reservation.try_grow(1).then_some(reservation)
         };
         core::iter::from_fn(one).collect()
@@ -272,7 +282,7 @@ mod tests {
         assert_eq!(take_all(&quota, 2).len(), 4);
         drop(first);
         assert_eq!(take_all(&quota, 2).len(), 8);
-        assert_eq!(lock(&quota.usage).total, 0);
+        assert_eq!(lock(&quota.usage).total_used, 0);
         assert!(lock(&quota.usage).by_holder.is_empty(), "a holder without a share is forgotten");
     }
 
@@ -287,7 +297,7 @@ mod tests {
     fn operators_and_clients_on_one_address_have_separate_shares() {
         let quota = Quota::new(4, Gauge::noop());
         let _clients = take_all(&quota, 1);
-        let mut operator = quota.reservation_for(QuotaKey { caller: Caller::Operator, ..holder(1) });
+        let mut operator = quota.reservation_for(QuotaKey { caller: Caller::Operator, ..quota_key(1) });
         assert!(operator.try_grow(2), "clients hold two");
         assert!(!operator.try_grow(1));
     }
@@ -295,43 +305,43 @@ mod tests {
     #[test]
     fn split_reservation_is_released_independently() {
         let quota = Quota::new(100, Gauge::noop());
-        let mut reservation = quota.reservation_for(holder(1));
+        let mut reservation = quota.reservation_for(quota_key(1));
         assert!(reservation.try_grow(30));
         let part = reservation.split(20);
         drop(reservation);
-        assert_eq!(lock(&quota.usage).total, 20);
+        assert_eq!(lock(&quota.usage).total_used, 20);
         drop(part);
-        assert_eq!(lock(&quota.usage).total, 0);
+        assert_eq!(lock(&quota.usage).total_used, 0);
     }
 
     #[test]
     fn fit_reserves_the_amount_with_bounded_slack() {
         let quota = Quota::new(100_000, Gauge::noop());
-        let mut reservation = quota.reservation_for(holder(1));
+        let mut reservation = quota.reservation_for(quota_key(1));
         for (amount, reserved) in [(5000, 5000), (5000 - SLACK_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
         {
             assert!(reservation.try_resize(amount));
-            assert_eq!(lock(&quota.usage).total, reserved);
+            assert_eq!(lock(&quota.usage).total_used, reserved);
         }
     }
 
     #[test]
     fn only_a_holders_first_reservation_may_exceed_the_free_remainder() {
         let quota = Quota::new(100, Gauge::noop());
-        let mut first = quota.reservation_for(holder(1));
+        let mut first = quota.reservation_for(quota_key(1));
         assert!(first.try_grow(20) && first.try_grow(30), "fifty are left");
         assert!(!first.try_grow(1));
-        let mut second = quota.reservation_for(holder(2));
+        let mut second = quota.reservation_for(quota_key(2));
         assert!(!second.try_grow(51), "there is no more than there is");
         assert!(second.try_grow(50), "who holds nothing gets what is there");
-        assert!(!quota.reservation_for(holder(3)).try_grow(1));
+        assert!(!quota.reservation_for(quota_key(3)).try_grow(1));
         drop(second);
         assert!(!first.try_grow(26), "that would leave twenty-four");
     }
 
     #[test]
     fn quota_holder_is_an_ipv6_network_or_an_ipv4_address() {
-        let from = |address: &str| super::holder(Caller::Client, address.parse().unwrap());
+        let from = |address: &str| super::quota_key(Caller::Client, address.parse().unwrap());
         assert_eq!(from("2001:db8::1"), from("2001:db8::2:3"));
         assert_ne!(from("2001:db8:0:1::1"), from("2001:db8:0:2::1"));
         assert_eq!(from("::ffff:10.0.0.1"), from("10.0.0.1"));
@@ -350,54 +360,54 @@ mod tests {
     #[tokio::test]
     async fn a_release_wakes_only_waiters_whose_request_fits() {
         let quota = Quota::new(10, Gauge::noop());
-        let mut held = quota.reservation_for(holder(1));
+        let mut held = quota.reservation_for(quota_key(1));
         assert!(held.try_grow(5));
-        let mut much = quota.reservation_for(holder(1));
-        let mut little = quota.reservation_for(holder(1));
+        let mut much = quota.reservation_for(quota_key(1));
+        let mut little = quota.reservation_for(quota_key(1));
         let mut waits_for_much = Box::pin(much.grow_to(5));
         let mut waits_for_little = Box::pin(little.grow_to(2));
         assert!(!is_done(&mut waits_for_much).await && !is_done(&mut waits_for_little).await);
         drop(held.split(2));
         assert!(!is_done(&mut waits_for_much).await, "three are held, and five do not fit beside them");
         assert!(is_done(&mut waits_for_little).await);
-        assert_eq!(lock(&quota.usage).total, 5);
+        assert_eq!(lock(&quota.usage).total_used, 5);
         drop(held);
         assert!(!is_done(&mut waits_for_much).await);
         drop(waits_for_little);
         drop(little);
         assert!(is_done(&mut waits_for_much).await);
-        assert_eq!(lock(&quota.usage).total, 5);
-        assert!(lock(&quota.usage).waiting.is_empty());
+        assert_eq!(lock(&quota.usage).total_used, 5);
+        assert!(lock(&quota.usage).waiters.is_empty());
     }
 
     #[tokio::test]
     async fn a_cancelled_wait_reserves_nothing() {
         let quota = Quota::new(10, Gauge::noop());
-        let mut held = quota.reservation_for(holder(1));
+        let mut held = quota.reservation_for(quota_key(1));
         assert!(held.try_grow(5));
-        let mut first = quota.reservation_for(holder(1));
+        let mut first = quota.reservation_for(quota_key(1));
         let mut waits = Box::pin(first.grow_to(2));
         assert!(!is_done(&mut waits).await);
         drop(waits);
-        assert_eq!(lock(&quota.usage).waiting.len(), 0);
+        assert_eq!(lock(&quota.usage).waiters.len(), 0);
         let mut waits = Box::pin(first.grow_to(2));
         assert!(!is_done(&mut waits).await);
         drop(held);
-        assert_eq!(lock(&quota.usage).total, 2, "it is given before it is noticed");
+        assert_eq!(lock(&quota.usage).total_used, 2, "it is given before it is noticed");
         drop(waits);
-        assert_eq!(lock(&quota.usage).total, 0, "and given back when the waiter is gone");
+        assert_eq!(lock(&quota.usage).total_used, 0, "and given back when the waiter is gone");
         assert_eq!(first.amount, 0);
     }
 
     #[test]
     fn merge_releases_a_reservation_of_another_quota_or_holder() {
-        let [own, other] = [10; 2].map(|size| Quota::new(size, Gauge::noop()));
+        let [own, other] = [10; 2].map(|capacity| Quota::new(capacity, Gauge::noop()));
         for (quota, last, kept) in [(&own, 1, 3), (&own, 2, 0), (&other, 1, 0)] {
-            let mut merged = own.reservation_for(holder(1));
-            let mut part = quota.reservation_for(holder(last));
+            let mut merged = own.reservation_for(quota_key(1));
+            let mut part = quota.reservation_for(quota_key(last));
             assert!(part.try_grow(3));
             merged.merge(part);
-            assert_eq!((merged.amount, lock(&quota.usage).total), (kept, kept));
+            assert_eq!((merged.amount, lock(&quota.usage).total_used), (kept, kept));
         }
     }
 }

@@ -3,7 +3,7 @@
 use quinn::ConnectionError;
 
 /// First QUIC error code for TLS alerts (RFC 9001 §4.8).
-const TLS_ALERTS: u64 = 0x100;
+const TLS_ALERT_BASE: u64 = 0x100;
 
 // TLS alerts (RFC 8446 §6).
 const BAD_CERTIFICATE: u64 = 42;
@@ -18,7 +18,7 @@ const NO_APPLICATION_PROTOCOL: u64 = 120;
 
 /// Reason why a connection is rejected.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::quic) enum Reason {
+pub(in crate::quic) enum RejectionCause {
     /// The peer sent no certificate.
     NoCertificate,
     /// The peer's certificate has expired, or is not valid yet.
@@ -49,71 +49,79 @@ pub(in crate::quic) enum Reason {
     Untrusted,
 }
 
-impl Reason {
+impl RejectionCause {
     /// All reasons.
-    pub(in crate::quic) const ALL: [Reason; 14] = [
-        Reason::NoCertificate,
-        Reason::Expired,
-        Reason::OtherAuthority,
-        Reason::OtherName,
-        Reason::OtherProtocol,
-        Reason::Handshake,
-        Reason::OwnIdentity,
-        Reason::InvalidData,
-        Reason::Stalled,
-        Reason::Unread,
-        Reason::Full,
-        Reason::TooManyHandshakes,
-        Reason::TooManyFailures,
-        Reason::Untrusted,
+    pub(in crate::quic) const ALL: [RejectionCause; 14] = [
+        RejectionCause::NoCertificate,
+        RejectionCause::Expired,
+        RejectionCause::OtherAuthority,
+        RejectionCause::OtherName,
+        RejectionCause::OtherProtocol,
+        RejectionCause::Handshake,
+        RejectionCause::OwnIdentity,
+        RejectionCause::InvalidData,
+        RejectionCause::Stalled,
+        RejectionCause::Unread,
+        RejectionCause::Full,
+        RejectionCause::TooManyHandshakes,
+        RejectionCause::TooManyFailures,
+        RejectionCause::Untrusted,
     ];
 
     /// Returns the value of the metric label `reason`.
     pub(in crate::quic) fn name(self) -> &'static str {
         match self {
-            Reason::NoCertificate => "no_certificate",
-            Reason::Expired => "expired",
-            Reason::OtherAuthority => "other_authority",
-            Reason::OtherName => "other_name",
-            Reason::OtherProtocol => "other_protocol",
-            Reason::Handshake => "handshake",
-            Reason::OwnIdentity => "own_identity",
-            Reason::InvalidData => "nonsense",
-            Reason::Stalled => "stalled",
-            Reason::Unread => "unread",
-            Reason::Full => "full",
-            Reason::TooManyHandshakes => "crowd",
-            Reason::TooManyFailures => "again",
-            Reason::Untrusted => "untrusted",
+            RejectionCause::NoCertificate => "no_certificate",
+            RejectionCause::Expired => "expired",
+            RejectionCause::OtherAuthority => "other_authority",
+            RejectionCause::OtherName => "other_name",
+            RejectionCause::OtherProtocol => "other_protocol",
+            RejectionCause::Handshake => "handshake",
+            RejectionCause::OwnIdentity => "own_identity",
+            RejectionCause::InvalidData => "nonsense",
+            RejectionCause::Stalled => "stalled",
+            RejectionCause::Unread => "unread",
+            RejectionCause::Full => "full",
+            RejectionCause::TooManyHandshakes => "crowd",
+            RejectionCause::TooManyFailures => "again",
+            RejectionCause::Untrusted => "untrusted",
         }
     }
 
     pub(in crate::quic) fn is_certificate_error(self) -> bool {
-        matches!(self, Reason::NoCertificate | Reason::Expired | Reason::OtherAuthority | Reason::OtherName)
+        matches!(
+            self,
+            RejectionCause::NoCertificate
+                | RejectionCause::Expired
+                | RejectionCause::OtherAuthority
+                | RejectionCause::OtherName
+        )
     }
 
     /// Returns the reason for a failed handshake, from the TLS alert that either side sent (RFC 8446 §6.2).
-    pub(in crate::quic) fn of(error: &ConnectionError) -> Reason {
+    pub(in crate::quic) fn of(error: &ConnectionError) -> RejectionCause {
         let code = match error {
             ConnectionError::TransportError(error) => u64::from(error.code),
             ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
-            ConnectionError::VersionMismatch => return Reason::OtherProtocol,
+            ConnectionError::VersionMismatch => return RejectionCause::OtherProtocol,
             ConnectionError::ApplicationClosed(_)
             | ConnectionError::Reset
             | ConnectionError::TimedOut
             | ConnectionError::LocallyClosed
-            | ConnectionError::CidsExhausted => return Reason::Handshake,
+            | ConnectionError::CidsExhausted => return RejectionCause::Handshake,
         };
-        let tls_alert = code.checked_sub(TLS_ALERTS);
+        let tls_alert = code.checked_sub(TLS_ALERT_BASE);
         match tls_alert {
-            Some(CERTIFICATE_REQUIRED) => Reason::NoCertificate,
-            Some(CERTIFICATE_EXPIRED) => Reason::Expired,
+            Some(CERTIFICATE_REQUIRED) => RejectionCause::NoCertificate,
+            Some(CERTIFICATE_EXPIRED) => RejectionCause::Expired,
             // If another authority has the same name, the certificate's signature does not match its key, which
             // causes the alert `decrypt_error`.
-            Some(UNKNOWN_CA | DECRYPT_ERROR) => Reason::OtherAuthority,
-            Some(BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN) => Reason::OtherName,
-            Some(PROTOCOL_VERSION | NO_APPLICATION_PROTOCOL) => Reason::OtherProtocol,
-            _ => Reason::Handshake,
+            Some(UNKNOWN_CA | DECRYPT_ERROR) => RejectionCause::OtherAuthority,
+            Some(BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN) => {
+                RejectionCause::OtherName
+            }
+            Some(PROTOCOL_VERSION | NO_APPLICATION_PROTOCOL) => RejectionCause::OtherProtocol,
+            _ => RejectionCause::Handshake,
         }
     }
 }
@@ -125,8 +133,8 @@ mod tests {
     #[test]
     #[expect(clippy::as_conversions, reason = "the number of a variant")]
     fn reason_list_is_complete_and_sorted() {
-        let last = Reason::Untrusted;
-        assert!(Reason::ALL.is_sorted() && Reason::ALL.last() == Some(&last));
-        assert_eq!(Reason::ALL.len(), usize::from(last as u8) + 1);
+        let last = RejectionCause::Untrusted;
+        assert!(RejectionCause::ALL.is_sorted() && RejectionCause::ALL.last() == Some(&last));
+        assert_eq!(RejectionCause::ALL.len(), usize::from(last as u8) + 1);
     }
 }

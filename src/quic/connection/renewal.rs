@@ -27,9 +27,9 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 pub struct CertificateReloader {
     endpoints: Arc<Endpoints>,
     /// The endpoints of the client of a node, which opens and closes them itself.
-    included: Arc<OnceLock<Arc<Endpoints>>>,
+    client_endpoints: Arc<OnceLock<Arc<Endpoints>>>,
     /// The files of [`follow`](Self::follow), while that runs.
-    watched: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
+    watched_files: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
     /// Why the last attempt to load those files has failed.
     last_error: Arc<Mutex<Option<String>>>,
 }
@@ -131,10 +131,10 @@ impl CertificateReloader {
     #[doc(alias = "reload")]
     pub fn renew(&self, credentials: &Credentials) -> Result<(), RenewalError> {
         let mut own_endpoints = lock(&self.endpoints);
-        let mut included_endpoints = self.included.get().map(|endpoints| lock(endpoints));
+        let mut client_endpoints = self.client_endpoints.get().map(|endpoints| lock(endpoints));
         let mut endpoints: Vec<_> = own_endpoints.iter_mut().collect();
-        if let Some(included_endpoints) = &mut included_endpoints {
-            endpoints.extend(included_endpoints.iter_mut());
+        if let Some(client_endpoints) = &mut client_endpoints {
+            endpoints.extend(client_endpoints.iter_mut());
         }
         for endpoint in &endpoints {
             let found = credentials.identity();
@@ -163,7 +163,7 @@ impl CertificateReloader {
     }
 
     /// Adds the expiry of the certificate to the vitals, and why its files cannot be loaded.
-    pub(in crate::quic) fn fill(&self, vitals: &mut Vitals) {
+    pub(in crate::quic) fn fill_vitals(&self, vitals: &mut Vitals) {
         vitals.certificate_expires = lock(&self.endpoints).first().and_then(|endpoint| endpoint.expires);
         vitals.certificate_error = lock(&self.last_error).clone();
     }
@@ -173,38 +173,39 @@ impl CertificateReloader {
     /// This never returns, so spawn it as a task. Invalid files are logged once and polled again. The files are read on
     /// a separate thread, so a hung network file system does not block the runtime.
     pub async fn follow(self, files: CredentialFiles, current: Credentials, interval: Duration) {
-        let watched = Arc::new(AsyncMutex::new(WatchedFiles { files, current, read_at: Instant::now() }));
-        *lock(&self.watched) = Arc::downgrade(&watched);
+        let watched_files =
+            Arc::new(AsyncMutex::new(WatchedFiles { files, current, read_at: Instant::now() }));
+        *lock(&self.watched_files) = Arc::downgrade(&watched_files);
         loop {
             sleep(interval).await;
-            self.reload(&mut *watched.lock().await).await;
+            self.reload(&mut *watched_files.lock().await).await;
         }
     }
 
     /// Reads the followed files at once. A certificate may be revoked a moment after it was replaced.
     pub(in crate::quic) async fn refresh(&self) {
-        let Some(watched) = lock(&self.watched).upgrade() else { return };
-        let began = Instant::now();
+        let Some(watched_files) = lock(&self.watched_files).upgrade() else { return };
+        let started_at = Instant::now();
         let reload = async {
-            let mut watched = watched.lock().await;
-            let was_read_meanwhile = watched.read_at > began;
+            let mut watched_files = watched_files.lock().await;
+            let was_read_meanwhile = watched_files.read_at > started_at;
             if !was_read_meanwhile {
-                self.reload(&mut watched).await;
+                self.reload(&mut watched_files).await;
             }
         };
         let _ = timeout(REFRESH_TIMEOUT, reload).await;
     }
 
     /// Loads the files, tries once more after a new failure, and reports the result.
-    async fn reload(&self, watched: &mut WatchedFiles) {
-        let began = Instant::now();
-        let mut loaded = self.load(watched).await;
+    async fn reload(&self, watched_files: &mut WatchedFiles) {
+        let started_at = Instant::now();
+        let mut load_result = self.load(watched_files).await;
         let last_error = lock(&self.last_error).clone();
-        if loaded.is_err() && last_error.is_none() {
+        if load_result.is_err() && last_error.is_none() {
             sleep(REREAD_DELAY).await;
-            loaded = self.load(watched).await;
+            load_result = self.load(watched_files).await;
         }
-        let error = loaded.err().map(|error| error.to_string());
+        let error = load_result.err().map(|error| error.to_string());
         metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
         if error != last_error
             && let Some(error) = &error
@@ -212,17 +213,17 @@ impl CertificateReloader {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
         }
         *lock(&self.last_error) = error;
-        watched.read_at = began;
+        watched_files.read_at = started_at;
     }
 
     /// Reads the files, and renews the endpoints if the credentials have changed.
-    async fn load(&self, watched: &mut WatchedFiles) -> Result<(), RenewalError> {
-        let Some(read_result) = read_on_thread(watched.files.clone()).await else { return Ok(()) };
+    async fn load(&self, watched_files: &mut WatchedFiles) -> Result<(), RenewalError> {
+        let Some(read_result) = read_on_thread(watched_files.files.clone()).await else { return Ok(()) };
         let credentials = read_result?;
-        if credentials != watched.current {
+        if credentials != watched_files.current {
             self.renew(&credentials)?;
             tracing::info!("the certificates were renewed");
-            watched.current = credentials;
+            watched_files.current = credentials;
         }
         Ok(())
     }
@@ -234,8 +235,8 @@ impl CertificateReloader {
     }
 
     /// Adds the endpoints of another reloader, which keeps them, too.
-    pub(in crate::quic) fn include(&self, other: &CertificateReloader) {
-        self.included.get_or_init(|| Arc::clone(&other.endpoints));
+    pub(in crate::quic) fn include_client(&self, other: &CertificateReloader) {
+        self.client_endpoints.get_or_init(|| Arc::clone(&other.endpoints));
     }
 
     /// Releases the endpoints, which are about to be closed.

@@ -23,13 +23,17 @@ const NOTICE: &[u8] = b"renewed";
 pub(in crate::quic) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 async fn wait_for_renewal(endpoint: &Endpoint, generation: u64) {
-    endpoint.generation.wait_for(|current| (current != generation).then_some(())).await;
+    endpoint.generation.wait_for(|current_generation| (current_generation != generation).then_some(())).await;
 }
 
 /// Sends the notice on an accepted connection, when the endpoint has another certificate than that of `generation`.
 ///
 /// This never returns, so it fits any branch of a `select!`.
-pub(in crate::quic) async fn announce<T>(endpoint: &Endpoint, generation: u64, connection: &Connection) -> T {
+pub(in crate::quic) async fn announce_renewal<T>(
+    endpoint: &Endpoint,
+    generation: u64,
+    connection: &Connection,
+) -> T {
     wait_for_renewal(endpoint, generation).await;
     if let Ok(mut stream) = connection.open_uni().await {
         // This fails only if the connection has ended anyway.

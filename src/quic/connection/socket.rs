@@ -6,27 +6,27 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Socket, Type};
 
 /// Binds a socket. `[::]` also accepts IPv4, whatever the system's default, and is `0.0.0.0` on a host without IPv6.
-pub(crate) fn bind(mut address: SocketAddr, kind: Type) -> io::Result<Socket> {
+pub(crate) fn bind(mut address: SocketAddr, socket_type: Type) -> io::Result<Socket> {
     let socket = if address.ip() == Ipv6Addr::UNSPECIFIED {
-        match dual_stack(kind) {
+        match dual_stack_socket(socket_type) {
             Ok(socket) => socket,
             Err(_) => {
                 address.set_ip(Ipv4Addr::UNSPECIFIED.into());
-                Socket::new(Domain::IPV4, kind, None)?
+                Socket::new(Domain::IPV4, socket_type, None)?
             }
         }
     } else {
-        Socket::new(Domain::for_address(address), kind, None)?
+        Socket::new(Domain::for_address(address), socket_type, None)?
     };
-    if kind == Type::STREAM {
+    if socket_type == Type::STREAM {
         socket.set_reuse_address(true)?;
     }
     socket.bind(&address.into())?;
     Ok(socket)
 }
 
-fn dual_stack(kind: Type) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::IPV6, kind, None)?;
+fn dual_stack_socket(socket_type: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV6, socket_type, None)?;
     socket.set_only_v6(false)?;
     Ok(socket)
 }

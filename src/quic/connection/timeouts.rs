@@ -13,7 +13,7 @@ pub(in crate::quic) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle time after which a connection is considered lost, unless [`Timeouts`] lengthens it.
 pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between keep-alive packets on an idle connection.
-pub(super) const KEEP_ALIVE: Duration = Duration::from_millis(500);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest election timeout that leaves the defaults unchanged.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Election timeout from which the timeouts grow no further.
@@ -30,13 +30,20 @@ pub(in crate::quic) struct Timeouts {
 }
 
 impl Timeouts {
-    pub(in crate::quic) const DEFAULT: Timeouts =
-        Timeouts { handshake: DIAL_TIMEOUT, idle: IDLE_TIMEOUT, silence: KEEP_ALIVE.saturating_mul(3) };
+    pub(in crate::quic) const DEFAULT: Timeouts = Timeouts {
+        handshake: DIAL_TIMEOUT,
+        idle: IDLE_TIMEOUT,
+        silence: KEEP_ALIVE_INTERVAL.saturating_mul(3),
+    };
 
     /// Returns the timeouts of a node with this upper bound of the election timeout.
     pub(in crate::quic) fn of_node(election_timeout: Duration) -> Timeouts {
-        let unit = election_timeout.clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX);
-        Timeouts { handshake: unit * 2, idle: unit * 2, silence: unit * 3 / 2 }
+        let election_timeout = election_timeout.clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX);
+        Timeouts {
+            handshake: election_timeout * 2,
+            idle: election_timeout * 2,
+            silence: election_timeout * 3 / 2,
+        }
     }
 
     /// Returns the timeouts of a client with this timeout for a request.

@@ -33,9 +33,9 @@ const INITIAL_REVISION: u64 = 0;
 /// The current CAs and revocations of an endpoint.
 pub(in crate::quic) struct Trust {
     crypto: Arc<CryptoProvider>,
-    wall: Arc<dyn TimeProvider>,
+    wall_clock: Arc<dyn TimeProvider>,
     state: Mutex<TrustState>,
-    changed: Notify,
+    change_notify: Notify,
 }
 
 struct TrustState {
@@ -48,7 +48,7 @@ struct TrustState {
 impl Trust {
     pub(super) fn new(
         crypto: Arc<CryptoProvider>,
-        wall: Arc<dyn TimeProvider>,
+        wall_clock: Arc<dyn TimeProvider>,
         authorities: &[CertificateDer<'static>],
     ) -> Arc<Trust> {
         let state = TrustState {
@@ -56,7 +56,7 @@ impl Trust {
             revision: INITIAL_REVISION,
             policy: Policy::default(),
         };
-        Arc::new(Trust { crypto, wall, state: Mutex::new(state), changed: Notify::new() })
+        Arc::new(Trust { crypto, wall_clock, state: Mutex::new(state), change_notify: Notify::new() })
     }
 
     pub(super) fn set_authorities(&self, authorities: &[CertificateDer<'static>]) {
@@ -64,7 +64,7 @@ impl Trust {
         if *state.authorities != *authorities {
             state.authorities = authorities.into();
             state.revision += 1;
-            self.changed.notify_waiters();
+            self.change_notify.notify_waiters();
         }
     }
 
@@ -75,7 +75,7 @@ impl Trust {
 
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
         lock(&self.state).policy = policy.clone();
-        self.changed.notify_waiters();
+        self.change_notify.notify_waiters();
     }
 
     /// Checks the peer of a connection whose handshake has just ended.
@@ -88,10 +88,10 @@ impl Trust {
         let authorities = Arc::clone(&lock(&self.state).authorities);
         let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
         // After a change, the handshake may have used the earlier authorities.
-        let mut trusted =
+        let mut peer =
             TrustedPeer { trust: Arc::clone(self), chain, sender, revision: INITIAL_REVISION, valid_until };
-        trusted.check().map_err(CloseReason::Untrusted)?;
-        Ok(trusted)
+        peer.check().map_err(CloseReason::Untrusted)?;
+        Ok(peer)
     }
 }
 
@@ -123,9 +123,9 @@ impl TrustedPeer {
     pub(in crate::quic) async fn lost(&mut self) -> CloseReason {
         let trust = Arc::clone(&self.trust);
         loop {
-            let changed = trust.changed.notified();
+            let change = trust.change_notify.notified();
             match self.check() {
-                Ok(remaining) => _ = timeout(remaining.min(CLOCK_INTERVAL), changed).await,
+                Ok(time_to_expiry) => _ = timeout(time_to_expiry.min(CLOCK_INTERVAL), change).await,
                 Err(reason) => return CloseReason::NoLongerTrusted(reason),
             }
         }
@@ -144,7 +144,7 @@ impl TrustedPeer {
         let authorities = Arc::clone(&state.authorities);
         let revision = state.revision;
         drop(state);
-        let now = self.trust.wall.current_time().ok_or("the system has no time")?;
+        let now = self.trust.wall_clock.current_time().ok_or("the system has no time")?;
         if revision != self.revision || now.as_secs() > self.valid_until {
             verify(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)

@@ -18,24 +18,29 @@ use tokio::io::unix::AsyncFd;
 use crate::base::primitives::lock;
 
 #[derive(Debug)]
-pub(super) struct Udp {
+pub(super) struct TokioUdpSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// While the send buffer is full, a duplicate of the socket that is registered for writing.
-    congested: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
+    write_watcher: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
 }
 
-impl Udp {
-    pub(super) fn new(socket: UdpSocket) -> io::Result<Udp> {
+impl TokioUdpSocket {
+    pub(super) fn new(socket: UdpSocket) -> io::Result<TokioUdpSocket> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Udp { socket: register(socket, Interest::READABLE)?, state, congested: Mutex::default() })
+        Ok(TokioUdpSocket {
+            socket: register(socket, Interest::READABLE)?,
+            state,
+            write_watcher: Mutex::default(),
+        })
     }
 
     /// Makes the senders wait until the send buffer has room.
     fn pause_senders(&self) -> io::Result<()> {
-        let mut congested = lock(&self.congested);
-        if congested.is_none() {
-            *congested = Some(Arc::new(register(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?));
+        let mut write_watcher = lock(&self.write_watcher);
+        if write_watcher.is_none() {
+            *write_watcher =
+                Some(Arc::new(register(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?));
         }
         Ok(())
     }
@@ -47,9 +52,9 @@ fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSock
     AsyncFd::with_interest(socket, interest)
 }
 
-impl AsyncUdpSocket for Udp {
+impl AsyncUdpSocket for TokioUdpSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { udp: self, writable: None })
+        Box::pin(Poller { udp: self, writable_wait: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -57,8 +62,8 @@ impl AsyncUdpSocket for Udp {
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::WouldBlock
         {
-            let paused = self.pause_senders();
-            if paused.is_err() {
+            let pause_result = self.pause_senders();
+            if pause_result.is_err() {
                 // Without a free descriptor, the datagram is dropped as by a full queue in the network.
                 return Ok(());
             }
@@ -76,12 +81,12 @@ impl AsyncUdpSocket for Udp {
             let mut readiness = ready!(self.socket.poll_read_ready(context))?;
             // Like quinn, this ignores errors, which an ICMP message from any host can cause.
             let received = readiness.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta));
-            if let Ok(Ok(count)) = received {
-                let is_drained = count < buffers.len().min(BATCH_SIZE);
+            if let Ok(Ok(datagram_count)) = received {
+                let is_drained = datagram_count < buffers.len().min(BATCH_SIZE);
                 if is_drained {
                     readiness.clear_ready();
                 }
-                return Poll::Ready(Ok(count));
+                return Poll::Ready(Ok(datagram_count));
             }
         }
     }
@@ -105,25 +110,28 @@ impl AsyncUdpSocket for Udp {
 
 /// Lets one connection wait for room in the send buffer.
 struct Poller {
-    udp: Arc<Udp>,
+    udp: Arc<TokioUdpSocket>,
     /// The wait in progress, while the send buffer is full.
-    writable: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    writable_wait: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Poller { udp, writable } = &mut *self;
-        let waiting = match writable {
-            Some(waiting) => waiting,
+        let Poller { udp, writable_wait } = &mut *self;
+        let wait = match writable_wait {
+            Some(wait) => wait,
             None => {
-                let Some(duplicate) = lock(&udp.congested).clone() else { return Poll::Ready(Ok(())) };
-                writable.insert(Box::pin(async move { duplicate.writable().await.map(|_ready_guard| ()) }))
+                let Some(socket_duplicate) = lock(&udp.write_watcher).clone() else {
+                    return Poll::Ready(Ok(()));
+                };
+                writable_wait
+                    .insert(Box::pin(async move { socket_duplicate.writable().await.map(|_ready_guard| ()) }))
             }
         };
-        let result = ready!(waiting.as_mut().poll(context));
+        let result = ready!(wait.as_mut().poll(context));
         // Other connections that wait hold the duplicate themselves.
-        *writable = None;
-        *lock(&udp.congested) = None;
+        *writable_wait = None;
+        *lock(&udp.write_watcher) = None;
         Poll::Ready(result)
     }
 }
@@ -147,7 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn burst_of_any_length_is_received_completely() {
-        let udp = Udp::new(bind()).unwrap();
+        let udp = TokioUdpSocket::new(bind()).unwrap();
         let sender = bind();
         let mut memory = [[0; 8]; 4];
         let mut meta = [RecvMeta::default(); 4];
@@ -166,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_paused_senders_resume_when_the_socket_is_writable() {
-        let udp = Arc::new(Udp::new(bind()).unwrap());
+        let udp = Arc::new(TokioUdpSocket::new(bind()).unwrap());
         let mut pollers = [(); 2].map(|()| Arc::clone(&udp).create_io_poller());
         udp.pause_senders().unwrap();
         for poller in &mut pollers {
@@ -175,6 +183,6 @@ mod tests {
         for poller in &mut pollers {
             poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
         }
-        assert!(lock(&udp.congested).is_none());
+        assert!(lock(&udp.write_watcher).is_none());
     }
 }

@@ -61,25 +61,26 @@ impl FrameWriter {
 
     /// Writes a batch of encoded frames, and empties its buffer for the next batch. Returns `false` if the stream is closed.
     pub(in crate::quic) async fn write_batch(&mut self, batch: &mut Vec<u8>) -> Result<bool, CloseReason> {
-        let is_long = batch.capacity() > 2 * BATCH_BYTES;
-        let frames = if is_long { core::mem::take(batch).into() } else { Bytes::copy_from_slice(batch) };
+        let is_buffer_oversized = batch.capacity() > 2 * BATCH_BYTES;
+        let frames =
+            if is_buffer_oversized { core::mem::take(batch).into() } else { Bytes::copy_from_slice(batch) };
         batch.clear();
         self.write(frames).await
     }
 
     /// Waits for this writer's turn, and writes one chunk. Returns `false` if the stream is closed.
     async fn write_chunk(&mut self, chunk: Bytes) -> Result<bool, CloseReason> {
-        let _guard = self.writer_queue.0.lock().await;
+        let _turn = self.writer_queue.0.lock().await;
         let mut write = pin!(self.stream.write_chunk(chunk));
         let Some(chunk_timeout) = self.chunk_timeout else { return Ok(write.await.is_ok()) };
         // Most chunks are written at once, and need no timer.
         tokio::select! {
             biased;
-            written = &mut write => return Ok(written.is_ok()),
+            result = &mut write => return Ok(result.is_ok()),
             () = core::future::ready(()) => {}
         }
         match timeout(chunk_timeout, write).await {
-            Ok(written) => Ok(written.is_ok()),
+            Ok(result) => Ok(result.is_ok()),
             Err(_elapsed) => Err(CloseReason::Unread(chunk_timeout)),
         }
     }

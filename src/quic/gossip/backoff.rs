@@ -24,27 +24,27 @@ const MEMBERS_MAX: usize = 4096;
 pub(super) struct DialBackoffs {
     backoffs: SortedMap<NodeId, MemberBackoff>,
     /// How often this member's certificate and CAs had changed when the backoffs began.
-    reloads: u64,
+    credential_changes: u64,
 }
 
 struct MemberBackoff {
     address: SocketAddr,
     started_at: Instant,
-    length: Duration,
+    duration: Duration,
 }
 
 impl DialBackoffs {
     /// Ends all backoffs if the certificate or the CAs of this member have changed.
-    pub(super) fn on_reloads(&mut self, reloads: u64) {
-        if self.reloads != reloads {
-            self.reloads = reloads;
+    pub(super) fn reset_if_credentials_changed(&mut self, credential_changes: u64) {
+        if self.credential_changes != credential_changes {
+            self.credential_changes = credential_changes;
             self.backoffs.clear();
         }
     }
 
     /// Checks whether a member must not be dialed at an address now.
     pub(super) fn is_backing_off(&self, now: Instant, member: NodeId, address: SocketAddr) -> bool {
-        self.backoff_of(member, address).is_some_and(|backoff| now < backoff.started_at + backoff.length)
+        self.backoff_of(member, address).is_some_and(|backoff| now < backoff.started_at + backoff.duration)
     }
 
     /// Records that another process has answered at the address of a member.
@@ -53,10 +53,11 @@ impl DialBackoffs {
         if self.is_backing_off(now, member, address) {
             return;
         }
-        let previous = self.backoff_of(member, address).map_or(Duration::ZERO, |backoff| backoff.length);
+        let previous_duration =
+            self.backoff_of(member, address).map_or(Duration::ZERO, |backoff| backoff.duration);
         // `after` doubles it once more.
-        let length = BACKOFF.after(previous * 2);
-        self.backoffs.insert(member, MemberBackoff { address, started_at: now, length });
+        let duration = BACKOFF.after(previous_duration * 2);
+        self.backoffs.insert(member, MemberBackoff { address, started_at: now, duration });
         if self.backoffs.len() > MEMBERS_MAX {
             self.backoffs.pop_first();
         }

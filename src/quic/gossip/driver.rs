@@ -21,7 +21,7 @@ const COMMANDS_MAX: usize = 64;
 /// Maximum number of further inputs that are handled before their outputs are carried out.
 const BATCH_MAX: usize = 64;
 /// Interval at which the wall clock is read.
-const WALL_INTERVAL: Duration = Duration::from_secs(10);
+const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Request of the application to its member.
 pub(in crate::quic) enum Command {
@@ -33,7 +33,7 @@ pub(in crate::quic) enum Command {
         reply: oneshot::Sender<Vec<u8>>,
     },
     /// Replaces the metadata of this member.
-    Describe(Vec<u8>),
+    SetMetadata(Vec<u8>),
     Leave,
 }
 
@@ -50,14 +50,14 @@ pub(in crate::quic) fn start(
     swim: Swim,
     clock: Box<dyn Clock + Send>,
     gossip: Gossip,
-    received: mpsc::Receiver<Incoming>,
+    incoming_receiver: mpsc::Receiver<Incoming>,
     events: broadcast::Sender<Event>,
 ) -> Controls {
     let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
     let (lifecycle_sender, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
     let driver = Driver { swim, clock, gossip, events: events.clone(), lifecycle_sender, pending_answers };
-    let task = tokio::spawn(driver.run(command_receiver, received));
+    let task = tokio::spawn(driver.run(command_receiver, incoming_receiver));
     Controls { commands, events, lifecycle, task }
 }
 
@@ -73,7 +73,7 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, mut commands: mpsc::Receiver<Command>, mut incoming: mpsc::Receiver<Incoming>) {
-        let mut next_wall_reading_at = TokioInstant::now() + WALL_INTERVAL;
+        let mut next_wall_reading_at = TokioInstant::now() + WALL_CLOCK_INTERVAL;
         loop {
             self.drain();
             match self.swim.lifecycle() {
@@ -95,26 +95,26 @@ impl Driver {
                     Some(command) => self.handle_command(command),
                     None => return,
                 },
-                Some(first) = incoming.recv() => {
-                    self.handle_incoming(first);
+                Some(message) = incoming.recv() => {
+                    self.handle_incoming(message);
                     for _ in 0..BATCH_MAX {
                         // Stop at the next timer: if it fired late, the member would assume that its process had been
                         // paused.
-                        if self.swim.deadline().is_some_and(|due| due <= self.clock.now()) {
+                        if self.swim.deadline().is_some_and(|deadline| deadline <= self.clock.now()) {
                             break;
                         }
-                        let Ok(next) = incoming.try_recv() else { break };
-                        self.handle_incoming(next);
+                        let Ok(message) = incoming.try_recv() else { break };
+                        self.handle_incoming(message);
                     }
                 }
                 () = sleep_until(wake_at) => {}
             }
             if TokioInstant::now() >= next_wall_reading_at {
-                next_wall_reading_at += WALL_INTERVAL;
+                next_wall_reading_at += WALL_CLOCK_INTERVAL;
                 self.swim.handle(self.clock.now(), Input::WallClock(self.clock.wall()));
             }
             let now = self.clock.now();
-            if self.swim.deadline().is_some_and(|due| due <= now) {
+            if self.swim.deadline().is_some_and(|deadline| deadline <= now) {
                 self.swim.handle_timeout(now);
             }
         }
@@ -125,7 +125,7 @@ impl Driver {
     }
 
     fn handle_incoming(&mut self, incoming: Incoming) {
-        let input = self.pending_answers.input(incoming);
+        let input = self.pending_answers.register_input(incoming);
         self.swim.handle(self.now(), input);
     }
 
@@ -134,7 +134,7 @@ impl Driver {
             Command::Members(reply) => _ = reply.send(self.swim.members().collect()),
             Command::Stats(reply) => _ = reply.send(self.swim.stats().clone()),
             Command::Metadata { member, reply } => _ = reply.send(self.swim.metadata(member).to_vec()),
-            Command::Describe(metadata) => self.swim.handle(self.now(), Input::Describe(metadata)),
+            Command::SetMetadata(metadata) => self.swim.handle(self.now(), Input::Describe(metadata)),
             Command::Leave => self.swim.handle(self.now(), Input::Leave),
         }
     }

@@ -43,10 +43,10 @@ impl NodeGossip {
     ) -> Result<(NodeGossip, ReloadableEndpoint), EndpointError> {
         let role = EndpointRole::Gossip { resumed_sessions: Arc::default() };
         let (endpoint, reloadable) = endpoint::open(environment, credentials, &role)?;
-        let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, own_id, incoming, None);
+        let (incoming_sender, incoming_receiver) = mpsc::channel(INPUTS_MAX);
+        let gossip = Gossip::start(endpoint, cluster, own_id, incoming_sender, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
-        let task = spawn(forward_inputs(node, received, Arc::clone(&pending_answers)));
+        let task = spawn(forward_inputs(node, incoming_receiver, Arc::clone(&pending_answers)));
         Ok((
             NodeGossip { gossip, pending_answers, task, socket: Arc::downgrade(&environment.socket) },
             reloadable,
@@ -86,11 +86,11 @@ impl Drop for NodeGossip {
 
 async fn forward_inputs(
     node: Handle,
-    mut received: mpsc::Receiver<Incoming>,
+    mut incoming_receiver: mpsc::Receiver<Incoming>,
     pending_answers: Arc<Mutex<PendingAnswers>>,
 ) {
-    while let Some(incoming) = received.recv().await {
-        let input = lock(&pending_answers).input(incoming);
+    while let Some(incoming) = incoming_receiver.recv().await {
+        let input = lock(&pending_answers).register_input(incoming);
         node.input(Input::Gossip(input)).await;
     }
 }

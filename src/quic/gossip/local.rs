@@ -12,46 +12,47 @@ use crate::base::primitives::lock;
 /// Listening address of a member, and the address of one of its peers.
 pub(super) struct LocalAddress {
     /// Address of the socket. `None` if the socket does not report it.
-    listening: Option<SocketAddr>,
+    listen_address: Option<SocketAddr>,
     /// Address of the last known peer. A peer on this host counts only while no other is known.
     peer: Mutex<Option<SocketAddr>>,
 }
 
 impl LocalAddress {
-    pub(super) fn new(listening: Option<SocketAddr>) -> LocalAddress {
-        LocalAddress { listening, peer: Mutex::default() }
+    pub(super) fn new(listen_address: Option<SocketAddr>) -> LocalAddress {
+        LocalAddress { listen_address, peer: Mutex::default() }
     }
 
     /// Checks whether this member listens on exactly this address.
-    pub(super) fn is_at(&self, address: SocketAddr) -> bool {
-        self.listening == Some(address)
+    pub(super) fn listens_on(&self, address: SocketAddr) -> bool {
+        self.listen_address == Some(address)
     }
 
     /// Checks whether the socket can send to the family of this address.
     pub(super) fn has_family_of(&self, address: SocketAddr) -> bool {
-        let Some(listening) = self.listening else { return true };
-        let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
+        let Some(listen_address) = self.listen_address else { return true };
+        let is_dual_stack = listen_address.is_ipv6() && listen_address.ip().is_unspecified();
         let has_same_family =
-            listening.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4();
+            listen_address.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4();
         is_dual_stack || has_same_family
     }
 
     /// Checks whether this address leads to the socket itself. A wildcard socket has all addresses of its host.
     pub(super) fn is_own(&self, address: SocketAddr) -> bool {
-        if self.is_at(address) {
+        if self.listens_on(address) {
             return true;
         }
-        let Some(listening) = self.listening else { return false };
-        let is_wildcard_on_same_port = listening.ip().is_unspecified() && listening.port() == address.port();
+        let Some(listen_address) = self.listen_address else { return false };
+        let is_wildcard_on_same_port =
+            listen_address.ip().is_unspecified() && listen_address.port() == address.port();
         is_wildcard_on_same_port && is_on_this_host(address)
     }
 
     /// Records the address of a peer, or of a possible peer.
     pub(super) fn record_peer(&self, address: SocketAddr) {
-        let Some(listening) = self.listening else { return };
+        let Some(listen_address) = self.listen_address else { return };
         let ip = address.ip().to_canonical();
-        let is_this_member = ip.is_loopback() && address.port() == listening.port();
-        let has_usable_family = listening.is_ipv6() || ip.is_ipv4();
+        let is_this_member = ip.is_loopback() && address.port() == listen_address.port();
+        let has_usable_family = listen_address.is_ipv6() || ip.is_ipv4();
         let mut peer = lock(&self.peer);
         let would_replace_remote = ip.is_loopback() && peer.is_some_and(|peer| !peer.ip().is_loopback());
         if has_usable_family && !is_this_member && !would_replace_remote {
@@ -60,14 +61,14 @@ impl LocalAddress {
     }
 
     /// Returns the address at which peers reach this member. `None` while no peer is known, or no route to it exists.
-    pub(super) fn find(&self) -> Option<SocketAddr> {
-        let listening = self.listening?;
-        if !listening.ip().is_unspecified() {
-            return Some(listening);
+    pub(super) fn reachable_address(&self) -> Option<SocketAddr> {
+        let listen_address = self.listen_address?;
+        if !listen_address.ip().is_unspecified() {
+            return Some(listen_address);
         }
         let peer = (*lock(&self.peer))?;
         let ip = source_towards(peer).ok()?;
-        Some(SocketAddr::new(ip, listening.port()))
+        Some(SocketAddr::new(ip, listen_address.port()))
     }
 }
 
@@ -78,11 +79,11 @@ fn is_on_this_host(address: SocketAddr) -> bool {
 
 /// Returns the source address that the system selects for packets to `peer`.
 fn source_towards(peer: SocketAddr) -> io::Result<IpAddr> {
-    let any: IpAddr = match peer {
+    let wildcard: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0))?;
+    let socket = UdpSocket::bind((wildcard, 0))?;
     socket.connect(peer)?;
     Ok(socket.local_addr()?.ip())
 }
@@ -98,19 +99,19 @@ mod tests {
     #[test]
     fn wildcard_socket_advertises_its_source_address_toward_a_peer() {
         let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
-        assert_eq!(local.find(), None, "it knows no peer");
+        assert_eq!(local.reachable_address(), None, "it knows no peer");
         local.record_peer(address("127.0.1.1:7946"));
-        assert_eq!(local.find(), None, "that is its own name, as Debian resolves it");
+        assert_eq!(local.reachable_address(), None, "that is its own name, as Debian resolves it");
         local.record_peer(address("[::1]:7947"));
-        assert_eq!(local.find(), None, "it does not listen there");
+        assert_eq!(local.reachable_address(), None, "it does not listen there");
         local.record_peer(address("127.0.0.1:7947"));
-        assert_eq!(local.find(), Some(address("127.0.0.1:7946")));
+        assert_eq!(local.reachable_address(), Some(address("127.0.0.1:7946")));
     }
 
     #[test]
     fn only_a_wildcard_ipv6_socket_has_both_families() {
-        let families = |listening| {
-            let local = LocalAddress::new(Some(address(listening)));
+        let families = |listen_address| {
+            let local = LocalAddress::new(Some(address(listen_address)));
             ["127.0.0.1:1", "[::1]:1"].map(|peer| local.has_family_of(address(peer)))
         };
         assert_eq!(
@@ -130,7 +131,7 @@ mod tests {
     #[test]
     fn bound_socket_advertises_its_own_address() {
         let local = LocalAddress::new(Some(address("127.0.0.2:7946")));
-        assert_eq!(local.find(), Some(address("127.0.0.2:7946")));
+        assert_eq!(local.reachable_address(), Some(address("127.0.0.2:7946")));
     }
 
     #[test]

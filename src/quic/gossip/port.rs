@@ -16,60 +16,66 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 
 /// Owner of a socket. The socket is closed when this is dropped.
-pub(super) struct Port(Arc<Proxy>);
+pub(super) struct Port(Arc<SocketProxy>);
 
 impl Port {
     /// Takes over `socket`, and replaces it with a proxy. It must have no other owner.
     pub(super) fn take_over(socket: &mut Arc<dyn AsyncUdpSocket>) -> io::Result<Port> {
-        let open = Open { socket: Arc::clone(socket), pollers: SortedMap::new(), next_poller: 0 };
-        let proxy = Arc::new(Proxy { address: socket.local_addr()?, open: Mutex::new(Some(open)) });
-        *socket = Arc::<Proxy>::clone(&proxy);
+        let open_socket =
+            OpenSocket { socket: Arc::clone(socket), pollers: SortedMap::new(), last_poller_id: 0 };
+        let proxy = Arc::new(SocketProxy {
+            address: socket.local_addr()?,
+            open_socket: Mutex::new(Some(open_socket)),
+        });
+        *socket = Arc::<SocketProxy>::clone(&proxy);
         Ok(Port(proxy))
     }
 }
 
 impl Drop for Port {
     fn drop(&mut self) {
-        let open = lock(&self.0.open).take();
-        drop(open);
+        let open_socket = lock(&self.0.open_socket).take();
+        drop(open_socket);
     }
 }
 
 #[derive(Debug)]
-struct Proxy {
+struct SocketProxy {
     address: SocketAddr,
     /// `None` once the port is closed.
-    open: Mutex<Option<Open>>,
+    open_socket: Mutex<Option<OpenSocket>>,
 }
 
 /// Everything that keeps the socket open.
 #[derive(Debug)]
-struct Open {
+struct OpenSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     /// The poller of each connection, by number. Each one holds the socket.
     pollers: SortedMap<u64, Pin<Box<dyn UdpPoller>>>,
-    next_poller: u64,
+    last_poller_id: u64,
 }
 
-impl Proxy {
+impl SocketProxy {
     /// Calls `action` unless the port is closed.
-    fn if_open<T>(&self, action: impl FnOnce(&mut Open) -> T) -> Option<T> {
-        lock(&self.open).as_mut().map(action)
+    fn if_open<T>(&self, action: impl FnOnce(&mut OpenSocket) -> T) -> Option<T> {
+        lock(&self.open_socket).as_mut().map(action)
     }
 }
 
-impl AsyncUdpSocket for Proxy {
+impl AsyncUdpSocket for SocketProxy {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        let number = self.if_open(|open| {
-            open.next_poller += 1;
-            open.pollers.insert(open.next_poller, Arc::clone(&open.socket).create_io_poller());
-            open.next_poller
+        let poller_id = self.if_open(|open_socket| {
+            open_socket.last_poller_id += 1;
+            open_socket
+                .pollers
+                .insert(open_socket.last_poller_id, Arc::clone(&open_socket.socket).create_io_poller());
+            open_socket.last_poller_id
         });
-        Box::pin(Poller { proxy: self, number })
+        Box::pin(Poller { proxy: self, poller_id })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.if_open(|open| open.socket.try_send(transmit)).unwrap_or(Ok(()))
+        self.if_open(|open_socket| open_socket.socket.try_send(transmit)).unwrap_or(Ok(()))
     }
 
     fn poll_recv(
@@ -78,7 +84,7 @@ impl AsyncUdpSocket for Proxy {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.if_open(|open| open.socket.poll_recv(cx, bufs, meta)).unwrap_or(Poll::Pending)
+        self.if_open(|open_socket| open_socket.socket.poll_recv(cx, bufs, meta)).unwrap_or(Poll::Pending)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -86,30 +92,30 @@ impl AsyncUdpSocket for Proxy {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.if_open(|open| open.socket.max_transmit_segments()).unwrap_or(1)
+        self.if_open(|open_socket| open_socket.socket.max_transmit_segments()).unwrap_or(1)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.if_open(|open| open.socket.max_receive_segments()).unwrap_or(1)
+        self.if_open(|open_socket| open_socket.socket.max_receive_segments()).unwrap_or(1)
     }
 
     fn may_fragment(&self) -> bool {
-        self.if_open(|open| open.socket.may_fragment()).unwrap_or(false)
+        self.if_open(|open_socket| open_socket.socket.may_fragment()).unwrap_or(false)
     }
 }
 
 #[derive(Debug)]
 struct Poller {
-    proxy: Arc<Proxy>,
+    proxy: Arc<SocketProxy>,
     /// Key of the socket's own poller. `None` if the port was already closed.
-    number: Option<u64>,
+    poller_id: Option<u64>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(number) = self.number
-            && let Some(open) = &mut *lock(&self.proxy.open)
-            && let Some(poller) = open.pollers.get_mut(&number)
+        if let Some(poller_id) = self.poller_id
+            && let Some(open_socket) = &mut *lock(&self.proxy.open_socket)
+            && let Some(poller) = open_socket.pollers.get_mut(&poller_id)
         {
             return poller.as_mut().poll_writable(cx);
         }
@@ -120,8 +126,8 @@ impl UdpPoller for Poller {
 
 impl Drop for Poller {
     fn drop(&mut self) {
-        if let Some(number) = self.number {
-            self.proxy.if_open(|open| open.pollers.remove(&number));
+        if let Some(poller_id) = self.poller_id {
+            self.proxy.if_open(|open_socket| open_socket.pollers.remove(&poller_id));
         }
     }
 }

@@ -215,9 +215,9 @@ pub struct SwimNode {
     id: NodeId,
     address: SocketAddr,
     controls: Controls,
-    resumed: Arc<AtomicU64>,
+    resumed_sessions: Arc<AtomicU64>,
     gossip: Gossip,
-    renewal: CertificateReloader,
+    reloader: CertificateReloader,
     _port: Port,
 }
 
@@ -232,13 +232,13 @@ impl SwimNode {
     /// Fails if the configuration is invalid, or if the certificate or the address cannot be used.
     pub async fn new(mut config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
         let bind_address = config.bind_addr;
-        let bind = |reason| SwimNodeError::Bind { address: bind_address, reason };
-        let environment = Environment::system(bind_address).map_err(bind)?;
-        let listening = environment.socket.local_addr().map_err(bind)?;
+        let bind_error = |reason| SwimNodeError::Bind { address: bind_address, reason };
+        let environment = Environment::system(bind_address).map_err(bind_error)?;
+        let listening = environment.socket.local_addr().map_err(bind_error)?;
         if config.advertise_addr.is_none() && listening.ip().is_unspecified() {
             let seeds = config.known_peers.clone();
-            let derived = spawn_blocking(move || own_address::derive(listening, &seeds, &[])).await;
-            let address = derived.map_err(|_| SwimNodeError::Stopped)?.map_err(|reason| {
+            let derived_address = spawn_blocking(move || own_address::derive(listening, &seeds, &[])).await;
+            let address = derived_address.map_err(|_| SwimNodeError::Stopped)?.map_err(|reason| {
                 tracing::error!("{reason}");
                 SwimNodeError::Wildcard(listening)
             })?;
@@ -260,9 +260,9 @@ impl SwimNode {
         mut environment: Environment,
         clock: Box<dyn Clock + Send>,
     ) -> Result<SwimNode, SwimNodeError> {
-        let bind = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
-        let port = Port::take_over(&mut environment.socket).map_err(bind)?;
-        let listening = environment.socket.local_addr().map_err(bind)?;
+        let bind_error = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
+        let port = Port::take_over(&mut environment.socket).map_err(bind_error)?;
+        let listening = environment.socket.local_addr().map_err(bind_error)?;
         let address = config.advertise_addr.unwrap_or(listening);
         if address.ip().is_unspecified() {
             return Err(SwimNodeError::Wildcard(address));
@@ -272,22 +272,22 @@ impl SwimNode {
             return Err(SwimNodeError::Family { advertised: address, listening });
         }
         let (id, cluster, credentials) = identify(config, &environment)?;
-        let resumed = Arc::default();
-        let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed) };
+        let resumed_sessions = Arc::default();
+        let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed_sessions) };
         let (endpoint, reloadable) = endpoint::open(&environment, &credentials, &role)?;
-        let renewal = CertificateReloader::default();
-        renewal.add(reloadable);
-        let boot =
+        let reloader = CertificateReloader::default();
+        reloader.add(reloadable);
+        let boot_id =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
-        let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let swim_config = build_config(config, id, cluster.clone(), address, boot)?;
+        let (incoming_sender, incoming_receiver) = mpsc::channel(INPUTS_MAX);
+        let swim_config = build_config(config, id, cluster.clone(), address, boot_id)?;
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(swim_config, start, clock.now())?;
         let (events, _) = broadcast::channel(EVENTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, id, incoming, Some(events.clone()));
-        let controls = driver::start(swim, clock, gossip.clone(), received, events);
-        Ok(SwimNode { id, address, controls, resumed, gossip, renewal, _port: port })
+        let gossip = Gossip::start(endpoint, cluster, id, incoming_sender, Some(events.clone()));
+        let controls = driver::start(swim, clock, gossip.clone(), incoming_receiver, events);
+        Ok(SwimNode { id, address, controls, resumed_sessions, gossip, reloader, _port: port })
     }
 
     /// Returns the ID of this member.
@@ -342,8 +342,8 @@ impl SwimNode {
     /// # Errors
     ///
     /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
-    pub async fn metadata(&self, of: NodeId) -> Result<Vec<u8>, SwimNodeError> {
-        self.request(|reply| Command::Metadata { member: of, reply }).await
+    pub async fn metadata(&self, member: NodeId) -> Result<Vec<u8>, SwimNodeError> {
+        self.request(|reply| Command::Metadata { member, reply }).await
     }
 
     /// Replaces the metadata of this member, and publishes it to the others.
@@ -356,25 +356,25 @@ impl SwimNode {
         if metadata.len() > METADATA_MAX {
             return Err(ConfigError::Metadata(metadata.len()).into());
         }
-        self.controls.commands.send(Command::Describe(metadata)).await.map_err(|_| SwimNodeError::Stopped)
+        self.controls.commands.send(Command::SetMetadata(metadata)).await.map_err(|_| SwimNodeError::Stopped)
     }
 
     /// Returns the number of datagrams that were dropped because a queue was full or a peer could not be dialed.
     #[must_use]
     pub fn datagrams_dropped(&self) -> u64 {
-        self.gossip.dropped()
+        self.gossip.dropped_datagrams()
     }
 
     /// Returns how often another member has resumed a TLS session with this one instead of a full handshake.
     #[must_use]
     pub fn sessions_resumed(&self) -> u64 {
-        self.resumed.load(Ordering::Relaxed)
+        self.resumed_sessions.load(Ordering::Relaxed)
     }
 
     /// Returns a handle that replaces the member's certificate without a restart.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
-        &self.renewal
+        &self.reloader
     }
 
     /// Announces that this member is leaving, and shuts it down.
@@ -386,8 +386,8 @@ impl SwimNode {
     /// Returns [`SwimNodeError::Stopped`] if the member had already stopped.
     pub async fn leave(mut self) -> Result<(), SwimNodeError> {
         self.controls.commands.send(Command::Leave).await.map_err(|_| SwimNodeError::Stopped)?;
-        let gone = self.controls.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
-        if timeout(LEAVE_TIMEOUT, gone).await.is_err() {
+        let has_left = self.controls.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
+        if timeout(LEAVE_TIMEOUT, has_left).await.is_err() {
             tracing::warn!("no member acknowledged this member's departure within {LEAVE_TIMEOUT:?}");
         }
         self.gossip.close();
@@ -408,7 +408,7 @@ impl SwimNode {
 impl Drop for SwimNode {
     fn drop(&mut self) {
         self.controls.task.abort();
-        self.renewal.end();
+        self.reloader.end();
         self.gossip.close();
     }
 }
@@ -453,29 +453,32 @@ fn effective_timing(config: &SwimConfig) -> Timing {
         0 => config.timing.suspicion_min,
         millis => Some(Duration::from_millis(millis)),
     };
-    let given = Timing { suspicion_min, ..config.timing };
-    let with_period =
-        |period: Duration| Timing { period, probe_timeout: given.probe_timeout.min(period / 2), ..given };
+    let configured = Timing { suspicion_min, ..config.timing };
+    let with_period = |period: Duration| Timing {
+        period,
+        probe_timeout: configured.probe_timeout.min(period / 2),
+        ..configured
+    };
     let period = Duration::from_millis(config.protocol_period_ms);
     let has_default_period = period == Timing::LAN.period;
     // With the default of `protocol_period_ms`, the period of `config.timing` applies if that makes a valid timing.
-    let timing = if has_default_period && given.validate().is_ok() {
-        given
-    } else if has_default_period && with_period(given.period).validate().is_ok() {
-        with_period(given.period)
+    let timing = if has_default_period && configured.validate().is_ok() {
+        configured
+    } else if has_default_period && with_period(configured.period).validate().is_ok() {
+        with_period(configured.period)
     } else {
         with_period(period)
     };
-    let has_custom_period = given.period != Timing::LAN.period;
-    if has_custom_period && given.period != timing.period {
+    let has_custom_period = configured.period != Timing::LAN.period;
+    if has_custom_period && configured.period != timing.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
-            given.period,
+            configured.period,
             timing.period
         );
     }
-    let has_custom_probe_timeout = given.probe_timeout != Timing::LAN.probe_timeout;
-    if has_custom_probe_timeout && given.probe_timeout != timing.probe_timeout {
+    let has_custom_probe_timeout = configured.probe_timeout != Timing::LAN.probe_timeout;
+    if has_custom_probe_timeout && configured.probe_timeout != timing.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
             timing.probe_timeout
@@ -489,7 +492,7 @@ fn build_config(
     id: NodeId,
     cluster: ClusterName,
     address: SocketAddr,
-    boot: u32,
+    boot_id: u32,
 ) -> Result<Config, SwimNodeError> {
     let timing = effective_timing(config);
     let is_own = |peer: &PeerName| peer.as_str() == address.to_string();
@@ -499,7 +502,7 @@ fn build_config(
         seeds: config.known_peers.iter().filter(|peer| !is_own(peer)).cloned().collect(),
         timing,
         datagram_max: DATAGRAM_MAX,
-        ..Config::new(id, cluster, address, boot)
+        ..Config::new(id, cluster, address, boot_id)
     };
     swim_config.validate()?;
     Ok(swim_config)

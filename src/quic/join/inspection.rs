@@ -18,7 +18,7 @@ use socket2::Type;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{JoinRequest, Outcome, Setting};
+use super::{JoinOutcome, JoinRequest, Setting};
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoiningNode, ReplacedMember};
 use crate::node::{Members, Part};
@@ -45,7 +45,7 @@ pub(super) struct InspectionRequest {
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Inspection {
     /// The addresses to which the member has sent the datagram, or why it has not.
-    pub(super) probed: Result<Vec<SocketAddr>, String>,
+    pub(super) probed_addresses: Result<Vec<SocketAddr>, String>,
     /// The member that the node would replace.
     pub(crate) former: Option<ReplacedMember>,
     /// The voters that the leader has not heard lately.
@@ -60,43 +60,45 @@ pub(super) async fn inspect(
     nonce: Nonce,
     client: &Client,
     settings: Vec<Setting>,
-) -> Result<Inspection, Outcome> {
+) -> Result<Inspection, JoinOutcome> {
     let preview = async |joiner: &JoiningNode| match client.preview(joiner.clone()).await {
-        Ok(former) => Ok(former),
-        Err(TokenError::Refused(refusal)) => Err(Outcome::Refused(refusal)),
+        Ok(replaced_member) => Ok(replaced_member),
+        Err(TokenError::Refused(refusal)) => Err(JoinOutcome::Refused(refusal)),
         Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {
-            Err(Outcome::no_leader())
+            Err(JoinOutcome::no_leader())
         }
     };
     // No name is resolved and no datagram sent without a valid token.
-    let mut former = preview(&joiner).await?;
+    let mut replaced_member = preview(&joiner).await?;
     let Ok(Ok(members)) = timeout(STEP_TIMEOUT, client.members()).await else {
-        return Err(Outcome::no_leader());
+        return Err(JoinOutcome::no_leader());
     };
-    let is_slow = |_| Outcome::Wait("the member is waiting for its name server".to_owned());
-    let addresses = timeout(STEP_TIMEOUT, client.resolve(&joiner.address)).await.map_err(is_slow)?;
-    if former.is_none()
+    let dns_timeout_outcome = |_| JoinOutcome::Wait("the member is waiting for its name server".to_owned());
+    let addresses =
+        timeout(STEP_TIMEOUT, client.resolve(&joiner.address)).await.map_err(dns_timeout_outcome)?;
+    if replaced_member.is_none()
         && let Ok(addresses) = &addresses
     {
-        let alias = timeout(STEP_TIMEOUT, member_at(&joiner.address, addresses, &members, client));
-        if let Some(member) = alias.await.map_err(is_slow)? {
+        let alias_lookup =
+            timeout(STEP_TIMEOUT, find_member_by_alias(&joiner.address, addresses, &members, client));
+        if let Some(member) = alias_lookup.await.map_err(dns_timeout_outcome)? {
             joiner.replaces = Some(member);
         }
-        former = preview(&joiner).await?;
+        replaced_member = preview(&joiner).await?;
     }
     let voters = members.members.iter().filter(|member| member.part != Part::Learner);
     let silent = voters
         .filter(|member| member.silent.is_some_and(|silent_for| silent_for >= SILENCE_MAX))
         .map(|member| member.node)
         .collect();
-    let probed = addresses.and_then(|addresses| probe(addresses, &nonce));
-    Ok(Inspection { probed, former, silent, settings })
+    let probed_addresses = addresses.and_then(|addresses| probe(addresses, &nonce));
+    Ok(Inspection { probed_addresses, former: replaced_member, silent, settings })
 }
 
 /// Finds the member whose address is the same in another spelling: a name for an IP address, or a name with its domain.
 ///
 /// Other names are never compared: with stale DNS records, those of different hosts can have the same address.
-async fn member_at(
+async fn find_member_by_alias(
     address: &PeerName,
     resolved: &[SocketAddr],
     members: &Members,
@@ -155,19 +157,19 @@ fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr
 
 /// The port of a joining node, which waits for the datagram.
 #[cfg(feature = "config-base")]
-pub(super) struct Listener {
+pub(super) struct ProbeListener {
     address: SocketAddr,
     socket: std::io::Result<tokio::net::UdpSocket>,
 }
 
 #[cfg(feature = "config-base")]
-impl Listener {
+impl ProbeListener {
     /// Time for which the datagram may arrive after the answer.
     const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
-    pub(super) fn open(address: SocketAddr) -> Listener {
+    pub(super) fn open(address: SocketAddr) -> ProbeListener {
         let socket = bind_nonblocking(address).and_then(tokio::net::UdpSocket::from_std);
-        Listener { address, socket }
+        ProbeListener { address, socket }
     }
 
     /// Checks that the member's datagram to `address` has arrived.
@@ -180,15 +182,15 @@ impl Listener {
         use super::{JoinError, JoinRefusal};
 
         let socket = self.socket.map_err(|error| match &inspection.former {
-            Some(former)
+            Some(replaced_member)
                 if error.kind() == std::io::ErrorKind::AddrInUse
-                    && !inspection.silent.contains(&former.node) =>
+                    && !inspection.silent.contains(&replaced_member.node) =>
             {
-                JoinRefusal::StillAnswers(former.node).into()
+                JoinRefusal::StillAnswers(replaced_member.node).into()
             }
             Some(_) | None => JoinError::Listen(self.address, error),
         })?;
-        let arrives = async {
+        let nonce_arrival = async {
             // The extra byte tells a longer datagram from the nonce.
             let mut datagram = [0; size_of::<Nonce>() + 1];
             while let Ok(length) = socket.recv(&mut datagram).await {
@@ -197,9 +199,9 @@ impl Listener {
                 }
             }
         };
-        let reason = match &inspection.probed {
+        let reason = match &inspection.probed_addresses {
             Ok(addresses) => {
-                if timeout(Listener::ARRIVAL_TIMEOUT, arrives).await.is_ok() {
+                if timeout(ProbeListener::ARRIVAL_TIMEOUT, nonce_arrival).await.is_ok() {
                     return Ok(());
                 }
                 let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();

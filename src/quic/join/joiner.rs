@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::member::admit;
-use super::{JoinError, JoinRequest, Outcome, SharedSettings, Welcome, challenge, inspection};
+use super::{JoinError, JoinOutcome, JoinRequest, SharedSettings, Welcome, inspection, session_challenge};
 use crate::base::codec;
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode, PublicKey};
@@ -24,7 +24,7 @@ use crate::quic::tls::token::JoinToken;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time after which a delay is logged, and a possibly transient rejection becomes final. The cluster may be new, or the
 /// replaced member may have stopped only a moment ago.
-const GRACE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Longest timeout, which can be added to an `Instant` without overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs((1 << 32) - 1);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
@@ -77,11 +77,11 @@ impl JoinConfig {
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
-        let attempts = AtomicU64::new(0);
+        let attempt_counter = AtomicU64::new(0);
         let attempt = || async {
-            let connection = self.connect(environment, &endpoint, &attempts).await?;
+            let connection = self.connect(environment, &endpoint, &attempt_counter).await?;
             let join_request = self.join_request(&connection, &key)?;
-            let outcome: Outcome = if has_proof(&connection) {
+            let outcome: JoinOutcome = if has_proof(&connection) {
                 let proof = self.proof(&join_request.joiner);
                 exchange(&connection, &(&join_request, proof)).await?
             } else {
@@ -103,22 +103,22 @@ impl JoinConfig {
         key: &str,
         bind: std::net::SocketAddr,
     ) -> Result<Option<inspection::Inspection>, JoinError> {
-        use super::inspection::{Inspection, InspectionRequest, Listener};
+        use super::inspection::{Inspection, InspectionRequest, ProbeListener};
 
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let mut endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         endpoint.offers_inspection = true;
-        let attempts = AtomicU64::new(0);
+        let attempt_counter = AtomicU64::new(0);
         let mut nonce = [0; 16];
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
-            let listener = self.verifies_address.then(|| Listener::open(bind));
-            let connection = self.connect(environment, &endpoint, &attempts).await?;
+            let listener = self.verifies_address.then(|| ProbeListener::open(bind));
+            let connection = self.connect(environment, &endpoint, &attempt_counter).await?;
             if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
                 return Ok(None);
             }
             let request = InspectionRequest { join_request: self.join_request(&connection, &key)?, nonce };
-            let inspection = match exchange::<Result<Inspection, Outcome>>(&connection, &request).await? {
+            let inspection = match exchange::<Result<Inspection, JoinOutcome>>(&connection, &request).await? {
                 Ok(inspection) => inspection,
                 Err(outcome) => {
                     // An inspection fails with a refusal or a request to wait, and never with a welcome.
@@ -143,8 +143,8 @@ impl JoinConfig {
     /// Fails like [`enroll`](Self::enroll).
     #[doc(hidden)]
     pub async fn enroll_simulated(&self, member: &Client, key: [u8; 32]) -> Result<Welcome, JoinError> {
-        let joiner = self.joiner(key);
-        let proof = Some(self.proof(&self.joiner(key)));
+        let joiner = self.joining_node(key);
+        let proof = Some(self.proof(&self.joining_node(key)));
         self.retry(|| async {
             admit(joiner.clone(), proof.clone(), member, SharedSettings::default()).await.into()
         })
@@ -163,7 +163,7 @@ impl JoinConfig {
     {
         let mut last_error = "no member answers".to_owned();
         let mut failing_since = Instant::now();
-        let mut is_reported = false;
+        let mut has_warned = false;
         let deadline = failing_since + self.timeout.min(TIMEOUT_MAX);
         loop {
             let error = match timeout_at(deadline, attempt()).await {
@@ -174,7 +174,7 @@ impl JoinConfig {
             if last_error != error.to_string() {
                 last_error = error.to_string();
                 failing_since = Instant::now();
-                is_reported = false;
+                has_warned = false;
             }
             let may_be_transient = matches!(
                 error,
@@ -182,21 +182,21 @@ impl JoinConfig {
                     JoinRefusal::Unknown(_) | JoinRefusal::StillAnswers(_) | JoinRefusal::FeatureLevel
                 )
             );
-            let is_grace_over = failing_since.elapsed() >= GRACE;
+            let is_grace_over = failing_since.elapsed() >= GRACE_PERIOD;
             // A single attempt reports `TooLate` if no member has answered, or the member has asked this node to wait.
             let is_retriable = matches!(error, JoinError::TooLate(_)) || (may_be_transient && !is_grace_over);
             if !is_retriable {
                 break Err(error);
             }
-            if is_grace_over && !is_reported {
-                is_reported = true;
+            if is_grace_over && !has_warned {
+                has_warned = true;
                 tracing::warn!("{last_error}; still trying");
             }
             sleep(RETRY_DELAY).await;
         }
     }
 
-    fn joiner(&self, key: PublicKey) -> JoiningNode {
+    fn joining_node(&self, key: PublicKey) -> JoiningNode {
         JoiningNode {
             token: self.token.public_key(),
             key,
@@ -211,38 +211,38 @@ impl JoinConfig {
         &self,
         environment: &Environment,
         endpoint: &JoinEndpoint,
-        attempts: &AtomicU64,
+        attempt_counter: &AtomicU64,
     ) -> Result<Connection, JoinError> {
         let mut addresses = Vec::new();
         let mut errors = Vec::new();
         for name in &self.members {
             match environment.resolver.resolve(name).await {
-                Ok(found) => addresses.extend(found),
+                Ok(resolved_addresses) => addresses.extend(resolved_addresses),
                 Err(error) => errors.push(format!("{name}: {error}")),
             }
         }
-        let mut rng = environment.entropy.stream("members", attempts.load(Ordering::Relaxed));
+        let mut rng = environment.entropy.stream("members", attempt_counter.load(Ordering::Relaxed));
         // Shuffle the addresses.
         addresses.sort_by_cached_key(|_| rng.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
             let endpoint = endpoint.clone();
-            let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
+            let attempt = attempt_counter.fetch_add(1, Ordering::Relaxed) + 1;
             dials.spawn(async move { (address, endpoint.connect(address, attempt).await) });
         }
-        let mut untrusted = None;
-        while let Some(Ok((address, connected))) = dials.join_next().await {
-            match connected {
+        let mut untrusted_error = None;
+        while let Some(Ok((address, result))) = dials.join_next().await {
+            match result {
                 Ok(connection) => return Ok(connection),
                 Err(ConnectError::Untrusted(error)) => {
-                    untrusted = Some(JoinError::Untrusted(address, error.to_string()))
+                    untrusted_error = Some(JoinError::Untrusted(address, error.to_string()))
                 }
                 Err(ConnectError::Failed(reason)) => errors.push(format!("{address}: {reason}")),
             }
         }
         errors.sort();
         let advice = "start the member, open its UDP port, upgrade it if it is older than 0.1.2, or specify another one";
-        Err(untrusted.unwrap_or_else(|| {
+        Err(untrusted_error.unwrap_or_else(|| {
             JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; ")))
         }))
     }
@@ -250,20 +250,20 @@ impl JoinConfig {
     /// Builds the request, signed for this connection with the token's key and with the node's key.
     fn join_request(&self, connection: &Connection, key: &KeyPair) -> Result<JoinRequest, JoinError> {
         let public_key = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
-        let joiner = self.joiner(public_key);
-        let signed = challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
-        let token_signature = self.token.key_pair().sign(&signed).as_ref().to_vec();
-        let key_signature = key.sign(&signed).map_err(|_| JoinError::Key)?;
+        let joiner = self.joining_node(public_key);
+        let challenge_bytes = session_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
+        let token_signature = self.token.key_pair().sign(&challenge_bytes).as_ref().to_vec();
+        let key_signature = key.sign(&challenge_bytes).map_err(|_| JoinError::Key)?;
         Ok(JoinRequest { joiner, signatures: [token_signature, key_signature] })
     }
 }
 
-impl From<Outcome> for Result<Welcome, JoinError> {
-    fn from(outcome: Outcome) -> Result<Welcome, JoinError> {
+impl From<JoinOutcome> for Result<Welcome, JoinError> {
+    fn from(outcome: JoinOutcome) -> Result<Welcome, JoinError> {
         match outcome {
-            Outcome::Welcome(welcome) => Ok(*welcome),
-            Outcome::Refused(refusal) => Err(refusal.into()),
-            Outcome::Wait(reason) => Err(JoinError::TooLate(reason)),
+            JoinOutcome::Welcome(welcome) => Ok(*welcome),
+            JoinOutcome::Refused(refusal) => Err(refusal.into()),
+            JoinOutcome::Wait(reason) => Err(JoinError::TooLate(reason)),
         }
     }
 }
@@ -271,16 +271,16 @@ impl From<Outcome> for Result<Welcome, JoinError> {
 /// Sends one request in a stream of its own, and reads the response.
 async fn exchange<T: DeserializeOwned>(
     connection: &Connection,
-    content: &impl Serialize,
+    request: &impl Serialize,
 ) -> Result<T, JoinError> {
     let round_trip = async {
-        let (mut request, mut answer) = connection.open_bi().await.ok()?;
-        request.write_all(&codec::encode(content)).await.ok()?;
-        request.finish().ok()?;
-        codec::decode(&answer.read_to_end(RESPONSE_BYTES_MAX).await.ok()?).ok()
+        let (mut request_stream, mut response_stream) = connection.open_bi().await.ok()?;
+        request_stream.write_all(&codec::encode(request)).await.ok()?;
+        request_stream.finish().ok()?;
+        codec::decode(&response_stream.read_to_end(RESPONSE_BYTES_MAX).await.ok()?).ok()
     };
-    let closed = "the member has closed the connection; too many nodes may be joining at once";
-    round_trip.await.ok_or_else(|| JoinError::TooLate(closed.to_owned()))
+    let closed_message = "the member has closed the connection; too many nodes may be joining at once";
+    round_trip.await.ok_or_else(|| JoinError::TooLate(closed_message.to_owned()))
 }
 
 /// Waits briefly, so that the member learns that the connection has ended, and why.
@@ -294,9 +294,9 @@ impl Welcome {
     #[doc(hidden)]
     pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {
         let _ = codec::decode_borrowed::<inspection::InspectionRequest>(bytes);
-        let _ = codec::decode::<Result<inspection::Inspection, Outcome>>(bytes);
+        let _ = codec::decode::<Result<inspection::Inspection, JoinOutcome>>(bytes);
         let request = codec::decode_borrowed::<JoinRequest>(bytes).ok();
-        (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
+        (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(JoinOutcome::into))
     }
 }
 
@@ -325,7 +325,7 @@ mod tests {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let captured = config.join_request(&connect(1).await, &key).unwrap();
         let outcome: Result<Welcome, JoinError> =
-            exchange::<Outcome>(&connect(2).await, &(&captured, config.proof(&captured.joiner)))
+            exchange::<JoinOutcome>(&connect(2).await, &(&captured, config.proof(&captured.joiner)))
                 .await
                 .unwrap()
                 .into();

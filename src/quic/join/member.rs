@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::inspection::{InspectionRequest, inspect};
-use super::{JoinRequest, Outcome, SharedSettings, Welcome, challenge};
+use super::{JoinOutcome, JoinRequest, SharedSettings, Welcome, session_challenge};
 use crate::base::codec;
 use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoiningNode};
 use crate::driver::audit::AuditLog;
@@ -27,9 +27,9 @@ const JOINERS_MAX: usize = 16;
 /// Time limit for the answer of the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for the whole exchange.
-const TIMEOUT: Duration = Duration::from_secs(6);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Values of the label of `rivven_joins_total`.
-const RESULTS: [&str; 9] =
+const RESULT_LABELS: [&str; 9] =
     ["welcome", "waiting", "handshake", "unknown", "expired", "revoked", "used_up", "forged", "refused"];
 
 /// Returns a queue for joining nodes, and the task that serves them through the client of a member.
@@ -37,19 +37,19 @@ pub(in crate::quic) fn open(
     client: Client,
     settings: SharedSettings,
 ) -> (JoinQueue, impl Future<Output = ()>) {
-    for result in RESULTS {
+    for result in RESULT_LABELS {
         metrics::counter!("rivven_joins_total", "result" => result).increment(0);
     }
     let (joiners, mut queue) = mpsc::channel(JOINERS_MAX);
     (joiners, async move {
-        let mut served = JoinSet::new();
+        let mut exchanges = JoinSet::new();
         let audit = Arc::default();
         while let Some(PendingJoiner { connection, token_accepted }) = queue.recv().await {
             let exchange =
                 serve(connection, token_accepted, client.clone(), Arc::clone(&audit), settings.clone());
-            served.spawn(timeout(TIMEOUT, exchange));
-            if served.len() >= JOINERS_MAX {
-                served.join_next().await;
+            exchanges.spawn(timeout(EXCHANGE_TIMEOUT, exchange));
+            if exchanges.len() >= JOINERS_MAX {
+                exchanges.join_next().await;
             }
         }
     })
@@ -67,11 +67,11 @@ async fn serve(
     let request = request_stream.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
         let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request).ok()?;
-        let inspected = match verify(&connection, join_request) {
+        let inspection_result = match verify(&connection, join_request) {
             Ok(joiner) => inspect(joiner, nonce, &client, settings.changed).await,
-            Err(refusal) => Err(Outcome::Refused(refusal)),
+            Err(refusal) => Err(JoinOutcome::Refused(refusal)),
         };
-        (codec::encode(&inspected), inspected.err())
+        (codec::encode(&inspection_result), inspection_result.err())
     } else {
         let (join_request, proof): (JoinRequest, _) = if has_proof(&connection) {
             let (join_request, proof) = codec::decode_borrowed(&request).ok()?;
@@ -81,16 +81,16 @@ async fn serve(
         };
         let outcome = match verify(&connection, join_request) {
             Ok(joiner) => admit(joiner, proof, &client, settings).await,
-            Err(refusal) => Outcome::Refused(refusal),
+            Err(refusal) => JoinOutcome::Refused(refusal),
         };
         (codec::encode(&outcome), Some(outcome))
     };
     // An inspection that has succeeded has no outcome.
     if let Some(outcome) = &outcome {
-        metrics::counter!("rivven_joins_total", "result" => result_of(outcome)).increment(1);
+        metrics::counter!("rivven_joins_total", "result" => result_label(outcome)).increment(1);
         audit_outcome(&audit, canonical(connection.remote_address()), outcome);
     }
-    if !matches!(outcome, Some(Outcome::Refused(_))) {
+    if !matches!(outcome, Some(JoinOutcome::Refused(_))) {
         let _ = token_accepted.send(());
     }
     response_stream.write_all(&response).await.ok()?;
@@ -100,10 +100,12 @@ async fn serve(
 }
 
 /// Writes a refusal or an admission to the audit log.
-fn audit_outcome(audit: &AuditLog, from: SocketAddr, outcome: &Outcome) {
+fn audit_outcome(audit: &AuditLog, from: SocketAddr, outcome: &JoinOutcome) {
     match outcome {
-        Outcome::Refused(refusal) => audit.record_unauthenticated(from, "join", Err(&refusal.to_string())),
-        Outcome::Welcome(welcome) => {
+        JoinOutcome::Refused(refusal) => {
+            audit.record_unauthenticated(from, "join", Err(&refusal.to_string()))
+        }
+        JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
             if let Some(leaf) = welcome.chain().next()
                 && let Ok((_, sender)) = holder_of(&leaf.into())
@@ -113,16 +115,17 @@ fn audit_outcome(audit: &AuditLog, from: SocketAddr, outcome: &Outcome) {
             }
             audit.record_unauthenticated(from, "join", Ok(&message));
         }
-        Outcome::Wait(_) => {}
+        JoinOutcome::Wait(_) => {}
     }
 }
 
 /// Checks that a joining node has both private keys.
 fn verify(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, JoinRefusal> {
     let JoinRequest { joiner, signatures: [token_signature, key_signature] } = request;
-    let signed = challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
-    let is_valid =
-        |key, signature: &[u8]| UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature).is_ok();
+    let challenge_bytes = session_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
+    let is_valid = |key, signature: &[u8]| {
+        UnparsedPublicKey::new(&ED25519, key).verify(&challenge_bytes, signature).is_ok()
+    };
     if is_valid(joiner.token, &token_signature) && is_valid(joiner.key, &key_signature) {
         Ok(joiner)
     } else {
@@ -136,7 +139,7 @@ pub(super) async fn admit(
     proof: Option<Vec<u8>>,
     client: &Client,
     settings: SharedSettings,
-) -> Outcome {
+) -> JoinOutcome {
     // A leader of an earlier release cannot decode the proof, so it is sent only on request.
     let round_trip = async {
         let response = client.enroll(EnrollmentRequest::Admit(joiner.clone())).await;
@@ -148,33 +151,33 @@ pub(super) async fn admit(
         response
     };
     match timeout(LEADER_TIMEOUT, round_trip).await {
-        Ok(Ok(EnrollmentResponse::NeedsProof)) => Outcome::Wait(
+        Ok(Ok(EnrollmentResponse::NeedsProof)) => JoinOutcome::Wait(
             "the cluster is at feature level 5: run `join` with release 0.1.3 or later".to_owned(),
         ),
         Ok(Ok(EnrollmentResponse::Admitted(node, Some(certificate), members))) => {
             let authorities =
                 client.credentials().authorities.iter().map(|authority| authority.to_vec()).collect();
-            Outcome::Welcome(Box::new(Welcome { node, certificate, authorities, members, settings }))
+            JoinOutcome::Welcome(Box::new(Welcome { node, certificate, authorities, members, settings }))
         }
-        Ok(Ok(EnrollmentResponse::Admitted(node, None, _))) => Outcome::Wait(format!(
+        Ok(Ok(EnrollmentResponse::Admitted(node, None, _))) => JoinOutcome::Wait(format!(
             "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
         )),
-        Ok(Err(TokenError::Refused(refusal))) => Outcome::Refused(refusal),
-        Ok(_) | Err(_) => Outcome::no_leader(),
+        Ok(Err(TokenError::Refused(refusal))) => JoinOutcome::Refused(refusal),
+        Ok(_) | Err(_) => JoinOutcome::no_leader(),
     }
 }
 
 /// Returns the value of the label `result` of `rivven_joins_total`.
-fn result_of(outcome: &Outcome) -> &'static str {
+fn result_label(outcome: &JoinOutcome) -> &'static str {
     match outcome {
-        Outcome::Welcome(_) => "welcome",
-        Outcome::Wait(_) => "waiting",
-        Outcome::Refused(JoinRefusal::Unknown(_)) => "unknown",
-        Outcome::Refused(JoinRefusal::Expired(_)) => "expired",
-        Outcome::Refused(JoinRefusal::Revoked(_)) => "revoked",
-        Outcome::Refused(JoinRefusal::UsedUp(_)) => "used_up",
-        Outcome::Refused(JoinRefusal::Forged) => "forged",
-        Outcome::Refused(
+        JoinOutcome::Welcome(_) => "welcome",
+        JoinOutcome::Wait(_) => "waiting",
+        JoinOutcome::Refused(JoinRefusal::Unknown(_)) => "unknown",
+        JoinOutcome::Refused(JoinRefusal::Expired(_)) => "expired",
+        JoinOutcome::Refused(JoinRefusal::Revoked(_)) => "revoked",
+        JoinOutcome::Refused(JoinRefusal::UsedUp(_)) => "used_up",
+        JoinOutcome::Refused(JoinRefusal::Forged) => "forged",
+        JoinOutcome::Refused(
             JoinRefusal::StillAnswers(_)
             | JoinRefusal::Full
             | JoinRefusal::FeatureLevel

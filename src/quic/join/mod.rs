@@ -36,16 +36,16 @@ struct JoinRequest {
 
 /// The member's response to a [`JoinRequest`].
 #[derive(Deserialize, Serialize)]
-enum Outcome {
+enum JoinOutcome {
     Welcome(Box<Welcome>),
     Refused(JoinRefusal),
     /// The joining node should retry. Contains the reason.
     Wait(String),
 }
 
-impl Outcome {
-    fn no_leader() -> Outcome {
-        Outcome::Wait("the cluster has no leader, so it cannot admit a node".to_owned())
+impl JoinOutcome {
+    fn no_leader() -> JoinOutcome {
+        JoinOutcome::Wait("the cluster has no leader, so it cannot admit a node".to_owned())
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct Setting {
 }
 
 /// Returns the bytes that a joining node signs on this connection.
-fn challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
+fn session_challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(joiner)).ok()?;
     Some(bytes)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::embedded::Embedded;
-use super::launch::{LaunchError, OwnerLink, Parts, RunningNode, system};
+use super::launch::{LaunchError, OwnerLink, Parts, RunningNode, system_error};
 use super::memory::{MemoryBudget, index_bytes};
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
@@ -115,7 +115,7 @@ impl NodeBuilder {
 
     fn start_embedded(self, embedded: Box<dyn Embedded>) -> Result<RunningNode, LaunchError> {
         let start = || NodeSettings::from(self).start_with_owner(OwnerLink::default(), embedded);
-        run_blocking(start).map_err(|error| system("cannot start a thread", error))?
+        run_blocking(start).map_err(|error| system_error("cannot start a thread", error))?
     }
 
     /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.

@@ -29,61 +29,67 @@ pub(crate) enum OperatorSource {
 
 pub(super) struct Clients {
     /// The client with the node's certificate.
-    pub(super) own: Client,
-    others: Mutex<Others>,
+    pub(super) own_client: Client,
+    other_clients: Mutex<OtherClients>,
     /// The first address is that of the node.
     config: ClientConfig,
     /// The address to which the sockets of further clients are bound.
-    ip: IpAddr,
+    bind_ip: IpAddr,
     open_socket: OpenSocket,
-    operator: OperatorSource,
+    operator_source: OperatorSource,
 }
 
 /// The clients with other certificates.
 #[derive(Default)]
-struct Others {
+struct OtherClients {
     clients: Vec<WeakClient>,
     /// Whether the node shuts down, and therefore opens no more.
-    is_sealed: bool,
+    is_shutting_down: bool,
 }
 
 impl Clients {
     pub(super) fn new(
-        own: Client,
+        own_client: Client,
         config: ClientConfig,
-        ip: IpAddr,
+        bind_ip: IpAddr,
         open_socket: OpenSocket,
-        operator: OperatorSource,
+        operator_source: OperatorSource,
     ) -> Clients {
-        Clients { own, others: Mutex::default(), config, ip, open_socket, operator }
+        Clients { own_client, other_clients: Mutex::default(), config, bind_ip, open_socket, operator_source }
     }
 
     /// Opens a further client with these credentials, and attaches it to the node.
     pub(super) fn open(&self, credentials: &Credentials, node: &Handle) -> Result<Client, RaftNodeError> {
-        let mut others = lock(&self.others);
-        if others.is_sealed {
+        let mut other_clients = lock(&self.other_clients);
+        if other_clients.is_shutting_down {
             return Err(RaftNodeError::Stopped);
         }
-        let environment = (self.open_socket)(SocketAddr::new(self.ip, 0)).map_err(EndpointError::from)?;
+        let environment =
+            (self.open_socket)(SocketAddr::new(self.bind_ip, 0)).map_err(EndpointError::from)?;
         let client = Client::open(&environment, credentials, self.config.clone())?;
         let node_address = self.config.addresses[0].clone();
         client.attach(node_address, node.clone());
-        others.clients.retain(|other| other.upgrade().is_some());
-        others.clients.push(client.downgrade());
+        other_clients.clients.retain(|weak_client| weak_client.upgrade().is_some());
+        other_clients.clients.push(client.downgrade());
         Ok(client)
     }
 
     /// Returns the node's own client, and the others that are still in use.
     pub(super) fn all(&self) -> Vec<Client> {
-        let others = lock(&self.others);
-        others.clients.iter().filter_map(WeakClient::upgrade).chain([self.own.clone()]).collect()
+        let other_clients = lock(&self.other_clients);
+        other_clients
+            .clients
+            .iter()
+            .filter_map(WeakClient::upgrade)
+            .chain([self.own_client.clone()])
+            .collect()
     }
 
     pub(super) async fn open_operator(&self, node: &Handle) -> Result<Client, RaftNodeError> {
         let credentials = self.operator_credentials().await?;
         let client = self.open(&credentials, node)?;
         #[cfg(feature = "config-base")]
-        if let OperatorSource::Files(files, interval) = &self.operator {
+        if let OperatorSource::Files(files, interval) = &self.operator_source {
             let reloader = client.certificate_reloader().clone();
             client.keep_running(reloader.follow(files.clone(), credentials, *interval));
         }
@@ -91,35 +97,36 @@ impl Clients {
     }
 
     async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
-        let find: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> = match &self.operator {
-            OperatorSource::None => return Err(RaftNodeError::NoOperator),
-            OperatorSource::Given(credentials) => return Ok(Credentials::clone(credentials)),
-            OperatorSource::Development => {
-                let cluster = self.own.credentials().identity().cluster.clone();
-                Box::new(
-                    || Ok(development_authority().issue(Identity { caller: Caller::Operator, cluster })?),
-                )
-            }
-            #[cfg(feature = "config-base")]
-            OperatorSource::Files(files, _) => {
-                let files = files.clone();
-                Box::new(move || {
-                    if files.certificate.exists() {
-                        Ok(files.read()?)
-                    } else {
-                        Err(RaftNodeError::NoOperator)
-                    }
-                })
-            }
-        };
-        spawn_blocking(find).await.map_err(|_| RaftNodeError::Cancelled)?
+        let load_credentials: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> =
+            match &self.operator_source {
+                OperatorSource::None => return Err(RaftNodeError::NoOperator),
+                OperatorSource::Given(credentials) => return Ok(Credentials::clone(credentials)),
+                OperatorSource::Development => {
+                    let cluster = self.own_client.credentials().identity().cluster.clone();
+                    Box::new(|| {
+                        Ok(development_authority().issue(Identity { caller: Caller::Operator, cluster })?)
+                    })
+                }
+                #[cfg(feature = "config-base")]
+                OperatorSource::Files(files, _) => {
+                    let files = files.clone();
+                    Box::new(move || {
+                        if files.certificate.exists() {
+                            Ok(files.read()?)
+                        } else {
+                            Err(RaftNodeError::NoOperator)
+                        }
+                    })
+                }
+            };
+        spawn_blocking(load_credentials).await.map_err(|_| RaftNodeError::Cancelled)?
     }
 
     /// Returns a future that shuts down all clients and then the node, and waits until the clients' sockets are free.
     pub(super) fn shut_down(&self, node: Handle) -> impl Future<Output = ()> + use<> {
-        let all = self.seal();
+        let clients = self.begin_shutdown();
         async move {
-            let drains = all.clients().map(|client| async move { client.drain_and_close().await });
+            let drains = clients.clients().map(|client| async move { client.drain_and_close().await });
             let endpoints = drains.collect::<JoinSet<_>>().join_all().await;
             node.shutdown().await;
             for endpoint in endpoints.into_iter().flatten() {
@@ -130,12 +137,12 @@ impl Clients {
 
     /// Closes all clients at once.
     pub(super) fn close(&self) {
-        drop(self.seal());
+        drop(self.begin_shutdown());
     }
 
     /// Refuses further clients, and returns the existing ones.
-    fn seal(&self) -> ClosedOnDrop {
-        lock(&self.others).is_sealed = true;
+    fn begin_shutdown(&self) -> ClosedOnDrop {
+        lock(&self.other_clients).is_shutting_down = true;
         ClosedOnDrop(self.all())
     }
 }

@@ -11,19 +11,19 @@ use crate::driver::Handle;
 use crate::quic::{Client, RaftNodeError};
 
 /// The node stops at once when this sender is dropped.
-pub(super) type Owner = Mutex<Option<oneshot::Sender<!>>>;
+pub(super) type OwnerGuard = Mutex<Option<oneshot::Sender<!>>>;
 
 /// A handle that stops a node, but does not keep it running.
 pub(crate) struct NodeControl {
     pub(super) clients: Arc<Clients>,
     pub(crate) handle: Handle,
     pub(super) termination: Arc<Termination>,
-    pub(super) owner: Weak<Owner>,
+    pub(super) owner: Weak<OwnerGuard>,
 }
 
 impl NodeControl {
     pub(crate) fn own_client(&self) -> &Client {
-        &self.clients.own
+        &self.clients.own_client
     }
 
     pub(crate) fn clients(&self) -> Vec<Client> {

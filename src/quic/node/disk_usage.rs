@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 use crate::base::primitives::lock;
 use crate::node::Vitals;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The latest sample. Dropping this ends the thread.
 pub(super) struct DiskUsage {
     sample: Arc<Mutex<Option<Sample>>>,
     /// The thread ends when this channel is disconnected.
-    _running: Sender<!>,
+    _stop_sender: Sender<!>,
 }
 
 #[derive(Clone, Copy)]
@@ -29,24 +29,24 @@ struct Sample {
 impl DiskUsage {
     pub(super) fn start(directory: PathBuf) -> io::Result<DiskUsage> {
         let sample = Arc::default();
-        let latest: Arc<Mutex<Option<Sample>>> = Arc::clone(&sample);
-        let (running, stopped) = channel();
+        let thread_sample: Arc<Mutex<Option<Sample>>> = Arc::clone(&sample);
+        let (stop_sender, stop_receiver) = channel();
         std::thread::Builder::new().name("rivven disk usage".to_owned()).spawn(move || {
             loop {
-                let measured = rustix::fs::statvfs(&directory).ok().map(|stats| Sample {
+                let new_sample = rustix::fs::statvfs(&directory).ok().map(|stats| Sample {
                     used_bytes: stats.f_blocks.saturating_sub(stats.f_bfree).saturating_mul(stats.f_frsize),
                     free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
                 });
-                *lock(&latest) = measured;
-                if stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Disconnected) {
+                *lock(&thread_sample) = new_sample;
+                if stop_receiver.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
                     return;
                 }
             }
         })?;
-        Ok(DiskUsage { sample, _running: running })
+        Ok(DiskUsage { sample, _stop_sender: stop_sender })
     }
 
-    pub(super) fn fill(&self, vitals: &mut Vitals) {
+    pub(super) fn fill_vitals(&self, vitals: &mut Vitals) {
         let sample = *lock(&self.sample);
         vitals.disk_used_bytes = sample.map(|sample| sample.used_bytes);
         vitals.disk_free_bytes = sample.map(|sample| sample.free_bytes);

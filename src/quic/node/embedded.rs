@@ -4,9 +4,9 @@
 //! erases these types first, and the rest of the start is compiled once, in this library.
 
 use super::expiry_gauge::ExpiryGauge;
-use super::ignored::Comparison;
+use super::ignored::SettingsComparison;
 use super::lineage_notifier::LineageNotifier;
-use super::reachability::Tracker;
+use super::reachability::ReachabilityTracker;
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
 use crate::base::rng::Seed;
@@ -27,22 +27,22 @@ pub(crate) trait Embedded: Send {
         seed: Seed,
         durable: Durable,
         now: Instant,
-    ) -> Result<Started, StartError>;
+    ) -> Result<AttachObservers, StartError>;
 }
 
 /// Completes a started node with the library's observers. They come later, because some need its transport.
-type Started = Box<dyn FnOnce(Observers) -> Box<dyn ObservedNode + Send>>;
+type AttachObservers = Box<dyn FnOnce(Observers) -> Box<dyn ObservedNode + Send>>;
 
 /// The library's observers of a node.
 pub(crate) struct Observers {
     pub(super) recorder: Option<Recorder>,
-    pub(super) expiry: ExpiryGauge,
+    pub(super) expiry_gauge: ExpiryGauge,
     pub(super) watcher: Watcher,
     pub(super) owner_observers: Option<OwnerObservers>,
 }
 
 /// The observers that only a [`RaftNode`](crate::RaftNode) has.
-pub(super) type OwnerObservers = (Meter, (Tracker, LineageNotifier));
+pub(super) type OwnerObservers = (Meter, (ReachabilityTracker, LineageNotifier));
 
 impl<S, O> Embedded for (S, O)
 where
@@ -59,7 +59,7 @@ where
         seed: Seed,
         durable: Durable,
         now: Instant,
-    ) -> Result<Started, StartError> {
+    ) -> Result<AttachObservers, StartError> {
         let (state_machine, observer) = *self;
         let node = NodeMachine::start_with(
             &settings.options,
@@ -69,10 +69,11 @@ where
             state_machine,
             now,
         )?;
-        let comparison = Comparison::new(&settings.config, settings.options.virtual_nodes);
-        Ok(Box::new(|Observers { recorder, expiry, watcher, owner_observers }| {
+        let settings_comparison = SettingsComparison::new(&settings.config, settings.options.virtual_nodes);
+        Ok(Box::new(|Observers { recorder, expiry_gauge, watcher, owner_observers }| {
             // A pair of observers is an observer, which calls its first part before its second.
-            let observers = ((recorder, (expiry, comparison)), (watcher, (observer, owner_observers)));
+            let observers =
+                ((recorder, (expiry_gauge, settings_comparison)), (watcher, (observer, owner_observers)));
             Box::new(Observed::new(node, observers))
         }))
     }

@@ -8,24 +8,24 @@ use crate::driver::Observer;
 use crate::node::Node;
 use crate::quic::CertificateReloader;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ExpiryGauge {
-    certificates: CertificateReloader,
+    certificate_reloader: CertificateReloader,
     next_export_at: Instant,
 }
 
 impl ExpiryGauge {
-    pub(super) fn new(certificates: CertificateReloader, now: Instant) -> ExpiryGauge {
-        ExpiryGauge { certificates, next_export_at: now + INTERVAL }
+    pub(super) fn new(certificate_reloader: CertificateReloader, now: Instant) -> ExpiryGauge {
+        ExpiryGauge { certificate_reloader, next_export_at: now + EXPORT_INTERVAL }
     }
 }
 
 impl<S: StateMachine> Observer<S> for ExpiryGauge {
     fn settled(&mut self, now: Instant, _node: &Node<S>) {
         if self.next_export_at <= now {
-            self.next_export_at = now + INTERVAL;
-            self.certificates.export_expiry();
+            self.next_export_at = now + EXPORT_INTERVAL;
+            self.certificate_reloader.export_expiry();
         }
     }
 }

@@ -19,8 +19,8 @@ const SETTLED_AFTER: Duration = Duration::from_secs(10);
 pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let timing = &config.timing;
-    let times = [timing.election_timeout.start, timing.election_timeout.end, timing.heartbeat_interval];
-    if times.iter().any(|time| !time.as_nanos().is_multiple_of(TICK.as_nanos())) {
+    let durations = [timing.election_timeout.start, timing.election_timeout.end, timing.heartbeat_interval];
+    if durations.iter().any(|duration| !duration.as_nanos().is_multiple_of(TICK.as_nanos())) {
         warnings.push(format!(
             "the election timeouts and the heartbeat interval are rounded up to multiples of {TICK:?}"
         ));
@@ -36,30 +36,30 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
     }
     let Some(partitioning) = &config.partitioning else { return warnings };
-    let default = Partitioning::default();
-    if !has_gossip && partitioning.settings.fence_delay != default.settings.fence_delay {
+    let defaults = Partitioning::default();
+    if !has_gossip && partitioning.settings.fence_delay != defaults.settings.fence_delay {
         warnings.push(
             "without gossip, a crashed node is fenced only after the maximum silence, whatever the fence delay"
                 .to_owned(),
         );
     }
-    let longest_wait = partitioning.replicas.replica.lag_max / 4;
-    if partitioning.replicas.wait_max > longest_wait.max(default.replicas.wait_max) {
+    let fetch_wait_max = partitioning.replicas.replica.lag_max / 4;
+    if partitioning.replicas.wait_max > fetch_wait_max.max(defaults.replicas.wait_max) {
         warnings.push(format!(
-            "a fetch waits for at most {longest_wait:?}, which is a quarter of the maximum lag of a replica"
+            "a fetch waits for at most {fetch_wait_max:?}, which is a quarter of the maximum lag of a replica"
         ));
     }
     let hold_max = partitioning.settings.unfence_hold_max;
-    if partitioning.settings.unfence_hold > hold_max.max(default.settings.unfence_hold) {
+    if partitioning.settings.unfence_hold > hold_max.max(defaults.settings.unfence_hold) {
         warnings.push(format!("the hold before a node is unfenced is at most {hold_max:?}"));
     }
     warnings
 }
 
 /// The observer that compares the settings of a node with its cluster, once.
-pub(crate) struct Comparison {
+pub(crate) struct SettingsComparison {
     /// Whether the settings make the node a voter.
-    votes: bool,
+    is_voter: bool,
     /// The weight, if the node hosts partitions.
     weight: Option<u32>,
     virtual_nodes: Option<u32>,
@@ -68,11 +68,11 @@ pub(crate) struct Comparison {
     is_done: bool,
 }
 
-impl Comparison {
-    pub(super) fn new(config: &Config, virtual_nodes: Option<u32>) -> Comparison {
+impl SettingsComparison {
+    pub(super) fn new(config: &Config, virtual_nodes: Option<u32>) -> SettingsComparison {
         let weight = config.partitioning.as_ref().map(|partitioning| partitioning.weight);
-        Comparison {
-            votes: config.votes || config.peers.is_empty(),
+        SettingsComparison {
+            is_voter: config.votes || config.peers.is_empty(),
             weight,
             virtual_nodes,
             leader_known_since: None,
@@ -94,13 +94,13 @@ impl Comparison {
             };
             warnings.push(format!("`partitioning.virtual_nodes: {virtual_nodes}` applies only to a new cluster; this one keeps {cluster_value}, so that no key moves"));
         }
-        let stored = node.metadata().node(id).map(|record| record.weight);
-        if let Some(given) = self.weight
-            && let Some(stored) = stored
-            && given != stored
+        let recorded_weight = node.metadata().node(id).map(|record| record.weight);
+        if let Some(configured_weight) = self.weight
+            && let Some(recorded_weight) = recorded_weight
+            && configured_weight != recorded_weight
         {
             warnings.push(format!(
-                "the weight is {given}, but this node keeps the {stored} that the cluster has recorded"
+                "the weight is {configured_weight}, but this node keeps the {recorded_weight} that the cluster has recorded"
             ));
         }
         if self.weight.is_none()
@@ -110,7 +110,7 @@ impl Comparison {
                 "other nodes have `partitioning`, but this one does not; set it on all nodes".to_owned(),
             );
         }
-        if !self.votes && node.membership().is_some_and(|members| members.voters().contains(&id)) {
+        if !self.is_voter && node.membership().is_some_and(|members| members.voters().contains(&id)) {
             warnings.push(
                 "this node is a voter, because the setting for a learner applies only when a node joins"
                     .to_owned(),
@@ -120,7 +120,7 @@ impl Comparison {
     }
 }
 
-impl<S: StateMachine> Observer<S> for Comparison {
+impl<S: StateMachine> Observer<S> for SettingsComparison {
     fn settled(&mut self, now: Instant, node: &Node<S>) {
         if self.is_done {
             return;

@@ -161,7 +161,7 @@ impl NodeSettings {
         self.check_identity()?;
         let owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
         let span = self.span();
-        let entered = span.enter();
+        let span_guard = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
         let environment = self.listen(*bind)?;
         let salt = environment.entropy.stream("segment salt", 0).draw();
@@ -176,8 +176,9 @@ impl NodeSettings {
             stored.default_to(data_dir);
         }
         let disk_usage = DiskUsage::start(data_dir.clone());
-        owner_link.disk_usage = Some(disk_usage.map_err(|error| system("cannot start a thread", error))?);
-        drop(entered);
+        owner_link.disk_usage =
+            Some(disk_usage.map_err(|error| system_error("cannot start a thread", error))?);
+        drop(span_guard);
         let clock = TokioClock::start();
         let parts = Parts { seams: environment, gossip, storage, durable, clock };
         self.start_on(parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) }), owner_link, embedded)
@@ -215,7 +216,7 @@ impl NodeSettings {
         let inputs = handle.separate_inputs();
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = environment.entropy.child("node", 0);
-        let with_observers = embedded.start(&self, seed, durable, clock.now())?;
+        let attach_observers = embedded.start(&self, seed, durable, clock.now())?;
         let NodeSettings { config, credentials, connections, recorder, .. } = self;
         let (recorder, trigger) = match recorder {
             Some(recorder_settings) => {
@@ -237,24 +238,24 @@ impl NodeSettings {
             let gossip = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&gossip, &credentials)?;
         }
-        let renewal = transport.certificate_reloader();
+        let certificate_reloader = transport.certificate_reloader();
         let (watcher, watched) = watched();
-        let expiry = ExpiryGauge::new(renewal.clone(), clock.now());
-        let mut node = with_observers(Observers {
+        let expiry_gauge = ExpiryGauge::new(certificate_reloader.clone(), clock.now());
+        let mut node = attach_observers(Observers {
             recorder,
-            expiry,
+            expiry_gauge,
             watcher,
             owner_observers: owner_link.observers.take(),
         });
         let workers = start_workers(storage, &mut *node)
-            .map_err(|error| system("cannot start the storage thread", error))?;
+            .map_err(|error| system_error("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
         driver.inputs = inputs;
-        driver.describe_host(host_describer(&renewal, &handle, owner_link.disk_usage.take()));
+        driver.describe_host(host_describer(&certificate_reloader, &handle, owner_link.disk_usage.take()));
         tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
-        let run = async move { driver.run_until(owner_link.owner_dropped()).await };
-        let task = spawn(Box::pin(run.in_current_span()));
-        Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })
+        let run_driver = async move { driver.run_until(owner_link.owner_dropped()).await };
+        let task = spawn(Box::pin(run_driver.in_current_span()));
+        Ok(RunningNode { handle, watched, task, renewal: certificate_reloader, recorder: trigger })
     }
 
     /// Checks that the certificate is that of the configured node.
@@ -267,7 +268,7 @@ impl NodeSettings {
     }
 
     fn listen(&self, bind: SocketAddr) -> Result<Environment, LaunchError> {
-        (self.open_socket)(bind).map_err(|error| system(&format!("cannot listen on {bind}"), error))
+        (self.open_socket)(bind).map_err(|error| system_error(&format!("cannot listen on {bind}"), error))
     }
 
     fn span(&self) -> tracing::Span {
@@ -277,17 +278,17 @@ impl NodeSettings {
 
 /// Returns the source of the vitals about the certificates and the disk.
 fn host_describer(
-    certificates: &CertificateReloader,
+    certificate_reloader: &CertificateReloader,
     handle: &Handle,
     disk_usage: Option<DiskUsage>,
 ) -> DescribeHost {
-    let certificates = certificates.clone();
+    let certificate_reloader = certificate_reloader.clone();
     let expiries = handle.expiries.clone();
     Box::new(move |vitals| {
-        certificates.fill(vitals);
+        certificate_reloader.fill_vitals(vitals);
         vitals.caller_expires = expiries.first();
         if let Some(disk_usage) = &disk_usage {
-            disk_usage.fill(vitals);
+            disk_usage.fill_vitals(vitals);
         }
     })
 }
@@ -302,25 +303,25 @@ fn host_describer(
 /// Returns [`LaunchError::System`] if the name cannot be resolved.
 pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     use std::net::ToSocketAddrs as _;
-    let what = format!("cannot resolve this node's own address {name}");
-    let found = name.as_str().to_socket_addrs().map_err(|error| system(&what, error))?;
-    bind_address(name, found).ok_or_else(|| system(&what, io::ErrorKind::NotFound.into()))
+    let operation = format!("cannot resolve this node's own address {name}");
+    let addresses = name.as_str().to_socket_addrs().map_err(|error| system_error(&operation, error))?;
+    bind_address(name, addresses).ok_or_else(|| system_error(&operation, io::ErrorKind::NotFound.into()))
 }
 
 /// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
-const DEBIAN_SELF: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
+const DEBIAN_HOSTNAME_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 fn bind_address(name: &PeerName, addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     // `false` sorts first, so this is a loopback address only if there is no other.
     let preferred = addresses.min_by_key(|address| address.ip().is_loopback())?;
     let is_host_name = name.host().parse::<IpAddr>().is_err();
-    if is_host_name && preferred.ip() == DEBIAN_SELF {
+    if is_host_name && preferred.ip() == DEBIAN_HOSTNAME_IP {
         return Some(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), preferred.port()));
     }
     Some(preferred)
 }
 
-pub(in crate::quic) fn system(what: &str, error: io::Error) -> LaunchError {
+pub(in crate::quic) fn system_error(what: &str, error: io::Error) -> LaunchError {
     LaunchError::System { what: what.to_owned(), error }
 }
 

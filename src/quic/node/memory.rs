@@ -8,7 +8,7 @@ use crate::wire::FRAME_BYTES_MAX;
 
 const MIB: usize = 1024 * 1024;
 // Each purpose gets the budget divided by its divisor, as in the table of `MemoryBudget`.
-const LOG_DIVISOR: usize = 16;
+const RAFT_LOG_DIVISOR: usize = 16;
 const RETAINED_DIVISOR: usize = 32;
 const CACHE_DIVISOR: usize = 16;
 const READS_DIVISOR: usize = 16;
@@ -80,7 +80,7 @@ impl MemoryBudget {
     /// Returns `limits` with the sizes that this budget gives the Raft log and the queries.
     pub(crate) fn limits(self, limits: Limits) -> Limits {
         Limits {
-            snapshot_bytes: to_u64(self.0 / LOG_DIVISOR),
+            snapshot_bytes: to_u64(self.0 / RAFT_LOG_DIVISOR),
             retained_bytes: to_u64(self.0 / RETAINED_DIVISOR),
             reads_bytes_max: self.0 / READS_DIVISOR,
             ..limits

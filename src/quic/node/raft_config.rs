@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::launch::system;
+use super::launch::system_error;
 use super::settings::NodeSettings;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::saturating_u64;
@@ -20,7 +20,7 @@ use crate::raft::Timing;
 const BASE_PORT: u16 = 9093;
 /// The port that lets the system choose a free one.
 const EPHEMERAL_PORT: u16 = 0;
-const DEVELOPMENT: &str = "development";
+const DEFAULT_CLUSTER_NAME: &str = "development";
 
 /// The configuration of a [`RaftNode`](crate::RaftNode).
 ///
@@ -123,7 +123,7 @@ impl Default for RaftConfig {
             peers: Vec::new(),
             election_timeout_ms: millis(election_timeout.start)..millis(election_timeout.end),
             heartbeat_interval_ms: millis(heartbeat_interval),
-            cluster: DEVELOPMENT.to_owned(),
+            cluster: DEFAULT_CLUSTER_NAME.to_owned(),
             base_port: BASE_PORT,
             addresses: BTreeMap::new(),
             data_dir: None,
@@ -144,7 +144,7 @@ impl RaftConfig {
         budget: Option<MemoryBudget>,
     ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
         let (mut config, credentials) = build_config(&self)?;
-        let (data_dir, temporary) = data_directory(&self)?;
+        let (data_dir, temp_dir) = data_directory(&self)?;
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
@@ -166,26 +166,29 @@ impl RaftConfig {
         if let Some(budget) = budget {
             builder = builder.with_memory(budget);
         }
-        Ok((builder.into(), temporary))
+        Ok((builder.into(), temp_dir))
     }
 
     /// Describes the fields that have no effect, or probably not the intended one.
     fn warnings(&self, credentials: &Credentials) -> Vec<String> {
         let mut warnings = Vec::new();
-        let unused = Vec::from_iter(self.addresses.keys().filter(|id| **id != self.node_id));
-        if self.peers.is_empty() && !unused.is_empty() {
-            warnings.push(format!("`addresses` has the nodes {unused:?}, but `peers` is empty, so this node founds a cluster alone"));
+        let other_node_ids = Vec::from_iter(self.addresses.keys().filter(|id| **id != self.node_id));
+        if self.peers.is_empty() && !other_node_ids.is_empty() {
+            warnings.push(format!("`addresses` has the nodes {other_node_ids:?}, but `peers` is empty, so this node founds a cluster alone"));
         }
-        let unknown = Vec::from_iter(self.peers.iter().filter(|id| !self.addresses.contains_key(id)));
-        if !unknown.is_empty() && !unused.is_empty() {
+        let peers_without_address =
+            Vec::from_iter(self.peers.iter().filter(|id| !self.addresses.contains_key(id)));
+        if !peers_without_address.is_empty() && !other_node_ids.is_empty() {
             warnings.push(format!(
-                "`addresses` lacks the peers {unknown:?}, so this node looks for them on 127.0.0.1"
+                "`addresses` lacks the peers {peers_without_address:?}, so this node looks for them on 127.0.0.1"
             ));
         }
-        let certified = credentials.identity().cluster.as_str();
-        if self.cluster != certified && self.cluster != DEVELOPMENT {
-            warnings
-                .push(format!("`cluster` is {:?}, but the certificate makes it {certified:?}", self.cluster));
+        let certificate_cluster = credentials.identity().cluster.as_str();
+        if self.cluster != certificate_cluster && self.cluster != DEFAULT_CLUSTER_NAME {
+            warnings.push(format!(
+                "`cluster` is {:?}, but the certificate makes it {certificate_cluster:?}",
+                self.cluster
+            ));
         }
         warnings
     }
@@ -200,9 +203,9 @@ fn wildcard_address(name: &PeerName) -> Option<SocketAddr> {
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
 fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), RaftNodeError> {
     let is_wildcard = listening.ip().is_unspecified();
-    let derived =
+    let advertised =
         if is_wildcard { own_address::derive(listening, &config.peers, &[]) } else { Ok(listening) };
-    match derived {
+    match advertised {
         Ok(address) => {
             tracing::info!(
                 "node {} advertises {address}; set its entry in `addresses` to use another",
@@ -226,8 +229,8 @@ fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), Raft
 /// Checks a configuration, and fills in the defaults.
 fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
     let id = NodeId::new(config.node_id).ok_or(RaftNodeError::NodeIdZero)?;
-    let distinct: BTreeSet<u64> = config.peers.iter().copied().chain([config.node_id]).collect();
-    let has_duplicate = distinct.len() != config.peers.len() + 1;
+    let distinct_ids: BTreeSet<u64> = config.peers.iter().copied().chain([config.node_id]).collect();
+    let has_duplicate = distinct_ids.len() != config.peers.len() + 1;
     if has_duplicate {
         return Err(RaftNodeError::PeerTwice(config.node_id));
     }
@@ -248,8 +251,8 @@ fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeEr
     let partitioning = config.partitioning.clone();
     let address_cache_time = Limits::cache_time_of(&address);
     let limits = Limits { lease_reads: config.lease_reads, address_cache_time, ..Limits::default() };
-    let node = Config { timing, limits, votes, partitioning, ..Config::new(id, address, peers) };
-    Ok((node, credentials))
+    let node_config = Config { timing, limits, votes, partitioning, ..Config::new(id, address, peers) };
+    Ok((node_config, credentials))
 }
 
 /// Returns the entry of a node in `addresses`, or its default address on this host.
@@ -268,7 +271,7 @@ fn data_directory(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::Temp
     if let Some(directory) = &config.data_dir {
         return Ok((directory.clone(), None));
     }
-    let temporary =
-        tempfile::tempdir().map_err(|error| system("cannot create a temporary directory", error))?;
-    Ok((temporary.path().to_owned(), Some(temporary)))
+    let temp_dir =
+        tempfile::tempdir().map_err(|error| system_error("cannot create a temporary directory", error))?;
+    Ok((temp_dir.path().to_owned(), Some(temp_dir)))
 }

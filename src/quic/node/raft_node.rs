@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::clients::Clients;
-use super::control::{NodeControl, Owner};
+use super::control::{NodeControl, OwnerGuard};
 use super::termination::Termination;
 use crate::driver::{Handle, Watched, recorder};
 use crate::node::protocol::request::NodeRequest;
@@ -92,11 +92,11 @@ pub struct RaftNode {
     pub(super) handle: Handle,
     pub(super) watched: Watched,
     pub(super) reachability: watch::Receiver<Reachability>,
-    pub(super) renewal: CertificateReloader,
+    pub(super) reloader: CertificateReloader,
     pub(super) recorder: Option<recorder::Trigger>,
     pub(super) termination: Arc<Termination>,
     /// Stops the node when it is dropped.
-    pub(super) owner: Arc<Owner>,
+    pub(super) owner: Arc<OwnerGuard>,
 }
 
 impl RaftNode {
@@ -113,10 +113,10 @@ impl RaftNode {
         self.termination.spawn(task);
     }
 
-    /// Awaits `end` when the node has stopped, or drops it with the node.
+    /// Awaits `shutdown` when the node has stopped, or drops it with the node.
     #[cfg(feature = "config-base")]
-    pub(crate) fn end_with(&mut self, end: impl Future<Output = ()> + Send + 'static) {
-        self.termination.end_with(Box::pin(end));
+    pub(crate) fn end_with(&mut self, shutdown: impl Future<Output = ()> + Send + 'static) {
+        self.termination.end_with(Box::pin(shutdown));
     }
 
     /// Waits until the node is [ready](Health::ready).
@@ -134,8 +134,8 @@ impl RaftNode {
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
         let mut next_report_at = Instant::now() + PROGRESS_INTERVAL;
         loop {
-            let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
-            let Err(reason) = ready else { return Ok(()) };
+            let readiness = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
+            let Err(reason) = readiness else { return Ok(()) };
             let needs_intervention = matches!(
                 reason,
                 NotReady::DiskFull
@@ -214,7 +214,7 @@ impl RaftNode {
     /// this node bypass the network.
     #[must_use]
     pub fn client(&self) -> &Client {
-        &self.clients.own
+        &self.clients.own_client
     }
 
     /// Opens a client like [`client`](Self::client) that has the rights of an operator.
@@ -312,7 +312,7 @@ impl RaftNode {
     /// Returns a handle that replaces the certificate of the node and its client without a restart.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
-        &self.renewal
+        &self.reloader
     }
 
     /// Shuts the node down gracefully, and waits until it has stopped.

@@ -25,18 +25,18 @@ pub struct Reachability {
 }
 
 /// The observer that updates a [`Reachability`].
-pub(super) struct Tracker {
+pub(super) struct ReachabilityTracker {
     sender: watch::Sender<Reachability>,
     membership: Option<Membership>,
     have_links_changed: bool,
 }
 
-pub(super) fn watch() -> (Tracker, watch::Receiver<Reachability>) {
+pub(super) fn watch() -> (ReachabilityTracker, watch::Receiver<Reachability>) {
     let (sender, receiver) = watch::channel(Reachability::default());
-    (Tracker { sender, membership: None, have_links_changed: false }, receiver)
+    (ReachabilityTracker { sender, membership: None, have_links_changed: false }, receiver)
 }
 
-impl<S: StateMachine> Observer<S> for Tracker {
+impl<S: StateMachine> Observer<S> for ReachabilityTracker {
     fn input(&mut self, _now: Instant, input: &Input) {
         self.have_links_changed |= matches!(input, Input::Link { .. });
     }
@@ -51,20 +51,20 @@ impl<S: StateMachine> Observer<S> for Tracker {
             return;
         }
         self.membership = node.membership().cloned();
-        let connected = node.connected_nodes();
-        let mut current = Reachability::default();
+        let connected_nodes = node.connected_nodes();
+        let mut reachability = Reachability::default();
         if let Some(membership) = &self.membership {
-            (current.reachable, current.unreachable) =
-                membership.members().partition(|member| connected.contains(member));
+            (reachability.reachable, reachability.unreachable) =
+                membership.members().partition(|member| connected_nodes.contains(member));
         }
         self.sender.send_if_modified(|published| {
-            let is_modified = *published != current;
-            *published = current;
+            let is_modified = *published != reachability;
+            *published = reachability;
             is_modified
         });
     }
 
     fn stopped(&mut self) {
-        self.sender.send_modify(|last| last.unreachable.append(&mut last.reachable));
+        self.sender.send_modify(|published| published.unreachable.append(&mut published.reachable));
     }
 }

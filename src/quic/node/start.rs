@@ -13,7 +13,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::boxed::{BoxedMachine, OnEvent};
 use super::clients::{Clients, OperatorSource};
 use super::embedded::Embedded;
-use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
+use super::launch::{DriverHandle, DriverTask, OwnerLink, system_error};
 use super::lineage_notifier::LineageNotifier;
 use super::reachability;
 use super::settings::NodeSettings;
@@ -84,16 +84,16 @@ impl RaftNodeBuilder {
     #[inline(never)]
     fn start_boxed(self, state_machine: BoxedMachine) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
         let start = move || {
-            let operator = match self.config.credentials {
+            let operator_source = match self.config.credentials {
                 Some(_) => OperatorSource::None,
                 None => OperatorSource::Development,
             };
-            let (settings, temporary) = self.config.into_settings(self.bind, self.budget)?;
+            let (settings, temp_dir) = self.config.into_settings(self.bind, self.budget)?;
             let ignore_events = OnEvent(|_| ());
             RaftNode::launch(
                 settings,
-                operator,
-                temporary.map(Arc::new),
+                operator_source,
+                temp_dir.map(Arc::new),
                 Box::new((state_machine, ignore_events)),
             )
         };
@@ -162,8 +162,8 @@ impl RaftNode {
     /// Starts a node and its client. This blocks.
     pub(crate) fn launch(
         settings: NodeSettings,
-        operator: OperatorSource,
-        temporary: Option<Arc<tempfile::TempDir>>,
+        operator_source: OperatorSource,
+        temp_dir: Option<Arc<tempfile::TempDir>>,
         embedded: Box<dyn Embedded>,
     ) -> Result<RaftNode, RaftNodeError> {
         if is_clock_paused() {
@@ -174,8 +174,8 @@ impl RaftNode {
         }
         RaftNode::assemble(
             settings,
-            operator,
-            temporary,
+            operator_source,
+            temp_dir,
             Box::new(|settings, owner_link| settings.start_with_owner(owner_link, embedded)),
         )
     }
@@ -226,18 +226,18 @@ impl RaftNode {
     /// Opens the client of a node, lets `start` start the node, and connects the two.
     fn assemble(
         mut settings: NodeSettings,
-        operator: OperatorSource,
-        temporary: Option<Arc<tempfile::TempDir>>,
+        operator_source: OperatorSource,
+        temp_dir: Option<Arc<tempfile::TempDir>>,
         start: Box<dyn FnOnce(NodeSettings, OwnerLink) -> Result<RunningNode, LaunchError> + '_>,
     ) -> Result<RaftNode, RaftNodeError> {
         let own_address = settings.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
-        let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
-        let ip = settings.bind.ip();
+        let client_config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
+        let bind_ip = settings.bind.ip();
         let open_socket = Arc::clone(&settings.open_socket);
-        let environment = open_socket(SocketAddr::new(ip, 0))
-            .map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
-        let client = Client::open(&environment, &settings.credentials, config.clone())?;
+        let environment = open_socket(SocketAddr::new(bind_ip, 0))
+            .map_err(|error| system_error(&format!("cannot listen on {}", settings.bind), error))?;
+        let client = Client::open(&environment, &settings.credentials, client_config.clone())?;
         let (joiners, join_task) = match settings.shared.take() {
             Some(shared_settings) => {
                 let (queue, task) = join::member::open(client.clone(), shared_settings);
@@ -245,16 +245,21 @@ impl RaftNode {
             }
             None => (None, None),
         };
-        let (owner, dropped) = oneshot::channel();
-        let (observer, reachability) = reachability::watch();
-        let notifier = LineageNotifier(settings.lineage_to.take());
-        let observers = Some((Meter::default(), (observer, notifier)));
-        let owner_link =
-            OwnerLink { owner: Some(dropped), _temp_dir: temporary, joiners, observers, disk_usage: None };
+        let (owner, owner_dropped) = oneshot::channel();
+        let (reachability_tracker, reachability) = reachability::watch();
+        let lineage_notifier = LineageNotifier(settings.lineage_to.take());
+        let observers = Some((Meter::default(), (reachability_tracker, lineage_notifier)));
+        let owner_link = OwnerLink {
+            owner: Some(owner_dropped),
+            _temp_dir: temp_dir,
+            joiners,
+            observers,
+            disk_usage: None,
+        };
         let RunningNode { handle, watched, task, renewal, recorder } = start(settings, owner_link)?;
         client.attach(own_address, handle.clone());
-        renewal.include(client.certificate_reloader());
-        let clients = Arc::new(Clients::new(client, config, ip, open_socket, operator));
+        renewal.include_client(client.certificate_reloader());
+        let clients = Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_source));
         let mut tasks = JoinSet::new();
         if let Some(join_task) = join_task {
             tasks.spawn(join_task);
@@ -264,7 +269,7 @@ impl RaftNode {
             handle,
             watched,
             reachability,
-            renewal,
+            reloader: renewal,
             recorder,
             termination: Arc::new(Termination::new(task, tasks)),
             owner: Arc::new(Mutex::new(Some(owner))),

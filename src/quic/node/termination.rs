@@ -32,7 +32,7 @@ struct RunningParts {
     /// Tasks that end with the node.
     tasks: JoinSet<()>,
     /// Ends a service outside of the runtime, when it is polled or dropped.
-    service: Option<BoxFuture<()>>,
+    service_shutdown: Option<BoxFuture<()>>,
 }
 
 impl Termination {
@@ -40,7 +40,7 @@ impl Termination {
     pub(super) fn new(driver: DriverHandle, tasks: JoinSet<()>) -> Termination {
         Termination {
             runtime: Handle::current(),
-            parts: Mutex::new(Some(RunningParts { driver, tasks, service: None })),
+            parts: Mutex::new(Some(RunningParts { driver, tasks, service_shutdown: None })),
             result: Arc::default(),
             has_ended: Signal::new(false),
             has_shut_down: OnceLock::new(),
@@ -55,11 +55,11 @@ impl Termination {
         }
     }
 
-    /// Awaits `end` when the node has stopped, or drops it with the node.
+    /// Awaits `shutdown` when the node has stopped, or drops it with the node.
     #[cfg(feature = "config-base")]
-    pub(super) fn end_with(&self, end: BoxFuture<()>) {
+    pub(super) fn end_with(&self, shutdown: BoxFuture<()>) {
         if let Some(parts) = &mut *lock(&self.parts) {
-            parts.service = Some(end);
+            parts.service_shutdown = Some(shutdown);
         }
     }
 
@@ -67,7 +67,7 @@ impl Termination {
     pub(super) fn shut_down<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce() -> F) {
         self.has_shut_down.get_or_init(|| {
             let has_shut_down = Signal::new(false);
-            self.run(work(), &has_shut_down);
+            self.spawn_and_signal(work(), &has_shut_down);
             has_shut_down
         });
     }
@@ -76,7 +76,7 @@ impl Termination {
     pub(super) async fn wait(&self) -> Result<(), RaftNodeError> {
         let parts = lock(&self.parts).take();
         if let Some(parts) = parts {
-            self.run(parts.end(Arc::clone(&self.result)), &self.has_ended);
+            self.spawn_and_signal(parts.end(Arc::clone(&self.result)), &self.has_ended);
         }
         self.has_ended.raised().await;
         if let Some(has_shut_down) = self.has_shut_down.get() {
@@ -89,7 +89,7 @@ impl Termination {
     }
 
     /// Spawns `work`, and raises `is_done` when it has ended or was cancelled.
-    fn run(&self, work: impl Future<Output = ()> + Send + 'static, is_done: &Signal<bool>) {
+    fn spawn_and_signal(&self, work: impl Future<Output = ()> + Send + 'static, is_done: &Signal<bool>) {
         let done_guard = is_done.set_on_drop(true);
         self.runtime.spawn(boxed(async move {
             work.await;
@@ -101,12 +101,12 @@ impl Termination {
 impl RunningParts {
     /// Waits for the driver and stores its result. Then ends the other tasks and the service.
     async fn end(mut self, result: Arc<OnceLock<Result<(), DriverError>>>) {
-        if let Ok(ended) = self.driver.await {
-            result.get_or_init(|| ended);
+        if let Ok(driver_result) = self.driver.await {
+            result.get_or_init(|| driver_result);
         }
         self.tasks.shutdown().await;
-        if let Some(service) = self.service {
-            service.await;
+        if let Some(service_shutdown) = self.service_shutdown {
+            service_shutdown.await;
         }
     }
 }

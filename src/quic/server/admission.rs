@@ -20,14 +20,14 @@ use quinn::{Connection, ConnectionError, Incoming};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::failures::Failures;
+use super::failures::FailureLimiter;
 use crate::application::access::Sender;
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::driver::audit;
 use crate::node::Caller;
-use crate::quic::connection::endpoint::acceptor::ExpiredPeer;
-use crate::quic::connection::reason::Reason;
+use crate::quic::connection::endpoint::acceptor::ExpiredPeerSlot;
+use crate::quic::connection::reason::RejectionCause;
 use crate::quic::connection::socket::canonical;
 use crate::quic::connection::timeouts::IDLE_TIMEOUT;
 
@@ -50,12 +50,12 @@ const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// Admits or rejects new connections.
 pub(in crate::quic) struct Admission {
     /// One permit for each handshake in progress.
-    handshakes: Semaphore,
+    handshake_permits: Semaphore,
     /// Number of permits that are kept for peers with a validated address.
-    reserved: usize,
-    failures: Mutex<Failures>,
+    reserved_permits: usize,
+    failures: Mutex<FailureLimiter>,
     /// Addresses and reasons that were logged.
-    log_throttles: Mutex<SortedMap<(IpAddr, Reason), LogThrottle>>,
+    log_throttles: Mutex<SortedMap<(IpAddr, RejectionCause), LogThrottle>>,
 }
 
 /// The reason why an incoming connection was not established. It is already counted and logged.
@@ -69,18 +69,18 @@ pub(in crate::quic) enum HandshakeFailure {
 struct LogThrottle {
     logged_at: Instant,
     /// Number of repetitions since the last log line.
-    suppressed: u64,
+    suppressed_count: u64,
 }
 
 impl Admission {
     pub(in crate::quic) fn new(handshakes_max: usize) -> Admission {
         // Prometheus would miss the first event of a counter that appears with it.
-        for reason in Reason::ALL {
+        for reason in RejectionCause::ALL {
             metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(0);
         }
         Admission {
-            handshakes: Semaphore::new(handshakes_max),
-            reserved: handshakes_max / 2,
+            handshake_permits: Semaphore::new(handshakes_max),
+            reserved_permits: handshakes_max / 2,
             failures: Mutex::default(),
             log_throttles: Mutex::default(),
         }
@@ -95,7 +95,7 @@ impl Admission {
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
-        config: impl FnOnce(ExpiredPeer) -> Option<Arc<quinn::ServerConfig>>,
+        config: impl FnOnce(ExpiredPeerSlot) -> Option<Arc<quinn::ServerConfig>>,
     ) -> Result<Connection, HandshakeFailure> {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
@@ -103,33 +103,33 @@ impl Admission {
         if lock(&self.failures).is_rate_limited(from.ip(), Instant::now()) {
             self.record_rejection(
                 from,
-                Reason::TooManyFailures,
+                RejectionCause::TooManyFailures,
                 &"too many connections from its address failed recently",
             );
             incoming.refuse();
             return Err(HandshakeFailure::Other);
         }
-        if self.handshakes.available_permits() <= self.reserved && incoming.may_retry() {
+        if self.handshake_permits.available_permits() <= self.reserved_permits && incoming.may_retry() {
             self.record_rejection(
                 from,
-                Reason::TooManyHandshakes,
+                RejectionCause::TooManyHandshakes,
                 &"too many handshakes are in progress, so it has to retry",
             );
             let _ = incoming.retry();
             return Err(HandshakeFailure::Other);
         }
-        let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.handshakes.acquire()).await else {
+        let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.handshake_permits.acquire()).await else {
             // Other handshakes caused the delay, so it does not count as a failure of this address.
             self.record_rejection(
                 from,
-                Reason::TooManyHandshakes,
+                RejectionCause::TooManyHandshakes,
                 &"too many handshakes were in progress to begin another one in time",
             );
             incoming.ignore();
             return Err(HandshakeFailure::Other);
         };
-        let expired = ExpiredPeer::default();
-        let connecting = match config(Arc::clone(&expired)) {
+        let expired_slot = ExpiredPeerSlot::default();
+        let connecting = match config(Arc::clone(&expired_slot)) {
             Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
         };
@@ -138,7 +138,7 @@ impl Admission {
             Ok(Err(error)) => error,
             Err(_elapsed) => ConnectionError::TimedOut,
         };
-        let expired_peer = expired.get().copied();
+        let expired_peer = expired_slot.get().copied();
         self.on_failed_handshake(from, is_address_validated, &error, expired_peer);
         Err(expired_peer.map_or(HandshakeFailure::Other, HandshakeFailure::Expired))
     }
@@ -155,7 +155,11 @@ impl Admission {
             if is_address_validated {
                 self.record_failures(from.ip(), STALLED_HANDSHAKE_WEIGHT);
             }
-            self.record_rejection(from, Reason::Handshake, &"it did not complete its handshake in time");
+            self.record_rejection(
+                from,
+                RejectionCause::Handshake,
+                &"it did not complete its handshake in time",
+            );
             return;
         }
         if is_aborted_by_peer(error) {
@@ -167,10 +171,10 @@ impl Admission {
         let is_expired_client =
             expired_peer.is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_)));
         if is_expired_client {
-            self.log_rejection(from, Reason::Expired, error);
+            self.log_rejection(from, RejectionCause::Expired, error);
             return;
         }
-        let reason = Reason::of(error);
+        let reason = RejectionCause::of(error);
         // A client sends its certificate in its second flight. So a peer that is rejected for its
         // certificate, or for having none, has received our answer to the first, and owns its address.
         let is_certificate_rejected =
@@ -185,29 +189,39 @@ impl Admission {
     pub(in crate::quic) fn record_failures(&self, from: IpAddr, count: u32) {
         let now = Instant::now();
         for _ in 0..count {
-            lock(&self.failures).add(from, now);
+            lock(&self.failures).record_failure(from, now);
         }
     }
 
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
     /// minute.
-    pub(in crate::quic) fn record_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) {
-        let Some(since) = self.log_rejection(from, reason, why) else { return };
+    pub(in crate::quic) fn record_rejection(
+        &self,
+        from: SocketAddr,
+        reason: RejectionCause,
+        description: &dyn fmt::Display,
+    ) {
+        let Some(suppressed_count) = self.log_rejection(from, reason, description) else { return };
         if reason.is_certificate_error() {
-            audit::write(None, Some(from), "connect", Err(&why.to_string()), since);
+            audit::write(None, Some(from), "connect", Err(&description.to_string()), suppressed_count);
         }
     }
 
     /// Counts and logs a rejected connection, without the audit log. Returns the number of repetitions, if it has written a line.
-    fn log_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) -> Option<u64> {
+    fn log_rejection(
+        &self,
+        from: SocketAddr,
+        reason: RejectionCause,
+        description: &dyn fmt::Display,
+    ) -> Option<u64> {
         metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
-        let since = self.log_throttle(from.ip(), reason)?;
-        tracing::warn!(%from, reason = reason.name(), since = since, "rejected a connection: {}", one_line(&why.to_string()));
-        Some(since)
+        let suppressed_count = self.pass_log_throttle(from.ip(), reason)?;
+        tracing::warn!(%from, reason = reason.name(), since = suppressed_count, "rejected a connection: {}", one_line(&description.to_string()));
+        Some(suppressed_count)
     }
 
     /// Returns the number of repetitions since the last log line, or `None` if this one must not be logged.
-    fn log_throttle(&self, from: IpAddr, reason: Reason) -> Option<u64> {
+    fn pass_log_throttle(&self, from: IpAddr, reason: RejectionCause) -> Option<u64> {
         let now = Instant::now();
         let mut log_throttles = lock(&self.log_throttles);
         let mut from = from;
@@ -225,25 +239,27 @@ impl Admission {
         }
         if let Some(log_throttle) = log_throttles.get_mut(&(from, reason)) {
             if now.duration_since(log_throttle.logged_at) < LOG_INTERVAL {
-                log_throttle.suppressed += 1;
+                log_throttle.suppressed_count += 1;
                 return None;
             }
             log_throttle.logged_at = now;
-            return Some(core::mem::take(&mut log_throttle.suppressed));
+            return Some(core::mem::take(&mut log_throttle.suppressed_count));
         }
-        log_throttles.insert((from, reason), LogThrottle { logged_at: now, suppressed: 0 });
+        log_throttles.insert((from, reason), LogThrottle { logged_at: now, suppressed_count: 0 });
         Some(0)
     }
 }
 
 /// QUIC error codes with which a peer closes a connection that it no longer needs: `NO_ERROR` and `APPLICATION_ERROR`
 /// (RFC 9000 §20.1).
-const NO_LONGER_NEEDED: [u64; 2] = [0, 0xc];
+const GRACEFUL_CLOSE_CODES: [u64; 2] = [0, 0xc];
 
 /// Checks whether the peer itself has ended the handshake, for example because it was stopped. This is no failure.
 fn is_aborted_by_peer(error: &ConnectionError) -> bool {
     match error {
-        ConnectionError::ConnectionClosed(close) => NO_LONGER_NEEDED.contains(&u64::from(close.error_code)),
+        ConnectionError::ConnectionClosed(close) => {
+            GRACEFUL_CLOSE_CODES.contains(&u64::from(close.error_code))
+        }
         ConnectionError::ApplicationClosed(_) | ConnectionError::Reset | ConnectionError::LocallyClosed => {
             true
         }
@@ -277,39 +293,48 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_rejections_are_logged_once_a_minute_with_their_count() {
         let admission = Admission::new(1);
-        assert_eq!(admission.log_throttle(address(1), Reason::Expired), Some(0));
+        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), Some(0));
         for _ in 0..1000 {
-            assert_eq!(admission.log_throttle(address(1), Reason::Expired), None);
+            assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), None);
         }
-        assert_eq!(admission.log_throttle(address(1), Reason::Full), Some(0), "this is another matter");
-        assert_eq!(admission.log_throttle(address(2), Reason::Expired), Some(0), "this is another address");
+        assert_eq!(
+            admission.pass_log_throttle(address(1), RejectionCause::Full),
+            Some(0),
+            "this is another matter"
+        );
+        assert_eq!(
+            admission.pass_log_throttle(address(2), RejectionCause::Expired),
+            Some(0),
+            "this is another address"
+        );
         tokio::time::advance(LOG_INTERVAL).await;
-        assert_eq!(admission.log_throttle(address(1), Reason::Expired), Some(1000));
-        assert_eq!(admission.log_throttle(address(1), Reason::Expired), None);
+        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), Some(1000));
+        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_is_bounded_and_untracked_addresses_share_one_line() {
         let admission = Admission::new(1);
-        let lines = (1..=10_000)
-            .filter(|number| admission.log_throttle(address(*number), Reason::InvalidData).is_some());
+        let lines = (1..=10_000).filter(|number| {
+            admission.pass_log_throttle(address(*number), RejectionCause::InvalidData).is_some()
+        });
         assert_eq!(lines.count(), LOG_THROTTLES_MAX + 1);
         assert_eq!(admission.log_throttles.lock().unwrap().len(), LOG_THROTTLES_MAX + 1);
         tokio::time::advance(LOG_INTERVAL).await;
         assert_eq!(
-            admission.log_throttle(address(20_000), Reason::InvalidData),
+            admission.pass_log_throttle(address(20_000), RejectionCause::InvalidData),
             Some(0),
             "the first are forgotten by now"
         );
-        assert_eq!(admission.log_throttle(address(9_999), Reason::InvalidData), Some(0));
+        assert_eq!(admission.pass_log_throttle(address(9_999), RejectionCause::InvalidData), Some(0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn tracked_address_keeps_its_throttle_in_a_full_table() {
         let admission = Admission::new(1);
         for number in (1..).take(LOG_THROTTLES_MAX) {
-            admission.log_throttle(address(number), Reason::Full);
+            admission.pass_log_throttle(address(number), RejectionCause::Full);
         }
-        assert_eq!(admission.log_throttle(address(1), Reason::Full), None);
+        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Full), None);
     }
 }

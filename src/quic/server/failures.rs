@@ -21,13 +21,13 @@ const ADDRESSES_MAX: usize = 1024;
 
 /// Time at which all failures of an address are forgiven, by address.
 #[derive(Default)]
-pub(in crate::quic) struct Failures {
+pub(in crate::quic) struct FailureLimiter {
     forgiven_at: SortedMap<IpAddr, Instant>,
 }
 
-impl Failures {
+impl FailureLimiter {
     /// Records a failed connection from this address.
-    pub(in crate::quic) fn add(&mut self, from: IpAddr, now: Instant) {
+    pub(in crate::quic) fn record_failure(&mut self, from: IpAddr, now: Instant) {
         if self.forgiven_at.len() >= ADDRESSES_MAX && !self.forgiven_at.contains_key(&from) {
             let forgiven_first = self.forgiven_at.iter().min_by_key(|(_, forgiven_at)| **forgiven_at);
             if let Some((&address, _)) = forgiven_first {
@@ -40,13 +40,13 @@ impl Failures {
 
     /// Checks whether `from` has too many recent failures and must be refused. Forgets an address that has none left.
     pub(in crate::quic) fn is_rate_limited(&mut self, from: IpAddr, now: Instant) -> bool {
-        let Some(at) = self.forgiven_at.get(&from) else { return false };
-        if *at <= now {
+        let Some(forgiven_at) = self.forgiven_at.get(&from) else { return false };
+        if *forgiven_at <= now {
             self.forgiven_at.remove(&from);
             return false;
         }
         // Each failure that is not forgiven yet puts this time one interval further ahead.
-        at.duration_since(now) > FORGIVEN_AFTER * (FAILURES_MAX - 1)
+        forgiven_at.duration_since(now) > FORGIVEN_AFTER * (FAILURES_MAX - 1)
     }
 }
 
@@ -62,17 +62,17 @@ mod tests {
 
     #[test]
     fn failures_per_address_are_rate_limited() {
-        let mut failures = Failures::default();
+        let mut failures = FailureLimiter::default();
         let now = Instant::now();
         for _ in 0..FAILURES_MAX {
             assert!(!failures.is_rate_limited(address(1), now));
-            failures.add(address(1), now);
+            failures.record_failure(address(1), now);
         }
         assert!(failures.is_rate_limited(address(1), now));
         assert!(!failures.is_rate_limited(address(2), now), "this is another address");
         let later = now + FORGIVEN_AFTER;
         assert!(!failures.is_rate_limited(address(1), later));
-        failures.add(address(1), later);
+        failures.record_failure(address(1), later);
         assert!(failures.is_rate_limited(address(1), later));
         assert!(!failures.is_rate_limited(address(1), later + FORGIVEN_AFTER * FAILURES_MAX));
         assert!(failures.forgiven_at.is_empty(), "who is forgiven is forgotten");
@@ -80,13 +80,13 @@ mod tests {
 
     #[test]
     fn number_of_tracked_addresses_is_bounded() {
-        let mut failures = Failures::default();
+        let mut failures = FailureLimiter::default();
         let now = Instant::now();
         for _ in 0..FAILURES_MAX {
-            failures.add(address(0), now);
+            failures.record_failure(address(0), now);
         }
         for number in 1..10_000 {
-            failures.add(address(number), now);
+            failures.record_failure(address(number), now);
         }
         assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
         assert!(failures.is_rate_limited(address(0), now), "who has failed most is remembered longest");
@@ -94,10 +94,10 @@ mod tests {
 
     #[test]
     fn tracked_address_evicts_no_other_one() {
-        let mut failures = Failures::default();
+        let mut failures = FailureLimiter::default();
         let now = Instant::now();
         for number in (0..).take(ADDRESSES_MAX).chain([1]) {
-            failures.add(address(number), now);
+            failures.record_failure(address(number), now);
         }
         assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
     }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 /// Time for which a stopped node rejects requests. Clients before 0.1.3 ignore the goodbye, and move on in this time.
 const LINGER: Duration = Duration::from_millis(50);
 /// Maximum time for the callers to acknowledge their goodbyes.
-const TIMEOUT: Duration = Duration::from_millis(500);
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of permits for streams, which is no limit in practice.
 const STREAM_PERMITS: u16 = u16::MAX;
 
@@ -25,14 +25,14 @@ pub(in crate::quic) struct ShutdownSignal {
     /// It has no permits, and is closed when the streams are to end.
     signal: Arc<Semaphore>,
     /// One permit for each stream that has not ended.
-    streams: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
 }
 
 impl Default for ShutdownSignal {
     fn default() -> ShutdownSignal {
         ShutdownSignal {
             signal: Arc::new(Semaphore::new(0)),
-            streams: Arc::new(Semaphore::new(STREAM_PERMITS.into())),
+            stream_permits: Arc::new(Semaphore::new(STREAM_PERMITS.into())),
         }
     }
 }
@@ -40,7 +40,7 @@ impl Default for ShutdownSignal {
 impl ShutdownSignal {
     /// Registers a stream until the result is dropped.
     pub(super) fn register(&self) -> Option<SemaphorePermit<'_>> {
-        self.streams.try_acquire().ok()
+        self.stream_permits.try_acquire().ok()
     }
 
     /// Waits until the streams are to end.
@@ -54,16 +54,16 @@ impl ShutdownSignal {
 
     /// Ends all streams, and waits until their callers know it.
     pub(in crate::quic) async fn end_streams(&self) {
-        let has_open_streams = self.streams.available_permits() < STREAM_PERMITS.into();
+        let has_open_streams = self.stream_permits.available_permits() < STREAM_PERMITS.into();
         if has_open_streams {
             sleep(LINGER).await;
         }
-        self.end_streams_within(TIMEOUT).await;
+        self.end_streams_within(GOODBYE_TIMEOUT).await;
     }
 
     /// Ends all streams without lingering, and waits for at most `limit` until their callers know it.
     pub(super) async fn end_streams_within(&self, limit: Duration) {
         self.signal.close();
-        let _ = timeout(limit, self.streams.acquire_many(STREAM_PERMITS.into())).await;
+        let _ = timeout(limit, self.stream_permits.acquire_many(STREAM_PERMITS.into())).await;
     }
 }

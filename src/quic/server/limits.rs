@@ -48,7 +48,7 @@ pub struct ConnectionLimits {
 impl ConnectionLimits {
     /// Returns the limits with each 0 replaced by 1, since no client could connect otherwise, and with values that
     /// tokio accepts.
-    pub(in crate::quic) fn usable(self) -> ConnectionLimits {
+    pub(in crate::quic) fn clamped(self) -> ConnectionLimits {
         ConnectionLimits {
             connections_max: self.connections_max.max(1),
             client_connections_max: self.client_connections_max.max(1),
@@ -94,7 +94,7 @@ mod tests {
                 requests_max,
                 ..ConnectionLimits::default()
             };
-            let limits = limits.usable();
+            let limits = limits.clamped();
             for permits in [limits.handshakes_max, limits.requests_per_stream_max] {
                 assert!(Semaphore::new(permits).try_acquire().is_ok());
             }

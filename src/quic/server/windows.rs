@@ -39,17 +39,17 @@ impl ConnectionWindows {
     }
 
     /// Widens the windows if the round trip needs that, and the quota has room.
-    pub(super) fn adapt(&self) {
-        let wanted = saturating_u32(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND);
-        let wanted = wanted.min(STREAM_WINDOW_BYTES);
-        let Window { bytes, reservation } = &mut *lock(&self.window);
-        if wanted <= *bytes {
+    pub(super) fn widen_if_needed(&self) {
+        let target_bytes = saturating_u32(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND);
+        let target_bytes = target_bytes.min(STREAM_WINDOW_BYTES);
+        let Window { bytes: window_bytes, reservation } = &mut *lock(&self.window);
+        if target_bytes <= *window_bytes {
             return;
         }
-        if reservation.try_grow(to_usize(wanted - *bytes)) {
-            *bytes = wanted;
-            self.connection.set_send_window(wanted.into());
-            self.connection.set_receive_window(VarInt::from_u32(wanted));
+        if reservation.try_grow(to_usize(target_bytes - *window_bytes)) {
+            *window_bytes = target_bytes;
+            self.connection.set_send_window(target_bytes.into());
+            self.connection.set_receive_window(VarInt::from_u32(target_bytes));
         }
     }
 }

@@ -30,21 +30,23 @@ use crate::node::Caller;
 use crate::quic::{Credentials, CredentialsError, Identity};
 
 /// Source of the keys of an authority.
-enum Keys {
+enum KeySource {
     /// Random keys from the operating system.
     System,
     /// Keys derived from a seed. Anyone with the seed can derive them again.
     Seeded(Seed),
 }
 
-impl Keys {
+impl KeySource {
     fn generate(&self, holder: &str) -> Result<KeyPair, CredentialsError> {
-        let mut der = PKCS8_ED25519.to_vec();
-        der.resize(PKCS8_ED25519.len() + ED25519_KEY_BYTES, 0);
-        let secret = &mut der[PKCS8_ED25519.len()..];
+        let mut der = PKCS8_ED25519_HEADER.to_vec();
+        der.resize(PKCS8_ED25519_HEADER.len() + ED25519_KEY_BYTES, 0);
+        let secret = &mut der[PKCS8_ED25519_HEADER.len()..];
         match self {
-            Keys::System => getrandom::fill(secret).map_err(|_| rcgen::Error::KeyGenerationUnavailable)?,
-            Keys::Seeded(seed) => seed.stream(holder, 0).fill(secret),
+            KeySource::System => {
+                getrandom::fill(secret).map_err(|_| rcgen::Error::KeyGenerationUnavailable)?
+            }
+            KeySource::Seeded(seed) => seed.stream(holder, 0).fill(secret),
         }
         Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ED25519)?)
     }
@@ -57,7 +59,8 @@ const SERIAL_NUMBER_BYTES: usize = 20;
 
 /// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7). OpenSSL before 3.5 reads only this
 /// version, and not the later one with a public key, which ring writes.
-const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const PKCS8_ED25519_HEADER: [u8; 16] =
+    [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// A certificate authority (CA) that issues the certificates of one cluster.
 ///
@@ -80,7 +83,7 @@ const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65,
 /// ```
 #[doc(alias("CA", "CertificateAuthority"))]
 pub struct Authority {
-    keys: Keys,
+    key_source: KeySource,
     issuer: Issuer,
     /// The text of `ca.pem`, which may have other CAs, too.
     certificate_pem: Vec<u8>,
@@ -90,7 +93,7 @@ pub struct Authority {
 const LATEST_EXPIRY: Duration = Duration::from_secs(1 << 37);
 
 /// Prefix of the common name in an authority's certificate.
-const COMMON_NAME: &str = "rivven-cluster authority ";
+const COMMON_NAME_PREFIX: &str = "rivven-cluster authority ";
 
 /// File names of the certificate and the key that [`Authority::write`] and [`Authority::read`] use.
 const CERTIFICATE_FILE: &str = "ca.pem";
@@ -103,7 +106,7 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
     pub fn generate(name: &str) -> Result<Authority, CredentialsError> {
-        Self::with_keys(name, Keys::System)
+        Self::with_keys(name, KeySource::System)
     }
 
     /// Creates a CA for a simulation, which derives all keys from `seed`.
@@ -115,19 +118,19 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Issue`] if the name is not valid in a certificate.
     pub fn for_simulation(name: &str, seed: Seed) -> Result<Authority, CredentialsError> {
-        Self::with_keys(name, Keys::Seeded(seed))
+        Self::with_keys(name, KeySource::Seeded(seed))
     }
 
-    fn with_keys(name: &str, keys: Keys) -> Result<Authority, CredentialsError> {
-        let key = keys.generate("authority")?;
+    fn with_keys(name: &str, key_source: KeySource) -> Result<Authority, CredentialsError> {
+        let key = key_source.generate("authority")?;
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.distinguished_name = common_name(&format!("{COMMON_NAME}{name}"));
+        params.distinguished_name = common_name(&format!("{COMMON_NAME_PREFIX}{name}"));
         params.serial_number = Some(serial_number(key.public_key_raw()));
         let certificate = params.self_signed(&key)?;
         let issuer = Issuer { key: private_key(&key), chain: vec![certificate.der().clone()] };
-        Ok(Authority { keys, issuer, certificate_pem: certificate.pem().into_bytes() })
+        Ok(Authority { key_source, issuer, certificate_pem: certificate.pem().into_bytes() })
     }
 
     /// Reads a CA from `ca.pem` and `ca.key` in `dir`.
@@ -147,13 +150,13 @@ impl Authority {
             unreadable(faulty_path, error.to_string())
         })?;
         let certificate_pem = read_without_keys(&path)?;
-        Ok(Authority { keys: Keys::System, issuer, certificate_pem })
+        Ok(Authority { key_source: KeySource::System, issuer, certificate_pem })
     }
 
     /// Returns whether this is a root CA, or its `ca.pem` has the chain up to one.
     #[must_use]
     pub fn has_root(&self) -> bool {
-        is_self_signed(self.issuer.top())
+        is_self_signed(self.issuer.top_ca())
     }
 
     /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the CA.
@@ -180,8 +183,8 @@ impl Authority {
     /// Returns [`CredentialsError::Unwritable`] if the permissions cannot be changed.
     pub fn protect(dir: &Path) -> Result<(), CredentialsError> {
         let path = dir.join(KEY_FILE);
-        let protected = fs::File::open(&path).and_then(|file| restrict_to_owner(&file));
-        protected.map_err(|error| unwritable(&path, &error))
+        let result = fs::File::open(&path).and_then(|file| restrict_to_owner(&file));
+        result.map_err(|error| unwritable(&path, &error))
     }
 
     /// Returns whether `dir` contains both `ca.pem` and `ca.key`.
@@ -205,8 +208,8 @@ impl Authority {
     ///
     /// Fails if the CA has expired, if peers would reject the certificate, or if the system provides no entropy.
     pub fn issue(&self, identity: Identity) -> Result<Credentials, CredentialsError> {
-        let key = self.keys.generate(&identity.to_string())?;
-        self.sign_credentials(parameters(&identity)?, &key, identity)
+        let key = self.key_source.generate(&identity.to_string())?;
+        self.sign_credentials(certificate_params(&identity)?, &key, identity)
     }
 
     /// Like [`issue`](Self::issue), for a certificate with a name that expires at the given time, or with this CA.
@@ -222,12 +225,12 @@ impl Authority {
     ) -> Result<Credentials, CredentialsError> {
         let identity = Identity { caller: holder.role(), cluster };
         let expires = expires.duration_since(UNIX_EPOCH).unwrap_or_default().min(LATEST_EXPIRY);
-        let mut params = parameters(&identity)?;
+        let mut params = certificate_params(&identity)?;
         params.subject_alt_names =
             CertificateParams::new(names_of(&holder, &identity.cluster))?.subject_alt_names;
         params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires.as_secs());
-        let key = self.keys.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
+        let key = self.key_source.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
         self.sign_credentials(params, &key, identity)
     }
 
@@ -248,7 +251,7 @@ impl Authority {
         key: &KeyPair,
         identity: Identity,
     ) -> Result<Credentials, CredentialsError> {
-        let chain = self.sign(params, key, self.issuer.top())?;
+        let chain = self.sign(params, key, self.issuer.top_ca())?;
         Ok(Credentials::new(self.issuer.chain.clone(), chain, private_key(key), identity))
     }
 
@@ -274,7 +277,7 @@ impl Authority {
     /// Returns the hash with which join tokens pin this CA.
     #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn hash(&self) -> AuthorityHash {
-        authority_hash(self.issuer.top()).unwrap_or_default()
+        authority_hash(self.issuer.top_ca()).unwrap_or_default()
     }
 
     /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
@@ -282,21 +285,21 @@ impl Authority {
     /// `signer` has the credentials with which the cluster was asked.
     pub(in crate::quic) fn root_for<'a>(
         &'a self,
-        pinned: AuthorityHash,
+        pinned_hash: AuthorityHash,
         signer: &'a Credentials,
     ) -> Option<&'a CertificateDer<'static>> {
-        let is_pinned = |certificate: &CertificateDer<'_>| authority_hash(certificate) == Some(pinned);
-        let top = self.issuer.top();
+        let is_pinned = |certificate: &CertificateDer<'_>| authority_hash(certificate) == Some(pinned_hash);
+        let top_ca = self.issuer.top_ca();
         if self.issuer.chain.iter().any(is_pinned) {
-            return Some(top);
+            return Some(top_ca);
         }
         if self.has_root() {
             return None;
         }
         match signer.authorities.iter().find(|authority| is_pinned(authority)) {
-            Some(root) => names_as_issuer(top, root).then_some(root),
+            Some(root) => names_as_issuer(top_ca, root).then_some(root),
             // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
-            None => (signer.authorities == self.issuer.chain).then_some(top),
+            None => (signer.authorities == self.issuer.chain).then_some(top_ca),
         }
     }
 
@@ -308,7 +311,7 @@ impl Authority {
         key: PublicKey,
         root: &CertificateDer<'_>,
     ) -> Result<Vec<u8>, CredentialsError> {
-        let params = parameters(&Identity { caller: Caller::Node(node), cluster: cluster.clone() })?;
+        let params = certificate_params(&Identity { caller: Caller::Node(node), cluster: cluster.clone() })?;
         let chain = self.sign(params, &Ed25519Key(key), root)?;
         Ok(chain.iter().flat_map(|der| der.iter().copied()).collect())
     }
@@ -320,7 +323,7 @@ impl Authority {
         root: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         // A simulated CA must not read the system's clock.
-        if matches!(self.keys, Keys::System) {
+        if matches!(self.key_source, KeySource::System) {
             self.issuer.check_dates()?;
         }
         params.serial_number = Some(serial_number(key.der_bytes()));
@@ -331,8 +334,9 @@ impl Authority {
 /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the certificate.
 fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
-    let start = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
-    String::from_utf8(subject[start + COMMON_NAME.len()..].to_vec()).ok()
+    let start =
+        subject.windows(COMMON_NAME_PREFIX.len()).position(|part| part == COMMON_NAME_PREFIX.as_bytes())?;
+    String::from_utf8(subject[start + COMMON_NAME_PREFIX.len()..].to_vec()).ok()
 }
 
 fn private_key(key: &KeyPair) -> PrivateKeyDer<'static> {
@@ -340,7 +344,7 @@ fn private_key(key: &KeyPair) -> PrivateKeyDer<'static> {
 }
 
 /// Returns the content of a certificate without a name or an expiry.
-fn parameters(identity: &Identity) -> Result<CertificateParams, CredentialsError> {
+fn certificate_params(identity: &Identity) -> Result<CertificateParams, CredentialsError> {
     let mut params = CertificateParams::new(identity.names())?;
     params.distinguished_name = common_name(&identity.to_string());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -366,13 +370,13 @@ impl PublicKeyData for Ed25519Key {
 /// Generates the private key of a joining node, in PEM.
 #[cfg(feature = "config-base")]
 pub(crate) fn generate_key() -> Result<String, CredentialsError> {
-    Ok(Keys::System.generate("newcomer")?.serialize_pem())
+    Ok(KeySource::System.generate("newcomer")?.serialize_pem())
 }
 
 fn common_name(name: &str) -> DistinguishedName {
-    let mut distinguished = DistinguishedName::new();
-    distinguished.push(DnType::CommonName, name);
-    distinguished
+    let mut distinguished_name = DistinguishedName::new();
+    distinguished_name.push(DnType::CommonName, name);
+    distinguished_name
 }
 
 /// Returns a serial number of fixed length. A leading zero byte would be removed, and a leading one bit padded.
@@ -434,13 +438,13 @@ mod tests {
             (&own, &other, &root, None),
         ] {
             let issuer = Issuer::new(private_key(ca.key()), vec![ca.der().clone()]).unwrap();
-            let authority = Authority { keys: Keys::System, issuer, certificate_pem: Vec::new() };
+            let authority = Authority { key_source: KeySource::System, issuer, certificate_pem: Vec::new() };
             let identity = Identity { caller: Caller::Operator, cluster: "demo".parse().unwrap() };
             let mut signer = authority.issue(identity).unwrap();
             signer.authorities = vec![trusted.der().clone()];
             assert_eq!(authority.root_for(authority_hash(pinned.der()).unwrap(), &signer), expected);
         }
         let certificates = vec![vec![0].into(), namesake.der().clone(), root.der().clone()];
-        assert_eq!(Issuer::new(private_key(root.key()), certificates).unwrap().top(), root.der());
+        assert_eq!(Issuer::new(private_key(root.key()), certificates).unwrap().top_ca(), root.der());
     }
 }

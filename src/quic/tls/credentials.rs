@@ -152,11 +152,11 @@ impl Credentials {
     #[must_use]
     pub fn expires(&self) -> Option<u64> {
         let last_authority_expiry = self.authorities.iter().filter_map(expiry).max()?;
-        let mut earliest = last_authority_expiry;
+        let mut earliest_expiry = last_authority_expiry;
         for certificate in &self.chain {
-            earliest = earliest.min(expiry(certificate)?);
+            earliest_expiry = earliest_expiry.min(expiry(certificate)?);
         }
-        Some(earliest)
+        Some(earliest_expiry)
     }
 
     /// Returns the identity that the certificate contains.
@@ -193,13 +193,13 @@ impl Credentials {
 
     /// Returns the text of one PEM file with the chain, the CAs and the private key.
     pub(crate) fn to_pem(&self) -> String {
-        let mut distinct = Vec::new();
+        let mut distinct_certificates = Vec::new();
         for certificate in self.chain.iter().chain(&self.authorities) {
-            if !distinct.contains(certificate) {
-                distinct.push(certificate.clone());
+            if !distinct_certificates.contains(certificate) {
+                distinct_certificates.push(certificate.clone());
             }
         }
-        let sections = distinct.iter().map(|certificate| certificates_in_pem([certificate]));
+        let sections = distinct_certificates.iter().map(|certificate| certificates_in_pem([certificate]));
         let sections: Vec<String> = sections.chain([key_to_pem(&self.key)]).collect();
         sections.join("\n")
     }
@@ -220,12 +220,12 @@ pub(super) fn write_pair(
     key: &PrivateKeyDer<'_>,
 ) -> Result<(), CredentialsError> {
     let key = key_to_pem(key);
-    let first = StagedFile::prepare(path, certificates.as_ref(), Visibility::Everyone)
+    let staged_certificates = StagedFile::prepare(path, certificates.as_ref(), Visibility::Everyone)
         .map_err(|error| unwritable(path, &error))?;
-    let second = StagedFile::prepare(key_path, key.as_bytes(), Visibility::Owner)
+    let staged_key = StagedFile::prepare(key_path, key.as_bytes(), Visibility::Owner)
         .map_err(|error| unwritable(key_path, &error))?;
-    first.publish().map_err(|error| unwritable(path, &error))?;
-    second.publish().map_err(|error| unwritable(key_path, &error))
+    staged_certificates.publish().map_err(|error| unwritable(path, &error))?;
+    staged_key.publish().map_err(|error| unwritable(key_path, &error))
 }
 
 pub(crate) fn certificates_in_pem(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
@@ -252,7 +252,8 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
 pub(super) fn is_for_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else { return false };
-    key.public_key().is_some_and(|public| public.ends_with(&certificate.public_key().subject_public_key.data))
+    key.public_key()
+        .is_some_and(|public_key| public_key.ends_with(&certificate.public_key().subject_public_key.data))
 }
 
 impl CertificateId {

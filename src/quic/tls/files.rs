@@ -47,21 +47,22 @@ impl<'a> StagedFile<'a> {
         content: &'a [u8],
         visibility: Visibility,
     ) -> io::Result<StagedFile<'a>> {
-        let existing = match fs::metadata(path) {
+        let existing_metadata = match fs::metadata(path) {
             Ok(metadata) => Some(metadata),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        let target = resolve(path);
-        let in_place = || File::options().write(true).open(path).map(WriteMethod::InPlace);
-        let must_keep_inode = |metadata: &Metadata| !metadata.is_file() || system::is_shared(path, metadata);
+        let target = follow_links(path);
+        let open_in_place = || File::options().write(true).open(path).map(WriteMethod::InPlace);
+        let must_keep_inode =
+            |metadata: &Metadata| !metadata.is_file() || platform::has_links_or_acl(path, metadata);
         let method = if STANDARD_OUTPUT_PATHS.map(Path::new).contains(&path) {
             WriteMethod::StandardOutput
-        } else if existing.as_ref().is_some_and(must_keep_inode) {
-            in_place()?
+        } else if existing_metadata.as_ref().is_some_and(must_keep_inode) {
+            open_in_place()?
         } else {
-            match write_temporary(&target, content, existing.as_ref(), visibility) {
-                Err(error) if existing.is_some() && is_forbidden(&error) => in_place()?,
+            match write_temporary(&target, content, existing_metadata.as_ref(), visibility) {
+                Err(error) if existing_metadata.is_some() && prevents_rename(&error) => open_in_place()?,
                 Err(error) => return Err(error),
                 Ok(temp_file) => WriteMethod::Rename(temp_file),
             }
@@ -74,11 +75,11 @@ impl<'a> StagedFile<'a> {
             WriteMethod::StandardOutput => return io::stdout().write_all(self.content),
             WriteMethod::InPlace(file) => file,
             WriteMethod::Rename(file) => match file.persist(&self.target) {
-                Ok(_) => return system::sync_directory(directory_of(&self.target)),
-                Err(failed) if is_forbidden(&failed.error) => {
+                Ok(_) => return platform::sync_directory(directory_of(&self.target)),
+                Err(failure) if prevents_rename(&failure.error) => {
                     File::options().write(true).open(&self.target)?
                 }
-                Err(failed) => return Err(failed.error),
+                Err(failure) => return Err(failure.error),
             },
         };
         file.write_all(self.content)?;
@@ -91,7 +92,7 @@ impl<'a> StagedFile<'a> {
 }
 
 /// Returns whether the directory, the owner or a mount of the file prevents its replacement.
-fn is_forbidden(error: &io::Error) -> bool {
+fn prevents_rename(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy
@@ -99,7 +100,7 @@ fn is_forbidden(error: &io::Error) -> bool {
 }
 
 /// Follows symbolic links, also to a file that does not exist yet.
-fn resolve(path: &Path) -> PathBuf {
+fn follow_links(path: &Path) -> PathBuf {
     let mut target = path.to_owned();
     for _ in 0..LINKS_MAX {
         let Ok(link) = fs::read_link(&target) else { break };
@@ -118,24 +119,24 @@ fn directory_of(path: &Path) -> &Path {
 fn write_temporary(
     target: &Path,
     content: &[u8],
-    existing: Option<&Metadata>,
+    existing_metadata: Option<&Metadata>,
     visibility: Visibility,
 ) -> io::Result<NamedTempFile> {
-    let mut file = system::create(directory_of(target), existing, visibility)?;
+    let mut file = platform::create(directory_of(target), existing_metadata, visibility)?;
     file.write_all(content)?;
     file.as_file().sync_all()?;
     Ok(file)
 }
 
 #[cfg(unix)]
-mod system {
+mod platform {
     use std::fs::Permissions;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 
     use super::{File, Metadata, NamedTempFile, Path, Visibility, io};
 
     /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
-    pub(super) fn is_shared(path: &Path, metadata: &Metadata) -> bool {
+    pub(super) fn has_links_or_acl(path: &Path, metadata: &Metadata) -> bool {
         let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix));
         is_descriptor || metadata.nlink() > 1 || has_access_list(path)
     }
@@ -153,22 +154,24 @@ mod system {
     /// Creates a temporary file, with the owner and the mode of the file that it will replace.
     pub(super) fn create(
         directory: &Path,
-        existing: Option<&Metadata>,
+        existing_metadata: Option<&Metadata>,
         visibility: Visibility,
     ) -> io::Result<NamedTempFile> {
         let mode = if visibility == Visibility::Owner { 0o600 } else { 0o644 };
         let file =
             tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory)?;
-        let Some(existing) = existing else { return Ok(file) };
-        let created = file.as_file().metadata()?;
-        if (created.uid(), created.gid()) != (existing.uid(), existing.gid()) {
-            fchown(&file, Some(existing.uid()), Some(existing.gid()))?;
+        let Some(existing_metadata) = existing_metadata else { return Ok(file) };
+        let created_metadata = file.as_file().metadata()?;
+        if (created_metadata.uid(), created_metadata.gid())
+            != (existing_metadata.uid(), existing_metadata.gid())
+        {
+            fchown(&file, Some(existing_metadata.uid()), Some(existing_metadata.gid()))?;
         }
         // An empty file that everyone can read is from `touch` or a redirection, and no choice for a key.
-        let is_world_readable = existing.mode() & 0o004 != 0;
-        let is_placeholder = existing.len() == 0 && is_world_readable;
+        let is_world_readable = existing_metadata.mode() & 0o004 != 0;
+        let is_placeholder = existing_metadata.len() == 0 && is_world_readable;
         if !is_placeholder {
-            file.as_file().set_permissions(existing.permissions())?;
+            file.as_file().set_permissions(existing_metadata.permissions())?;
         }
         Ok(file)
     }
@@ -181,11 +184,11 @@ mod system {
 }
 
 #[cfg(not(unix))]
-mod system {
+mod platform {
     use super::{Metadata, NamedTempFile, Path, Visibility, io};
 
     /// Any file may have an access control list.
-    pub(super) fn is_shared(_: &Path, _: &Metadata) -> bool {
+    pub(super) fn has_links_or_acl(_: &Path, _: &Metadata) -> bool {
         true
     }
 

@@ -98,10 +98,12 @@ pub(in crate::quic) fn holder_of(
 ) -> Result<(Identity, Sender), IdentityError> {
     let parsed = webpki::EndEntityCert::try_from(certificate)
         .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
-    let mut holders: Vec<(Principal, Identity)> = parsed.valid_dns_names().filter_map(parse).collect();
+    let mut holders: Vec<(Principal, Identity)> =
+        parsed.valid_dns_names().filter_map(parse_dns_name).collect();
     // Earlier releases ignore most names in upper case, so those must not take precedence over another.
     if holders.is_empty() {
-        holders.extend(parsed.valid_dns_names().filter_map(|name| parse(&name.to_ascii_lowercase())));
+        holders
+            .extend(parsed.valid_dns_names().filter_map(|name| parse_dns_name(&name.to_ascii_lowercase())));
     }
     let first_unnamed = holders.iter().find(|(principal, _)| principal.name().is_none());
     let Some((deciding_principal, identity)) = first_unnamed.or(holders.first()) else {
@@ -142,7 +144,7 @@ pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String 
 }
 
 /// Parses a DNS name of the form `<principal>.<cluster>.rivven`.
-fn parse(name: &str) -> Option<(Principal, Identity)> {
+fn parse_dns_name(name: &str) -> Option<(Principal, Identity)> {
     let (prefix, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
     let is_named = prefix.contains('.');
     // DNS ignores case, and a name must not escape its restrictions by it.
@@ -178,7 +180,7 @@ mod tests {
     fn identity_round_trips_through_dns_names() {
         for caller in [Caller::Node(NodeId::new(3).unwrap()), Caller::Client, Caller::Operator] {
             let names = identity(caller).names();
-            assert_eq!(parse(&names[0]), Some((caller.into(), identity(caller))));
+            assert_eq!(parse_dns_name(&names[0]), Some((caller.into(), identity(caller))));
         }
     }
 
@@ -187,7 +189,7 @@ mod tests {
         for name in
             ["demo.rivven", "node-0.demo.rivven", "node-x.demo.rivven", "client.demo", "client.a.b.rivven"]
         {
-            assert_eq!(parse(name), None, "{name}");
+            assert_eq!(parse_dns_name(name), None, "{name}");
         }
     }
 }

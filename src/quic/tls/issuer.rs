@@ -60,23 +60,24 @@ impl Issuer {
     /// Finds the chain of a key among certificates in any order. Of two for the same key, the one that lasts longer counts.
     pub(super) fn new(
         key: PrivateKeyDer<'static>,
-        mut others: Vec<CertificateDer<'static>>,
+        mut certificates: Vec<CertificateDer<'static>>,
     ) -> Result<Issuer, IssuerError> {
         signer_of(&key).ok_or(IssuerError::Key)?;
-        others.sort_by_key(expiry);
-        let mut next = others.iter().rposition(|certificate| is_for_key(certificate, &key));
+        certificates.sort_by_key(expiry);
+        let mut next_position = certificates.iter().rposition(|certificate| is_for_key(certificate, &key));
         let mut chain = Vec::new();
-        while let Some(position) = next {
-            let certificate = others.remove(position);
-            next = if is_self_signed(&certificate) {
+        while let Some(position) = next_position {
+            let certificate = certificates.remove(position);
+            next_position = if is_self_signed(&certificate) {
                 None
             } else {
-                others.iter().rposition(|candidate| names_as_issuer(&certificate, candidate))
+                certificates.iter().rposition(|candidate| names_as_issuer(&certificate, candidate))
             };
             chain.push(certificate);
         }
-        let own = chain.first().ok_or(IssuerError::NoCertificate)?;
-        let is_authority = is_self_signed(own) || parse(own).is_some_and(|parsed| parsed.is_ca());
+        let issuing_ca = chain.first().ok_or(IssuerError::NoCertificate)?;
+        let is_authority =
+            is_self_signed(issuing_ca) || parse(issuing_ca).is_some_and(|parsed| parsed.is_ca());
         if !is_authority {
             return Err(IssuerError::NoAuthority);
         }
@@ -84,7 +85,7 @@ impl Issuer {
     }
 
     /// Returns the certificate of the highest CA that is known.
-    pub(super) fn top(&self) -> &CertificateDer<'static> {
+    pub(super) fn top_ca(&self) -> &CertificateDer<'static> {
         &self.chain[self.chain.len() - 1]
     }
 
@@ -114,23 +115,25 @@ impl Issuer {
         root: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|der| parse(der)).collect();
-        let own = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        let issuing_ca = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
         let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
         let expiries = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
         let earliest_expiry = expiries.fold(params.not_after, Ord::min);
         params.not_after = earliest_expiry.max(params.not_before);
-        let draft =
-            params.signed_by(key, &rcgen::Issuer::new(CertificateParams::default(), Unsigned(algorithm)))?;
-        let mut parts = split(draft.der())?;
-        let mut fields = split(&parts[TBS_PART])?;
-        fields[ISSUER_FIELD] = own.subject().as_raw().to_vec();
-        parts[TBS_PART] = join(&fields);
+        let draft = params.signed_by(
+            key,
+            &rcgen::Issuer::new(CertificateParams::default(), PlaceholderSigner(algorithm)),
+        )?;
+        let mut parts = split_der_sequence(draft.der())?;
+        let mut tbs_fields = split_der_sequence(&parts[TBS_PART])?;
+        tbs_fields[ISSUER_FIELD] = issuing_ca.subject().as_raw().to_vec();
+        parts[TBS_PART] = join_der_sequence(&tbs_fields);
         let signature =
             signer.sign(&parts[TBS_PART]).map_err(|error| CredentialsError::Authority(error.to_string()))?;
         parts[SIGNATURE_PART] =
             yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
         let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority)).cloned();
-        let chain: Vec<_> = [join(&parts).into()].into_iter().chain(intermediates).collect();
+        let chain: Vec<_> = [join_der_sequence(&parts).into()].into_iter().chain(intermediates).collect();
         let mut usages = vec![KeyUsage::client_auth()];
         if params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth) {
             usages.push(KeyUsage::server_auth());
@@ -175,13 +178,13 @@ fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static Signa
 }
 
 /// Splits a DER sequence into its encoded elements.
-fn split(der: &[u8]) -> Result<Vec<Vec<u8>>, rcgen::Error> {
+fn split_der_sequence(der: &[u8]) -> Result<Vec<Vec<u8>>, rcgen::Error> {
     let elements = yasna::parse_der(der, |reader| reader.collect_sequence_of(|element| element.read_der()));
     elements.map_err(|_| rcgen::Error::CouldNotParseCertificate)
 }
 
 /// Encodes elements as a DER sequence.
-fn join(elements: &[Vec<u8>]) -> Vec<u8> {
+fn join_der_sequence(elements: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|writer| {
         writer.write_sequence(|sequence| {
             for element in elements {
@@ -192,9 +195,9 @@ fn join(elements: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Makes rcgen name an algorithm, and leave the signature empty.
-struct Unsigned(&'static SignatureAlgorithm);
+struct PlaceholderSigner(&'static SignatureAlgorithm);
 
-impl PublicKeyData for Unsigned {
+impl PublicKeyData for PlaceholderSigner {
     fn der_bytes(&self) -> &[u8] {
         &[]
     }
@@ -204,7 +207,7 @@ impl PublicKeyData for Unsigned {
     }
 }
 
-impl rcgen::SigningKey for Unsigned {
+impl rcgen::SigningKey for PlaceholderSigner {
     fn sign(&self, _: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         Ok(Vec::new())
     }
@@ -220,21 +223,24 @@ mod tests {
 
     /// Issues a certificate with a CA two levels below its root, whose key is in SEC1, and reads it as a peer that trusts the root.
     fn issue(change: impl FnOnce(&mut CertificateParams)) -> Result<Credentials, CredentialsError> {
-        let [root, middle, mut own] = ["root", "middle", "own"].map(|name| {
+        let [root, middle, mut issuing_ca] = ["root", "middle", "own"].map(|name| {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params
         });
-        change(&mut own);
+        change(&mut issuing_ca);
         let root = CertifiedIssuer::self_signed(root, KeyPair::generate()?)?;
         let middle = CertifiedIssuer::signed_by(middle, KeyPair::generate()?, &root)?;
-        let own = CertifiedIssuer::signed_by(own, KeyPair::generate()?, &middle)?;
-        let sec1 = yasna::parse_der(&split(own.key().serialized_der())?[2], |key| key.read_bytes()).unwrap();
+        let issuing_ca = CertifiedIssuer::signed_by(issuing_ca, KeyPair::generate()?, &middle)?;
+        let sec1 = yasna::parse_der(&split_der_sequence(issuing_ca.key().serialized_der())?[2], |key| {
+            key.read_bytes()
+        })
+        .unwrap();
         let folder = tempfile::tempdir().unwrap();
         let write = |name, text: String| std::fs::write(folder.path().join(name), text).unwrap();
         write("ca.key", pem::encode(&pem::Pem::new("EC PRIVATE KEY", sec1)));
-        write("ca.pem", [middle.pem(), root.pem(), own.pem()].concat());
+        write("ca.pem", [middle.pem(), root.pem(), issuing_ca.pem()].concat());
         write("root.pem", root.pem());
         let identity = Identity { caller: Caller::Client, cluster: "prod".parse().unwrap() };
         let (certificate, key) =

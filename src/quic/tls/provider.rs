@@ -11,10 +11,10 @@ pub(in crate::quic) fn crypto_provider() -> Arc<CryptoProvider> {
         // An application that was written for ring may have installed any provider for its other connections.
         Some(installed) if cfg!(not(feature = "quic-aws-lc-rs")) && !is_sufficient(installed) => {
             tracing::warn!("the installed crypto provider lacks QUIC or Ed25519, so this endpoint uses ring");
-            Arc::new(built_in())
+            Arc::new(built_in_provider())
         }
         Some(installed) => Arc::clone(installed),
-        None => Arc::new(built_in()),
+        None => Arc::new(built_in_provider()),
     }
 }
 
@@ -32,7 +32,7 @@ fn is_sufficient(provider: &CryptoProvider) -> bool {
     not(feature = "quic-aws-lc-rs"),
     expect(deprecated, reason = "ring has no post-quantum key exchange")
 )]
-fn built_in() -> CryptoProvider {
+fn built_in_provider() -> CryptoProvider {
     cfg_select! {
         feature = "quic-aws-lc-rs" => { rustls::crypto::aws_lc_rs::default_provider() }
         _ => { rustls::crypto::ring::default_provider() }
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn provider_without_the_initial_cipher_is_insufficient() {
-        let mut provider = built_in();
+        let mut provider = built_in_provider();
         assert!(is_sufficient(&provider));
         provider.cipher_suites.retain(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         assert!(!is_sufficient(&provider));
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn provider_without_ed25519_is_insufficient() {
-        let mut provider = built_in();
+        let mut provider = built_in_provider();
         provider.signature_verification_algorithms.mapping = &[];
         assert!(!is_sufficient(&provider));
     }

@@ -21,31 +21,35 @@ pub(super) struct Ceiling {
     /// Bytes that were acknowledged in the current period.
     period_bytes: u64,
     /// Bytes that were acknowledged per period before that.
-    previous_bytes: u64,
+    previous_period_bytes: u64,
     /// Whether the path has a queue of more than half the maximum.
     has_queue: bool,
 }
 
 impl Ceiling {
     pub(super) fn new(now: Instant) -> Ceiling {
-        Ceiling { period_start: now, period_bytes: 0, previous_bytes: 0, has_queue: false }
+        Ceiling { period_start: now, period_bytes: 0, previous_period_bytes: 0, has_queue: false }
     }
 
     /// Returns the upper bound of the window, which is unlimited while the path has no long queue.
     pub(super) fn bytes(&self) -> u64 {
-        if self.has_queue { self.period_bytes.max(self.previous_bytes) + EXTRA_BYTES } else { u64::MAX }
+        if self.has_queue {
+            self.period_bytes.max(self.previous_period_bytes) + EXTRA_BYTES
+        } else {
+            u64::MAX
+        }
     }
 
     /// Counts acknowledged bytes, and decides from the round trips whether the path has a queue.
-    pub(super) fn acknowledge(&mut self, now: Instant, bytes: u64, shortest: Duration, smoothed: Duration) {
-        let length = shortest + QUEUE_MAX;
-        if now >= self.period_start + length {
-            self.previous_bytes = scale(self.period_bytes, length, now - self.period_start);
+    pub(super) fn on_ack(&mut self, now: Instant, bytes: u64, min_rtt: Duration, smoothed_rtt: Duration) {
+        let period = min_rtt + QUEUE_MAX;
+        if now >= self.period_start + period {
+            self.previous_period_bytes = scale(self.period_bytes, period, now - self.period_start);
             self.period_start = now;
             self.period_bytes = 0;
         }
         self.period_bytes += bytes;
-        self.has_queue = smoothed > shortest + QUEUE_MAX / 2;
+        self.has_queue = smoothed_rtt > min_rtt + QUEUE_MAX / 2;
     }
 }
 
@@ -56,13 +60,13 @@ mod tests {
     #[test]
     fn ceiling_follows_the_rate_of_a_path_with_a_long_queue() {
         let began = Instant::now();
-        let shortest = Duration::from_millis(50);
+        let min_rtt = Duration::from_millis(50);
         let mut ceiling = Ceiling::new(began);
         for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + EXTRA_BYTES)] {
             let began = ceiling.period_start;
             for step in 1..=100 {
                 let now = began + Duration::from_millis(10) * step;
-                ceiling.acknowledge(now, 2500, shortest, shortest + Duration::from_millis(queue_ms));
+                ceiling.on_ack(now, 2500, min_rtt, min_rtt + Duration::from_millis(queue_ms));
             }
             assert_eq!(ceiling.bytes(), expected);
         }

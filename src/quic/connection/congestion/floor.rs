@@ -17,12 +17,12 @@ const EIGHTHS_AFTER_REPEATED_LOSS: u64 = 5;
 #[derive(Clone, Copy)]
 pub(super) struct Floor {
     /// Bytes that the path delivers in its shortest round trip.
-    delivered: u64,
+    delivered_bytes: u64,
     /// Bytes of the margin. There is none just after a loss.
-    margin: u64,
+    margin_bytes: u64,
     /// The delivered bytes when the path last showed a queue. More without a queue means that another flow has ended, and the
     /// floor then doubles.
-    delivered_when_queued: Option<u64>,
+    delivered_bytes_when_queued: Option<u64>,
     /// Start of the current round trip.
     round_start: Instant,
     /// Bytes that were acknowledged in the current round trip.
@@ -35,9 +35,9 @@ pub(super) struct Floor {
 impl Floor {
     pub(super) fn new(now: Instant) -> Floor {
         Floor {
-            delivered: 0,
-            margin: 0,
-            delivered_when_queued: None,
+            delivered_bytes: 0,
+            margin_bytes: 0,
+            delivered_bytes_when_queued: None,
             round_start: now,
             round_bytes: 0,
             is_app_limited: false,
@@ -46,23 +46,23 @@ impl Floor {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.delivered + self.margin
+        self.delivered_bytes + self.margin_bytes
     }
 
     /// Counts acknowledged bytes, and updates the floor when a round trip has ended.
-    pub(super) fn acknowledge(
+    pub(super) fn on_ack(
         &mut self,
         now: Instant,
         bytes: u64,
         is_app_limited: bool,
-        shortest: Duration,
-        smoothed: Duration,
+        min_rtt: Duration,
+        smoothed_rtt: Duration,
     ) {
-        if now > self.round_start + shortest {
+        if now > self.round_start + min_rtt {
             let is_recovering =
-                self.lost_at.is_some_and(|lost_at| now <= lost_at + smoothed * RECOVERY_ROUND_TRIPS);
+                self.lost_at.is_some_and(|lost_at| now <= lost_at + smoothed_rtt * RECOVERY_ROUND_TRIPS);
             if !is_recovering {
-                self.update_from_round(now, shortest, smoothed);
+                self.update_from_round(now, min_rtt, smoothed_rtt);
             }
             self.round_start = now;
             self.round_bytes = 0;
@@ -73,27 +73,34 @@ impl Floor {
     }
 
     /// Derives the delivered bytes and the margin from the round trip that has just ended.
-    fn update_from_round(&mut self, now: Instant, shortest: Duration, smoothed: Duration) {
-        let measured_bytes = scale(self.round_bytes, shortest, now - self.round_start);
-        self.delivered =
-            if self.is_app_limited { measured_bytes.max(self.delivered) } else { measured_bytes };
-        let queue_allowed = QUEUE_MAX.min(shortest / 4);
-        let has_queue = smoothed > shortest + queue_allowed / 2;
+    fn update_from_round(&mut self, now: Instant, min_rtt: Duration, smoothed_rtt: Duration) {
+        let measured_bytes = scale(self.round_bytes, min_rtt, now - self.round_start);
+        self.delivered_bytes =
+            if self.is_app_limited { measured_bytes.max(self.delivered_bytes) } else { measured_bytes };
+        let queue_allowed = QUEUE_MAX.min(min_rtt / 4);
+        let has_queue = smoothed_rtt > min_rtt + queue_allowed / 2;
         if has_queue {
-            self.delivered_when_queued = Some(self.delivered);
+            self.delivered_bytes_when_queued = Some(self.delivered_bytes);
         }
         // The margin alone gains up to a quarter while another flow stalls for one round trip.
         let has_spare_capacity =
-            self.delivered_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
-        self.margin =
-            if has_spare_capacity { self.delivered } else { scale(self.delivered, queue_allowed, shortest) };
+            self.delivered_bytes_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered_bytes);
+        self.margin_bytes = if has_spare_capacity {
+            self.delivered_bytes
+        } else {
+            scale(self.delivered_bytes, queue_allowed, min_rtt)
+        };
     }
 
     /// Handles the first loss of a round trip. While the losses continue, the floor falls faster than CUBIC's window.
-    pub(super) fn reduce(&mut self, now: Instant) {
-        let is_repeated_loss = self.margin == 0;
+    pub(super) fn on_loss(&mut self, now: Instant) {
+        let is_repeated_loss = self.margin_bytes == 0;
         let eighths = if is_repeated_loss { EIGHTHS_AFTER_REPEATED_LOSS } else { EIGHTHS_AFTER_LOSS };
-        *self = Floor { delivered: self.delivered / 8 * eighths, lost_at: Some(now), ..Floor::new(now) };
+        *self = Floor {
+            delivered_bytes: self.delivered_bytes / 8 * eighths,
+            lost_at: Some(now),
+            ..Floor::new(now)
+        };
     }
 }
 
@@ -112,8 +119,8 @@ mod tests {
     /// Acknowledges some rounds of 100 ms behind a queue, and returns the floor in thousands of bytes.
     fn after(floor: &mut Floor, rounds: u32, (bytes, is_app_limited): (u64, bool), queue_ms: u64) -> u64 {
         for _ in 0..rounds {
-            let smoothed = SHORTEST + Duration::from_millis(queue_ms);
-            floor.acknowledge(floor.round_start + ROUND, bytes, is_app_limited, SHORTEST, smoothed);
+            let smoothed_rtt = SHORTEST + Duration::from_millis(queue_ms);
+            floor.on_ack(floor.round_start + ROUND, bytes, is_app_limited, SHORTEST, smoothed_rtt);
         }
         floor.bytes() / 1000
     }
@@ -138,11 +145,11 @@ mod tests {
         let mut floor = Floor::new(Instant::now());
         assert_eq!(after(&mut floor, 2, (80_000, false), 50), 99);
         assert_eq!(after(&mut floor, 2, (800_000, false), 0), 1584);
-        floor.reduce(floor.round_start);
+        floor.on_loss(floor.round_start);
         assert_eq!(after(&mut floor, 3, (800_000, false), 0), 693);
         assert_eq!(after(&mut floor, 1, (800_000, false), 0), 990);
-        floor.reduce(floor.round_start);
-        floor.reduce(floor.round_start);
+        floor.on_loss(floor.round_start);
+        floor.on_loss(floor.round_start);
         assert_eq!(floor.bytes() / 1000, 433);
     }
 }

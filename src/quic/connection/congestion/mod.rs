@@ -36,7 +36,7 @@ struct CorrectedCubic {
     cubic: Box<dyn Controller>,
     floor: Floor,
     ceiling: Ceiling,
-    shortest: ShortestRoundTrip,
+    shortest_round_trip: ShortestRoundTrip,
     /// Time of the first acknowledgement.
     first_ack_at: Option<Instant>,
     recovery: Option<Recovery>,
@@ -58,7 +58,7 @@ impl ControllerFactory for CongestionFactory {
             cubic: Arc::new(cubic).build(now, mtu),
             floor: Floor::new(now),
             ceiling: Ceiling::new(now),
-            shortest: ShortestRoundTrip::new(now),
+            shortest_round_trip: ShortestRoundTrip::new(now),
             first_ack_at: None,
             recovery: None,
         })
@@ -66,33 +66,33 @@ impl ControllerFactory for CongestionFactory {
 }
 
 impl Controller for CorrectedCubic {
-    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+    fn on_ack(&mut self, now: Instant, sent_at: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.first_ack_at.get_or_insert(now);
-        let shortest = self.shortest.acknowledge(now, sent, app_limited, rtt.min());
-        self.ceiling.acknowledge(now, bytes, shortest, rtt.get());
+        let min_rtt = self.shortest_round_trip.on_ack(now, sent_at, app_limited, rtt.min());
+        self.ceiling.on_ack(now, bytes, min_rtt, rtt.get());
         // A window that is not used must not grow.
-        let is_unused = app_limited || self.ceiling.bytes() < self.cubic.window();
-        self.cubic.on_ack(now, sent, bytes, is_unused, rtt);
-        self.floor.acknowledge(now, bytes, app_limited, shortest, rtt.get());
+        let is_window_unused = app_limited || self.ceiling.bytes() < self.cubic.window();
+        self.cubic.on_ack(now, sent_at, bytes, is_window_unused, rtt);
+        self.floor.on_ack(now, bytes, app_limited, min_rtt, rtt.get());
     }
 
-    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        let was_sent_before_first_ack = self.first_ack_at.is_none_or(|first_ack_at| sent < first_ack_at);
+    fn on_congestion_event(&mut self, now: Instant, sent_at: Instant, is_persistent: bool, lost_bytes: u64) {
+        let was_sent_before_first_ack = self.first_ack_at.is_none_or(|first_ack_at| sent_at < first_ack_at);
         if was_sent_before_first_ack {
             return;
         }
         // The loss of a packet that was sent before the last reduction belongs to that recovery.
-        let ongoing = self.recovery.filter(|recovery| sent <= recovery.started_at);
+        let ongoing_recovery = self.recovery.filter(|recovery| sent_at <= recovery.started_at);
         if is_persistent {
             self.floor = Floor::new(now);
-        } else if ongoing.is_none() {
-            self.floor.reduce(now);
+        } else if ongoing_recovery.is_none() {
+            self.floor.on_loss(now);
         }
         let mut recovery =
-            ongoing.unwrap_or(Recovery { started_at: now, surviving_bytes: self.cubic.window() });
+            ongoing_recovery.unwrap_or(Recovery { started_at: now, surviving_bytes: self.cubic.window() });
         recovery.surviving_bytes = recovery.surviving_bytes.saturating_sub(lost_bytes);
         self.recovery = Some(recovery);
-        self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        self.cubic.on_congestion_event(now, sent_at, is_persistent, lost_bytes);
         let window = self.cubic.window();
         // One reduction leaves 70% of the window.
         let needs_further_reduction =

@@ -19,7 +19,7 @@ const NO_MINIMUM: Duration = Duration::ZERO;
 #[derive(Clone, Copy)]
 pub(super) struct ShortestRoundTrip {
     /// Minimum since the last change of the route, or [`NO_MINIMUM`] if the route has never changed.
-    since_change: Duration,
+    route_min: Duration,
     period_start: Instant,
     /// Minimum of the current period. It is [`NO_MINIMUM`] if the period does not count.
     period_min: Duration,
@@ -27,29 +27,29 @@ pub(super) struct ShortestRoundTrip {
 
 impl ShortestRoundTrip {
     pub(super) fn new(now: Instant) -> ShortestRoundTrip {
-        ShortestRoundTrip { since_change: NO_MINIMUM, period_start: now, period_min: NO_MINIMUM }
+        ShortestRoundTrip { route_min: NO_MINIMUM, period_start: now, period_min: NO_MINIMUM }
     }
 
-    /// Takes the round trip of a packet that was sent at `sent`, and returns the shortest one.
-    pub(super) fn acknowledge(
+    /// Takes the round trip of a packet that was sent at `sent_at`, and returns the shortest one.
+    pub(super) fn on_ack(
         &mut self,
         now: Instant,
-        sent: Instant,
+        sent_at: Instant,
         is_app_limited: bool,
         lifetime_min: Duration,
     ) -> Duration {
         if now >= self.period_start + PERIOD {
-            let has_route_changed = self.period_min > self.since_change.max(lifetime_min) + GROWTH_MIN;
+            let has_route_changed = self.period_min > self.route_min.max(lifetime_min) + GROWTH_MIN;
             if has_route_changed {
-                self.since_change = self.period_min;
+                self.route_min = self.period_min;
             }
             self.period_start = now;
             self.period_min = Duration::MAX;
         }
-        let round_trip = now - sent;
+        let round_trip = now - sent_at;
         self.period_min = if is_app_limited { self.period_min.min(round_trip) } else { NO_MINIMUM };
-        self.since_change = self.since_change.min(round_trip);
-        self.since_change.max(lifetime_min)
+        self.route_min = self.route_min.min(round_trip);
+        self.route_min.max(lifetime_min)
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     fn shortest_round_trip_follows_the_route_but_not_the_queue_of_a_busy_sender() {
         let mut now = Instant::now();
         let lifetime_min = Duration::from_millis(20);
-        let mut shortest = ShortestRoundTrip::new(now);
+        let mut min_rtt = ShortestRoundTrip::new(now);
         for (packets, round_trip_ms, is_app_limited, expected_ms) in [
             (20, 45, true, 20),
             (100, 400, false, 20),
@@ -72,8 +72,8 @@ mod tests {
             let mut found = Duration::ZERO;
             for _ in 0..packets {
                 now += Duration::from_millis(500);
-                let sent = now - Duration::from_millis(round_trip_ms);
-                found = shortest.acknowledge(now, sent, is_app_limited, lifetime_min);
+                let sent_at = now - Duration::from_millis(round_trip_ms);
+                found = min_rtt.on_ack(now, sent_at, is_app_limited, lifetime_min);
             }
             assert_eq!(found.as_millis(), expected_ms, "{round_trip_ms} ms");
         }

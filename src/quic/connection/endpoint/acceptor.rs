@@ -17,7 +17,7 @@ use crate::quic::tls::credentials::expiry;
 use crate::quic::tls::identity::holder_of;
 
 /// Receives the holder of a certificate that was valid until it expired. The peer has not proved that it has the key.
-pub(in crate::quic) type ExpiredPeer = Arc<OnceLock<Sender>>;
+pub(in crate::quic) type ExpiredPeerSlot = Arc<OnceLock<Sender>>;
 
 /// The configuration of incoming connections, with its parts.
 #[derive(Clone)]
@@ -33,13 +33,16 @@ impl Acceptor {
     }
 
     /// Returns the configuration for one handshake of a node, which resumes no sessions.
-    pub(in crate::quic) fn for_handshake(mut self, expired: ExpiredPeer) -> Option<Arc<quinn::ServerConfig>> {
+    pub(in crate::quic) fn for_handshake(
+        mut self,
+        expired_holder: ExpiredPeerSlot,
+    ) -> Option<Arc<quinn::ServerConfig>> {
         let crypto = Arc::clone(self.tls.crypto_provider());
-        let wall = Arc::clone(&self.tls.time_provider);
-        let mut tls = rustls::ServerConfig::builder_with_details(crypto, wall)
+        let wall_clock = Arc::clone(&self.tls.time_provider);
+        let mut tls = rustls::ServerConfig::builder_with_details(crypto, wall_clock)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .ok()?
-            .with_client_cert_verifier(Arc::new(ExpiryVerifier { verifier: self.verifier, expired }))
+            .with_client_cert_verifier(Arc::new(ExpiryVerifier { verifier: self.verifier, expired_holder }))
             .with_cert_resolver(Arc::clone(&self.tls.cert_resolver));
         tls.alpn_protocols.clone_from(&self.tls.alpn_protocols);
         tls.session_storage = Arc::clone(&self.tls.session_storage);
@@ -53,7 +56,7 @@ impl Acceptor {
 #[derive(Debug)]
 struct ExpiryVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
-    expired: ExpiredPeer,
+    expired_holder: ExpiredPeerSlot,
 }
 
 impl ClientCertVerifier for ExpiryVerifier {
@@ -71,7 +74,7 @@ impl ClientCertVerifier for ExpiryVerifier {
                 && verify(UnixTime::since_unix_epoch(Duration::from_secs(not_after))).is_ok()
                 && let Ok((_, sender)) = holder_of(end_entity)
             {
-                self.expired.get_or_init(|| sender);
+                self.expired_holder.get_or_init(|| sender);
             }
         })
     }
@@ -84,18 +87,18 @@ impl ClientCertVerifier for ExpiryVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
+        self.verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
+        self.verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -123,11 +126,11 @@ mod tests {
             let roots = super::super::roots(&end_entity).unwrap();
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(roots, crypto_provider()).build().unwrap();
-            let witness = ExpiryVerifier { verifier, expired: Arc::default() };
+            let witness = ExpiryVerifier { verifier, expired_holder: Arc::default() };
             witness
                 .verify_client_cert(&peer.chain[0], &[], UnixTime::since_unix_epoch(2 * expires))
                 .unwrap_err();
-            assert_eq!(witness.expired.get().copied(), noted);
+            assert_eq!(witness.expired_holder.get().copied(), noted);
         }
     }
 }

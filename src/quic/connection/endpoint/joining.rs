@@ -29,11 +29,11 @@ use crate::quic::tls::identity::server_name;
 use crate::quic::tls::token::{JoinToken, authority_hash};
 
 /// The ALPN name of the protocol with a plain join request.
-const PROTOCOL: &[u8] = b"rivven-join/1";
+const JOIN_PROTOCOL: &[u8] = b"rivven-join/1";
 /// The protocol of the inspection before a join. Members of earlier releases select a join protocol instead.
 const INSPECTION_PROTOCOL: &[u8] = b"rivven-inspection/1";
 /// The protocol in which a proof for the leader follows the join request.
-const PROTOCOL_WITH_PROOF: &[u8] = b"rivven-join/2";
+const JOIN_PROTOCOL_WITH_PROOF: &[u8] = b"rivven-join/2";
 /// Prefix of the first connection ID of a joining node.
 const JOIN_MARKER: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
@@ -45,26 +45,28 @@ pub(in crate::quic) fn is_joiner(incoming: &Incoming) -> bool {
 
 /// Checks whether both sides have agreed on an inspection.
 pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
-    has_protocol(connection, INSPECTION_PROTOCOL)
+    has_negotiated(connection, INSPECTION_PROTOCOL)
 }
 
 /// Checks whether both sides have agreed that the join request has a proof for the leader.
 pub(in crate::quic) fn has_proof(connection: &quinn::Connection) -> bool {
-    has_protocol(connection, PROTOCOL_WITH_PROOF)
+    has_negotiated(connection, JOIN_PROTOCOL_WITH_PROOF)
 }
 
-fn has_protocol(connection: &quinn::Connection, protocol: &[u8]) -> bool {
-    let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    data.is_some_and(|data| data.protocol.as_deref() == Some(protocol))
+fn has_negotiated(connection: &quinn::Connection, protocol: &[u8]) -> bool {
+    let handshake_data = connection
+        .handshake_data()
+        .and_then(|handshake_data| handshake_data.downcast::<HandshakeData>().ok());
+    handshake_data.is_some_and(|handshake_data| handshake_data.protocol.as_deref() == Some(protocol))
 }
 
 impl Endpoint {
-    fn source(&self) -> TlsSource {
-        lock(&self.source).clone()
+    fn tls_source(&self) -> TlsSource {
+        lock(&self.tls_source).clone()
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
-        self.source().credentials
+        self.tls_source().credentials
     }
 
     /// Fills `bytes` from the random source of TLS.
@@ -72,14 +74,14 @@ impl Endpoint {
         &self,
         bytes: &mut [u8],
     ) -> Result<(), rustls::crypto::GetRandomFailed> {
-        self.source().settings.crypto.secure_random.fill(bytes)
+        self.tls_source().settings.crypto.secure_random.fill(bytes)
     }
 
     /// Returns the hash of the authority above the certificate of this endpoint.
     ///
     /// A root comes first, so that a token outlives an intermediate CA.
     pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
-        let TlsSource { settings, mut credentials } = self.source();
+        let TlsSource { settings, mut credentials } = self.tls_source();
         let mut candidates = core::mem::take(&mut credentials.authorities);
         candidates.sort_by_key(|authority| !is_self_signed(authority));
         for authority in candidates {
@@ -94,7 +96,7 @@ impl Endpoint {
 
     /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
     pub(in crate::quic) fn config_for_joiner(&self) -> Option<Arc<quinn::ServerConfig>> {
-        let TlsSource { settings, credentials } = self.source();
+        let TlsSource { settings, credentials } = self.tls_source();
         let TlsSettings { crypto, wall, entropy, .. } = settings;
         let Credentials { chain, authorities, key, .. } = credentials;
         let mut tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall))
@@ -103,7 +105,8 @@ impl Endpoint {
             .with_no_client_auth()
             .with_single_cert([chain, authorities].concat(), key)
             .ok()?;
-        tls.alpn_protocols = [INSPECTION_PROTOCOL, PROTOCOL_WITH_PROOF, PROTOCOL].map(Vec::from).into();
+        tls.alpn_protocols =
+            [INSPECTION_PROTOCOL, JOIN_PROTOCOL_WITH_PROOF, JOIN_PROTOCOL].map(Vec::from).into();
         tls.send_tls13_tickets = 0;
         let mut config = server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
         let mut transport = transport_config(&EndpointRole::Node, Timeouts::DEFAULT);
@@ -149,19 +152,19 @@ impl JoinEndpoint {
         address: SocketAddr,
         attempt: u64,
     ) -> Result<quinn::Connection, ConnectError> {
-        let failed = |error: &dyn core::fmt::Display| ConnectError::Failed(error.to_string());
+        let to_connect_error = |error: &dyn core::fmt::Display| ConnectError::Failed(error.to_string());
         let algorithms = self.environment.crypto.signature_verification_algorithms;
         let verifier = Arc::new(PinnedCaVerifier {
             authority: self.token.authority,
             algorithms,
             rejection: OnceLock::new(),
         });
-        let config = self.config(Arc::clone(&verifier), attempt).map_err(|error| failed(&error))?;
+        let config = self.config(Arc::clone(&verifier), attempt).map_err(|error| to_connect_error(&error))?;
         let connecting = self.quinn.connect_with(config, address, &server_name(&self.token.cluster));
-        let connected = connecting.map_err(|error| failed(&error))?.await;
-        connected.map_err(|error| match verifier.rejection.get() {
+        let result = connecting.map_err(|error| to_connect_error(&error))?.await;
+        result.map_err(|error| match verifier.rejection.get() {
             Some(rejection) => ConnectError::Untrusted(rejection.clone()),
-            None => failed(&error),
+            None => to_connect_error(&error),
         })
     }
 
@@ -177,7 +180,7 @@ impl JoinEndpoint {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth();
-        tls.alpn_protocols = vec![PROTOCOL_WITH_PROOF.to_vec(), PROTOCOL.to_vec()];
+        tls.alpn_protocols = vec![JOIN_PROTOCOL_WITH_PROOF.to_vec(), JOIN_PROTOCOL.to_vec()];
         if self.offers_inspection {
             tls.alpn_protocols.insert(0, INSPECTION_PROTOCOL.to_vec());
         }
@@ -212,10 +215,11 @@ impl ServerCertVerifier for PinnedCaVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify = || {
-            let pinned = intermediates.iter().find(|other| authority_hash(other) == Some(self.authority));
+            let pinned_ca =
+                intermediates.iter().find(|certificate| authority_hash(certificate) == Some(self.authority));
             let mut roots = RootCertStore::empty();
             let end_entity = ParsedCertificate::try_from(end_entity)?;
-            roots.add(pinned.ok_or(CertificateError::UnknownIssuer)?.clone())?;
+            roots.add(pinned_ca.ok_or(CertificateError::UnknownIssuer)?.clone())?;
             verify_server_cert_signed_by_trust_anchor(
                 &end_entity,
                 &roots,
@@ -235,18 +239,18 @@ impl ServerCertVerifier for PinnedCaVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

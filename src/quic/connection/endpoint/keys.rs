@@ -23,13 +23,13 @@ pub(super) struct Secrets {
 
 pub(super) fn secrets(entropy: Seed) -> Secrets {
     let mut rng = entropy.stream("quic endpoint", 0);
-    let mut key = || {
+    let mut random_key = || {
         let mut bytes = [0; 32];
         rng.fill(&mut bytes);
         bytes
     };
-    let rng_seed = key();
-    let token_key = TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key()));
+    let rng_seed = random_key();
+    let token_key = TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&random_key()));
     Secrets { rng_seed, token_key }
 }
 
@@ -37,13 +37,13 @@ pub(super) fn secrets(entropy: Seed) -> Secrets {
 pub(super) fn server_config_with_tokens(
     crypto: QuicServerConfig,
     entropy: Seed,
-    wall: Arc<dyn TimeProvider>,
+    wall_clock: Arc<dyn TimeProvider>,
 ) -> quinn::ServerConfig {
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(entropy).token_key));
-    let mut tokens = quinn::ValidationTokenConfig::default();
+    let mut token_config = quinn::ValidationTokenConfig::default();
     // Send no NEW_TOKEN frames.
-    tokens.sent(0);
-    config.validation_token_config(tokens).time_source(Arc::new(TokenClock(wall)));
+    token_config.sent(0);
+    config.validation_token_config(token_config).time_source(Arc::new(TokenClock(wall_clock)));
     config
 }
 
@@ -90,25 +90,27 @@ pub(super) struct TokenKey(hkdf::Prk);
 impl HandshakeTokenKey for TokenKey {
     fn aead_from_hkdf(&self, random: &[u8]) -> Box<dyn AeadKey> {
         let info = [random];
-        let derived = self.0.expand(&info, &aead::AES_256_GCM).expect("HKDF can produce one key");
-        Box::new(OneTimeKey(aead::LessSafeKey::new(derived.into())))
+        let key_material = self.0.expand(&info, &aead::AES_256_GCM).expect("HKDF can produce one key");
+        Box::new(OneTimeKey(aead::LessSafeKey::new(key_material.into())))
     }
 }
 
 /// A key that seals one token, so its nonce is constant.
 struct OneTimeKey(aead::LessSafeKey);
 
-fn nonce() -> aead::Nonce {
+fn constant_nonce() -> aead::Nonce {
     aead::Nonce::assume_unique_for_key([0; aead::NONCE_LEN])
 }
 
 impl AeadKey for OneTimeKey {
     fn seal(&self, token: &mut Vec<u8>, context: &[u8]) -> Result<(), CryptoError> {
-        self.0.seal_in_place_append_tag(nonce(), aead::Aad::from(context), token).map_err(|_| CryptoError)
+        self.0
+            .seal_in_place_append_tag(constant_nonce(), aead::Aad::from(context), token)
+            .map_err(|_| CryptoError)
     }
 
     fn open<'a>(&self, token: &'a mut [u8], context: &[u8]) -> Result<&'a mut [u8], CryptoError> {
-        self.0.open_in_place(nonce(), aead::Aad::from(context), token).map_err(|_| CryptoError)
+        self.0.open_in_place(constant_nonce(), aead::Aad::from(context), token).map_err(|_| CryptoError)
     }
 }
 

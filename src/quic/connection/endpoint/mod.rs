@@ -33,9 +33,9 @@ use self::acceptor::Acceptor;
 use self::keys::{ResetKey, secrets, server_config_with_tokens};
 use super::congestion::CongestionFactory;
 use super::names::{NameCache, Resolver, SystemResolver};
-use super::timeouts::{KEEP_ALIVE, Timeouts};
+use super::timeouts::{KEEP_ALIVE_INTERVAL, Timeouts};
 use super::trust::{Trust, verify};
-use super::udp::Udp;
+use super::udp::TokioUdpSocket;
 use crate::application::access::{Principal, Sender};
 use crate::base::primitives::{lock, saturating_u32};
 use crate::base::rng::{Seed, Stream};
@@ -72,12 +72,12 @@ const DATAGRAM_RECEIVE_BYTES: usize = 256 * 1024;
 /// Maximum number of bytes in datagrams that wait to be sent. A probe that waits behind many others is useless.
 const DATAGRAM_SEND_BYTES: usize = 8 * 1024;
 /// Maximum number of open streams per member, and of bytes in flight on each of them.
-const GOSSIP_STREAMS: u32 = 8;
+const GOSSIP_STREAMS_MAX: u32 = 8;
 const GOSSIP_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Maximum number of stored TLS sessions with other members.
 const SESSIONS_MAX: usize = 1024;
 /// Number of session tickets per handshake. Each one allows two members to resume once before the next handshake.
-const TICKETS: usize = 2;
+const TICKETS_PER_HANDSHAKE: usize = 2;
 
 /// Assumed round-trip time before it is measured. It determines how soon an unanswered first packet is repeated.
 /// Clusters have shorter round trips than the internet, for which quinn assumes 333 ms.
@@ -85,14 +85,14 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Maximum number of bytes that a peer may have in flight on one stream.
 pub(in crate::quic) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Maximum number of bytes that a peer may have in flight on one connection. No lane can take the share of another.
-pub(in crate::quic) const CONNECTION_WINDOW_BYTES: u32 = LANES * STREAM_WINDOW_BYTES;
+pub(in crate::quic) const CONNECTION_WINDOW_BYTES: u32 = LANE_COUNT * STREAM_WINDOW_BYTES;
 /// Maximum number of bytes in flight per connection and direction, for a peer that is not known to be a node. It grows for
 /// a distant client that moves records.
 pub(in crate::quic) const CALLER_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Maximum number of a peer's unidirectional streams: one for each lane.
-const LANES: u32 = 4;
+const LANE_COUNT: u32 = 4;
 /// Maximum number of a peer's request streams. Incomplete frames wait in memory, so this also limits that memory.
-const STREAMS_MAX: u32 = 6;
+const REQUEST_STREAMS_MAX: u32 = 6;
 /// Largest UDP payload that a path is probed for, in bytes. Fewer and larger packets take less CPU time where the
 /// network allows them: on a loopback interface, and with jumbo frames. quinn passes up to ten packets to the system in
 /// one call, which accepts at most 65,507 bytes.
@@ -176,7 +176,7 @@ impl Environment {
         // The system may provide a smaller buffer. Then more packets are lost and sent again.
         let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
         let runtime = Arc::new(quinn::TokioRuntime);
-        let socket = Arc::new(Udp::new(socket)?);
+        let socket = Arc::new(TokioUdpSocket::new(socket)?);
         let crypto = crypto_provider();
         let resolver = Arc::new(SystemResolver);
         let wall = Arc::new(DefaultTimeProvider);
@@ -204,7 +204,7 @@ struct TlsSettings {
     role: EndpointRole,
     timeouts: Timeouts,
     /// Number of times that the credentials were replaced.
-    renewals: u64,
+    renewal_count: u64,
 }
 
 /// What the current TLS configurations of an endpoint were built from.
@@ -223,7 +223,7 @@ pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
     client: Arc<Mutex<quinn::ClientConfig>>,
     names: Arc<NameCache>,
-    source: Arc<Mutex<TlsSource>>,
+    tls_source: Arc<Mutex<TlsSource>>,
     pub(in crate::quic) trust: Arc<Trust>,
     /// `None` for a client.
     acceptor: Arc<Mutex<Option<Acceptor>>>,
@@ -246,12 +246,12 @@ impl Endpoint {
     }
 
     pub(in crate::quic) fn timeouts(&self) -> Timeouts {
-        lock(&self.source).settings.timeouts
+        lock(&self.tls_source).settings.timeouts
     }
 
     /// Returns the name and the ID of the current certificate.
     pub(in crate::quic) fn sender(&self) -> Sender {
-        lock(&self.source).credentials.sender()
+        lock(&self.tls_source).credentials.sender()
     }
 
     /// Returns the current configuration for incoming connections, unless this is the endpoint of a client.
@@ -302,7 +302,7 @@ impl ReloadableEndpoint {
     /// Uses these credentials for new connections, both to authenticate and to verify peers.
     pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
         let mut tls_settings = self.tls_settings.clone();
-        tls_settings.renewals += 1;
+        tls_settings.renewal_count += 1;
         check_chain(&tls_settings.crypto, &*tls_settings.wall, credentials)?;
         let acceptor = acceptor(&tls_settings, credentials)?;
         let client = client_config(&tls_settings, credentials)?;
@@ -310,7 +310,7 @@ impl ReloadableEndpoint {
         *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client) = client;
         let previous_credentials =
-            core::mem::replace(&mut lock(&self.endpoint.source).credentials, credentials.clone());
+            core::mem::replace(&mut lock(&self.endpoint.tls_source).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
         if previous_credentials.chain != credentials.chain {
             self.endpoint.generation.set(self.endpoint.generation.get() + 1);
@@ -350,25 +350,25 @@ pub(in crate::quic) fn open_with(
         entropy: environment.entropy,
         role: role.clone(),
         timeouts,
-        renewals: 0,
+        renewal_count: 0,
     };
     let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
     if !matches!(role, EndpointRole::Gossip { .. }) {
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
     let acceptor = acceptor(&tls_settings, credentials)?;
-    let server = acceptor.as_ref().map(Acceptor::config);
+    let server_config = acceptor.as_ref().map(Acceptor::config);
     let socket = Arc::clone(&environment.socket);
     let runtime = Arc::clone(&environment.runtime);
-    let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
+    let quinn = quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)?;
     let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
     let names = Arc::new(NameCache::new(Arc::clone(&environment.resolver)));
-    let source =
+    let tls_source =
         Arc::new(Mutex::new(TlsSource { settings: tls_settings.clone(), credentials: credentials.clone() }));
     let trust =
         Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
     let acceptor = Arc::new(Mutex::new(acceptor));
-    let endpoint = Endpoint { quinn, client, names, source, trust, acceptor, generation: Signal::new(0) };
+    let endpoint = Endpoint { quinn, client, names, tls_source, trust, acceptor, generation: Signal::new(0) };
     let identity = credentials.identity().clone();
     let reloadable = ReloadableEndpoint {
         endpoint: endpoint.clone(),
@@ -480,8 +480,8 @@ fn acceptor(
     if let EndpointRole::Gossip { resumed_sessions } = role {
         let cache = ServerSessionMemoryCache::new(SESSIONS_MAX);
         let resumed = Arc::clone(resumed_sessions);
-        tls.session_storage = Arc::new(CountingSessionStore { cache, resumed });
-        tls.send_tls13_tickets = TICKETS;
+        tls.session_storage = Arc::new(CountingSessionStore { cache, resumed_sessions: resumed });
+        tls.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
     }
     let tls = Arc::new(tls);
     let crypto = QuicServerConfig::try_from(Arc::clone(&tls))
@@ -499,7 +499,7 @@ fn client_config(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<quinn::ClientConfig, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, role, timeouts, renewals } = tls_settings;
+    let TlsSettings { crypto, wall, entropy, role, timeouts, renewal_count } = tls_settings;
     let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
@@ -514,30 +514,30 @@ fn client_config(
     let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport_config(role, *timeouts)));
-    let ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewals)));
-    config.initial_dst_cid_provider(Arc::new(move || lock(&ids).generate_cid()));
+    let connection_ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewal_count)));
+    config.initial_dst_cid_provider(Arc::new(move || lock(&connection_ids).generate_cid()));
     Ok(config)
 }
 
 fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::TransportConfig {
     let mut config = quinn::TransportConfig::default();
-    let mut acknowledgements = quinn::AckFrequencyConfig::default();
-    acknowledgements.ack_eliciting_threshold(ACK_THRESHOLD);
-    let idle = quinn::IdleTimeout::try_from(timeouts.idle).expect("some seconds fit");
+    let mut ack_frequency = quinn::AckFrequencyConfig::default();
+    ack_frequency.ack_eliciting_threshold(ACK_THRESHOLD);
+    let idle_timeout = quinn::IdleTimeout::try_from(timeouts.idle).expect("some seconds fit");
     let mut mtu_discovery = quinn::MtuDiscoveryConfig::default();
     mtu_discovery.upper_bound(DATAGRAM_BYTES_MAX);
     config
         .congestion_controller_factory(Arc::new(CongestionFactory))
         .mtu_discovery_config(Some(mtu_discovery))
-        .max_idle_timeout(Some(idle))
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .ack_frequency_config(Some(acknowledgements))
+        .max_idle_timeout(Some(idle_timeout))
+        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .ack_frequency_config(Some(ack_frequency))
         .initial_rtt(INITIAL_RTT)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
-        .max_concurrent_uni_streams(VarInt::from_u32(LANES))
-        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
+        .max_concurrent_uni_streams(VarInt::from_u32(LANE_COUNT))
+        .max_concurrent_bidi_streams(VarInt::from_u32(REQUEST_STREAMS_MAX))
         .datagram_receive_buffer_size(None);
     if matches!(role, EndpointRole::Gossip { .. }) {
         config
@@ -548,7 +548,7 @@ fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::Transport
             .mtu_discovery_config(Some(quinn::MtuDiscoveryConfig::default()))
             .datagram_receive_buffer_size(Some(DATAGRAM_RECEIVE_BYTES))
             .datagram_send_buffer_size(DATAGRAM_SEND_BYTES)
-            .max_concurrent_bidi_streams(VarInt::from_u32(GOSSIP_STREAMS))
+            .max_concurrent_bidi_streams(VarInt::from_u32(GOSSIP_STREAMS_MAX))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .stream_receive_window(VarInt::from_u32(GOSSIP_WINDOW_BYTES))
             .receive_window(VarInt::from_u32(GOSSIP_WINDOW_BYTES * 2));
@@ -560,7 +560,7 @@ fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::Transport
 #[derive(Debug)]
 struct CountingSessionStore {
     cache: Arc<ServerSessionMemoryCache>,
-    resumed: Arc<AtomicU64>,
+    resumed_sessions: Arc<AtomicU64>,
 }
 
 impl StoresServerSessions for CountingSessionStore {
@@ -576,7 +576,7 @@ impl StoresServerSessions for CountingSessionStore {
     fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
         let session = self.cache.take(key);
         if session.is_some() {
-            self.resumed.fetch_add(1, Ordering::Relaxed);
+            self.resumed_sessions.fetch_add(1, Ordering::Relaxed);
         }
         session
     }
@@ -601,9 +601,9 @@ fn tls_error(error: rustls::Error) -> CredentialsError {
 /// Returns the configuration of an endpoint that takes all its randomness from `entropy`.
 fn endpoint_config(secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(secret)));
-    let ids = entropy.stream("quic connection ids", 0);
+    let connection_ids = entropy.stream("quic connection ids", 0);
     config.rng_seed(Some(secrets(entropy).rng_seed)).grease_quic_bit(false);
-    config.cid_generator(move || Box::new(SeededConnectionIds(ids.clone())));
+    config.cid_generator(move || Box::new(SeededConnectionIds(connection_ids.clone())));
     config
 }
 
