@@ -159,6 +159,7 @@ fn describe(after: LogIndex, kept: LogIndex) -> String {
 pub struct History<V> {
     /// Changes, each with its size in bytes. Copies of the history share them.
     changes: VecDeque<(Arc<Change<V>>, usize)>,
+    /// Sum of those sizes.
     bytes: usize,
     /// Index up to which changes are unknown or compacted.
     kept: LogIndex,
@@ -173,9 +174,9 @@ impl<V> History<V> {
 
     /// Appends a change whose values take `length` bytes. Call [`trim`](History::trim) after each command.
     pub fn record(&mut self, change: Change<V>, length: usize) {
-        let length = length + change.key.len();
-        self.bytes += length;
-        self.changes.push_back((Arc::new(change), length));
+        let change_bytes = length + change.key.len();
+        self.bytes += change_bytes;
+        self.changes.push_back((Arc::new(change), change_bytes));
     }
 
     /// Drops the oldest changes until the history is within [`CHANGES_MAX`] and [`CHANGE_BYTES_MAX`].

@@ -8,6 +8,9 @@ use core::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+/// The version of a state machine whose log has activated no other.
+pub(super) const FIRST_VERSION: u16 = 1;
+
 /// The name of a state machine, and the range of its versions that a binary supports.
 ///
 /// The name keeps a node with a different state machine out of the cluster. The versions make rolling upgrades safe:
@@ -18,8 +21,11 @@ use serde::{Deserialize, Serialize};
 /// The default has no name and supports only version 1.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Rules {
+    /// Empty if the state machine has no name.
     name: String,
+    /// Oldest supported version.
     oldest: u16,
+    /// Latest supported version.
     latest: u16,
     /// Previous name of the same state machine.
     former: Option<String>,
@@ -37,7 +43,7 @@ impl Rules {
     /// All nodes of a cluster must use the same name. To change it later, use [`formerly`](Rules::formerly).
     #[must_use]
     pub fn new(name: impl Into<String>, versions: RangeInclusive<u16>) -> Rules {
-        let oldest = (*versions.start()).max(1);
+        let oldest = (*versions.start()).max(FIRST_VERSION);
         Rules { name: name.into(), oldest, latest: (*versions.end()).max(oldest), former: None }
     }
 
@@ -96,7 +102,7 @@ impl Rules {
 
     /// Checks that this binary can replay a command of the version that was active. `None` stands for version 1.
     pub(crate) fn check_replay(&self, active: Option<&RulesInForce>) -> Result<(), OtherRules> {
-        let version = active.map_or(1, |active| active.version);
+        let version = active.map_or(FIRST_VERSION, |active| active.version);
         if self.versions().contains(&version) {
             return Ok(());
         }
@@ -115,7 +121,7 @@ impl Rules {
     }
 
     /// Returns the version that a leader with this binary activates next, and whether all members support it. `is_new_cluster`
-    /// means that the cluster has not applied any command yet.
+    /// means that the cluster has not applied any command yet. A member whose rules are unknown is `None`.
     pub(crate) fn next(
         &self,
         active: Option<&RulesInForce>,
@@ -129,7 +135,8 @@ impl Rules {
             members.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
         let version = match active {
             None if is_new_cluster => oldest_common_version,
-            None => 1,
+            None => FIRST_VERSION,
+            // A new name is activated first, with the same version.
             Some(active) if active.name != self.name => active.version,
             Some(active) => active.version + 1,
         };

@@ -121,7 +121,8 @@ pub fn encoded_length<T: Serialize>(value: &T) -> usize {
 pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes_max: usize) -> Option<bool> {
     match bincode::serde::encode_into_writer(value, BoundedWriter { remaining_bytes: bytes_max }, FORMAT) {
         Ok(()) => Some(false),
-        Err(error) => matches!(error, EncodeError::UnexpectedEnd).then_some(true),
+        Err(EncodeError::UnexpectedEnd) => Some(true),
+        Err(_) => None,
     }
 }
 
@@ -159,6 +160,7 @@ pub(crate) fn bytes<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result
     serializer.serialize_bytes(bytes)
 }
 
+/// A writer that appends to a buffer.
 struct Appender<'a, B>(&'a mut B);
 
 impl<B: BufMut> bincode::enc::write::Writer for Appender<'_, B> {
@@ -220,6 +222,7 @@ fn decode_within<'a, T: Deserialize<'a>>(
     decoded.map(|(SizeLimited(value), decoded_bytes)| (value, decoded_bytes)).map_err(malformed)
 }
 
+/// Decodes a value within the size limit that is passed as the decoder's context.
 struct SizeLimited<T>(T);
 
 impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for SizeLimited<T> {

@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
-/// Bytes by which a quiet flow may be ahead, and bytes of its item that delay it in full. Small items of all flows thus leave before it.
+/// Bytes by which a quiet flow may be ahead of its share. The same number of bytes of its item count in full towards
+/// that item's departure time, so that the small items of all flows leave earlier.
 const QUIET_BYTES: u64 = 16 * 1024;
-/// Factor by which its other bytes delay it less.
+/// Beyond that, an item of a quiet flow is delayed by only its size divided by this number.
 const QUIET_DELAY_DIVISOR: u64 = 1024;
 
 /// The position of an item in its queue.
@@ -25,6 +26,7 @@ const QUIET_DELAY_DIVISOR: u64 = 1024;
 pub(crate) struct Turn {
     /// Virtual time at which the item leaves.
     time: u64,
+    /// Sequence number of the item, which breaks ties.
     serial: u64,
 }
 
@@ -46,8 +48,11 @@ pub(crate) struct FairQueue<F: Ord, T> {
     waiting: SortedMap<F, usize>,
     /// Virtual time at which the last item of each flow ends, until that has passed.
     ends: SortedMap<F, u64>,
+    /// The entries of `ends`, ordered by time.
     by_end: BTreeSet<(u64, F)>,
+    /// The current virtual time.
     time: u64,
+    /// Sequence number of the last item that was queued.
     serial: u64,
 }
 
@@ -72,7 +77,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Queues an item of this many bytes.
     pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> Turn {
-        self.push_as(flow, bytes, item, true)
+        let may_be_quiet = true;
+        self.push_as(flow, bytes, item, may_be_quiet)
     }
 
     /// Like [`FairQueue::push`], if the caller may know that the flow has a backlog. On a long link, such a flow can look quiet.
@@ -101,9 +107,11 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         if !is_wanted(&next_item.item) {
             return None;
         }
-        let end = next_item.span.end;
+        let item_end = next_item.span.end;
         let (_, item) = self.remove_item(turn)?;
-        self.time = self.time.max(self.starts.first().map_or(end, |(start, _)| end.min(*start)));
+        // The virtual time never passes the start of an item that still waits.
+        let earliest_start = self.starts.first().map_or(item_end, |(start, _)| *start);
+        self.time = self.time.max(item_end.min(earliest_start));
         // Each item adds at most one flow, so forgetting two keeps up.
         for _ in 0..2 {
             if let Some(&(end, flow)) = self.by_end.first()
@@ -136,7 +144,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     fn remove_item(&mut self, turn: Turn) -> Option<(F, T)> {
         let Queued { flow, span, item } = self.items.remove(&turn)?;
         self.starts.remove(&(span.start, turn.serial));
-        if let Some(count) = self.waiting.remove(&flow).filter(|count| *count > 1) {
+        let count = self.waiting.remove(&flow).unwrap_or_default();
+        if count > 1 {
             self.waiting.insert(flow, count - 1);
         }
         Some((flow, item))

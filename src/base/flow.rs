@@ -59,6 +59,7 @@ impl Window {
         let period =
             self.round_trip.map_or(PERIOD_MAX, |round_trip| PERIOD_MAX.min(round_trip + QUEUEING_DELAY));
         if elapsed >= period {
+            // More than one period may have passed, so scale the count down to one.
             let bytes_per_period =
                 u128::try_from(self.current).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
             *self = Window {
@@ -85,7 +86,8 @@ impl Window {
 
     /// Returns the size of the window in bytes.
     pub(crate) fn limit(&self) -> usize {
-        Knob::WindowBytes.or(self.current.saturating_add(BYTES_MIN).max(self.previous).min(BYTES_MAX))
+        let window_bytes = self.current.saturating_add(BYTES_MIN).max(self.previous);
+        Knob::WindowBytes.or(window_bytes.min(BYTES_MAX))
     }
 
     /// Returns the number of bytes that one message should carry.

@@ -184,8 +184,10 @@ impl PartitionId {
     #[doc(hidden)]
     #[must_use]
     pub fn tombstones_of(self) -> Option<PartitionId> {
-        let number = self.number.checked_sub(PartitionId::TOMBSTONE_LOG_BIT)?;
-        Some(PartitionId { number, ..self })
+        if self.number & PartitionId::TOMBSTONE_LOG_BIT == 0 {
+            return None;
+        }
+        Some(PartitionId { number: self.number & !PartitionId::TOMBSTONE_LOG_BIT, ..self })
     }
 }
 
@@ -271,7 +273,8 @@ impl FromStr for PeerName {
         let is_bracketed = host.starts_with('[') && host.ends_with(']');
         let is_valid_host =
             host.len() <= DNS_NAME_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
-        if port == 0 || !is_valid_host || (host.contains(':') && !is_bracketed) {
+        let is_ipv6_without_brackets = host.contains(':') && !is_bracketed;
+        if port == 0 || !is_valid_host || is_ipv6_without_brackets {
             return Err(invalid());
         }
         Ok(PeerName(text.into()))

@@ -96,17 +96,25 @@ mod lowered {
 
     use super::Knob;
 
+    /// Capacity of [`Knobs`]. It is at least the number of variants of [`Knob`].
+    const KNOBS_MAX: usize = 32;
+
     thread_local! {
-        static CURRENT: RefCell<Knobs> = const { RefCell::new(Knobs([None; 32])) };
+        static CURRENT: RefCell<Knobs> = const { RefCell::new(Knobs([None; KNOBS_MAX])) };
     }
 
     /// The values of all knobs. The default lowers no limit.
     #[derive(Clone, Copy, Debug, Default)]
-    pub struct Knobs([Option<(Knob, NonZeroU16)>; 32]);
+    pub struct Knobs([Option<(Knob, NonZeroU16)>; KNOBS_MAX]);
 
     /// Keeps [`Knobs`] in effect on this thread until it is dropped.
     #[must_use]
-    pub struct Scope(Knobs, PhantomData<*const ()>);
+    pub struct Scope(
+        /// The values to restore.
+        Knobs,
+        /// Keeps the scope on its thread.
+        PhantomData<*const ()>,
+    );
 
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
         let lowered_knob = CURRENT.with_borrow(|current| {

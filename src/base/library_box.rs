@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub(crate) struct LibraryBox<T> {
     /// `None` only after the drop.
     value: ManuallyDrop<Option<Box<T>>>,
-    /// It is compiled where the box is created.
+    /// Drops the value. The pointer makes the crate that creates the box compile the drop glue, instead of its owner's.
     drop_value: fn(&mut Option<Box<T>>),
 }
 

@@ -28,9 +28,9 @@ impl Seed {
     #[must_use]
     pub fn stream(self, name: &str, index: u64) -> Stream {
         let mut key = [0; 32];
-        key[..8].copy_from_slice(&self.0.to_le_bytes());
-        key[8..16].copy_from_slice(&xxh3_64(name.as_bytes()).to_le_bytes());
-        key[16..24].copy_from_slice(&index.to_le_bytes());
+        let words = [self.0, xxh3_64(name.as_bytes()), index].map(u64::to_le_bytes);
+        // The rest of the key stays zero.
+        key[..size_of_val(&words)].copy_from_slice(words.as_flattened());
         Stream { seeded: ChaCha8Rng::from_seed(key), tape: None }
     }
 
@@ -150,7 +150,8 @@ impl Stream {
         }
         loop {
             let (low, high) = wide_product(self.draw(), bound);
-            // The remainder is less than the bound, so it rarely has to be computed.
+            // A draw is rejected if `low` is below 2^64 mod `bound`. That remainder is less than `bound`, so the first
+            // comparison usually saves the division.
             if low >= bound || low >= bound.wrapping_neg() % bound {
                 return high;
             }
@@ -217,13 +218,7 @@ struct Tape {
 
 /// Multiplies into 128 bits, as (low, high).
 fn wide_product(a: u64, b: u64) -> (u64, u64) {
-    let bytes = (u128::from(a) * u128::from(b)).to_le_bytes();
-    let half = |start: usize| {
-        let mut half_bytes = [0; 8];
-        half_bytes.copy_from_slice(&bytes[start..start + 8]);
-        u64::from_le_bytes(half_bytes)
-    };
-    (half(0), half(8))
+    a.carrying_mul(b, 0)
 }
 
 #[cfg(test)]

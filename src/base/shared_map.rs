@@ -129,6 +129,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
             Bound::Included(key) | Bound::Excluded(key) => self.bound_of(key),
             Bound::Unbounded => self.chunks.keys().next(),
         };
+        // An empty map has no first bound, and yields no chunks.
         let chunks = first_bound.into_iter().flat_map(|first_bound| self.chunks.range::<K, _>(first_bound..));
         chunks.flat_map(move |(_, chunk)| chunk.range::<Q, _>((start, Bound::Unbounded)))
     }
@@ -183,17 +184,19 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     /// Merges a short chunk with the one before it if both fit into one, and removes an empty one.
     fn merge(&mut self, bound: &K) {
         let chunk = &self.chunks[bound];
-        let before = self.chunks.range::<K, _>(..bound).next_back();
-        let fits = before.is_some_and(|(_, before)| {
-            before.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) / 2
+        let previous = self.chunks.range::<K, _>(..bound).next_back();
+        let fits = previous.is_some_and(|(_, previous_chunk)| {
+            previous_chunk.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) / 2
         });
         if !fits && !chunk.is_empty() {
             return;
         }
-        let before = before.map(|(before, _)| before.clone());
-        let chunk = self.chunks.remove(bound).expect("the bound is that of a chunk");
-        if let Some(before) = before.and_then(|before| self.chunks.get_mut(&before)) {
-            Arc::make_mut(before).extend(Arc::unwrap_or_clone(chunk));
+        let previous_bound = previous.map(|(previous_bound, _)| previous_bound.clone());
+        let removed_chunk = self.chunks.remove(bound).expect("the bound is that of a chunk");
+        if let Some(previous_bound) = previous_bound
+            && let Some(previous_chunk) = self.chunks.get_mut(&previous_bound)
+        {
+            Arc::make_mut(previous_chunk).extend(Arc::unwrap_or_clone(removed_chunk));
         }
     }
 }
@@ -203,10 +206,10 @@ fn chunk_for_insert<'a, K: Clone + Ord, V: Clone>(
     chunks: &'a mut Chunks<K, V>,
     key: &K,
 ) -> &'a mut SortedMap<K, V> {
-    if chunks.first_key_value().is_none_or(|(first, _)| key < first) {
-        // The first chunk gets a lower bound.
-        let first = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
-        chunks.insert(key.clone(), first);
+    if chunks.first_key_value().is_none_or(|(first_bound, _)| key < first_bound) {
+        // The key becomes the lower bound of the first chunk, which is created if the map is empty.
+        let first_chunk = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
+        chunks.insert(key.clone(), first_chunk);
     }
     let (_, chunk) = chunks.floor_mut(key).expect("no key is below the first bound");
     Arc::make_mut(chunk)

@@ -19,13 +19,19 @@ impl SpaceBudget {
     /// early, because a follower that lags reports its limit late.
     pub(crate) fn command_limit(self) -> u64 {
         let left_permille = self.left.saturating_mul(1000) / self.left.saturating_add(self.used).max(1);
-        // Eight steps lie between two powers of two, so that commands of similar lengths stop one after the other.
-        let steps = left_permille.min(800) / 10 + left_permille.saturating_sub(800) * 2 / 5;
+        // The limit doubles every eight steps, so that commands of similar lengths stop one after the other. The lower four
+        // fifths of the space span 80 steps (1 byte to 1 KiB), and the top fifth another 80 (1 KiB to 1 MiB).
+        let lower_steps = left_permille.min(800) / 10;
+        let upper_steps = left_permille.saturating_sub(800) * 2 / 5;
+        let steps = lower_steps + upper_steps;
         let doublings = steps / 8;
-        let eighths = 8 + steps % 8;
-        ((eighths << doublings) / 8).min(self.left / 2)
+        // Between two powers of two, the limit grows linearly.
+        let factor_in_eighths = 8 + steps % 8;
+        let limit = (factor_in_eighths << doublings) / 8;
+        limit.min(self.left / 2)
     }
 
+    /// Counts bytes as used, as far as any are left.
     pub(crate) fn take(&mut self, bytes: u64) {
         let bytes = bytes.min(self.left);
         self.left -= bytes;

@@ -75,7 +75,7 @@ pub enum DenialKind {
 impl DenialKind {
     /// Returns the kind of the denial with this text.
     pub(crate) fn of(text: &str) -> DenialKind {
-        // Keys and other names of the user are quoted.
+        // Keys and other names of the user are quoted, and could contain a marker. So stop at the first quote.
         let unquoted_text = text.split('"').next().unwrap_or_default();
         if unquoted_text.contains(REVOKED_MARKER) || unquoted_text.contains(REMOVED_MARKER) {
             DenialKind::Revoked

@@ -56,6 +56,7 @@ pub enum Resource {
 }
 
 impl Resource {
+    /// All kinds except `Produce`, which write access to `Topic` includes.
     const ALL: [Resource; 5] =
         [Resource::Key, Resource::Lock, Resource::Topic, Resource::Group, Resource::Custom];
 
@@ -138,7 +139,7 @@ impl Grant {
         self.resource == resource && self.access >= access
     }
 
-    /// Returns whether these grants leave nothing out.
+    /// Returns whether these grants give write access to all names of every kind of resource.
     pub(super) fn cover_all_resources(grants: &[Grant]) -> bool {
         Grant::all(Access::Write, "").iter().all(|needed| grants.contains(needed))
     }
@@ -147,7 +148,7 @@ impl Grant {
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.is_exact { '=' } else { ':' };
-        if (self.access, self.resource) == (Access::Write, Resource::Produce) {
+        if self.access == Access::Write && self.resource == Resource::Produce {
             return write!(f, "produce topic{separator}{:?}", self.prefix);
         }
         write!(f, "{} {}{separator}{:?}", self.access, self.resource, self.prefix)

@@ -20,7 +20,8 @@ pub struct Permissions<'a> {
     pub caller: &'a Principal,
     /// Its grants for prefixes. [`names`](Self::names) has the exact ones, and those for producing are omitted.
     pub grants: &'a [Grant],
-    /// The first grant of a later feature level, and those after it. They are apart, so that no authorizer misreads them.
+    /// The grants from the first one that needs a feature level above [`ACCESS_CONTROL`]. They are kept out of `grants`,
+    /// where an authorizer would mistake an exact grant for a prefix.
     pub(crate) later_grants: &'a [Grant],
     /// The session of the command, if it has one.
     pub session: Option<LogIndex>,

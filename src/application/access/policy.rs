@@ -53,6 +53,7 @@ pub struct Policy {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct ClientGrants {
     grants: Vec<Grant>,
+    /// Whether the grants cover all resources, so that no request needs a check.
     is_unrestricted: bool,
 }
 
@@ -175,7 +176,8 @@ impl Policy {
     }
 
     fn own_or_inherited_grants(&self, client: &Principal) -> Option<&Arc<ClientGrants>> {
-        self.clients.get(client).or_else(|| self.clients.get(&Caller::Client.into()))
+        let unnamed_client = Principal::from(Caller::Client);
+        self.clients.get(client).or_else(|| self.clients.get(&unnamed_client))
     }
 
     /// Returns the grants that a client has or inherits, with some removed and others added.
@@ -198,12 +200,14 @@ impl Policy {
     ///
     /// Returns a [`Denial`] that names the revocation.
     pub fn check_revocations(&self, sender: &Sender) -> Result<(), Denial> {
-        self.check_certificate(sender, true)
+        let should_check_name = true;
+        self.check_certificate(sender, should_check_name)
     }
 
     /// Checks that the certificate of a sender is not revoked, and optionally its name.
     pub(crate) fn check_certificate(&self, sender: &Sender, should_check_name: bool) -> Result<(), Denial> {
-        if self.revoked.is_empty() || *sender == Caller::Operator.into() {
+        let own_process = Sender::from(Caller::Operator);
+        if self.revoked.is_empty() || *sender == own_process {
             return Ok(());
         }
         let is_checked =

@@ -154,7 +154,8 @@ impl FromStr for Principal {
                 "client" => Caller::Client,
                 "operator" => Caller::Operator,
                 node if name == Name::NONE => {
-                    Caller::Node(NodeId::new(node.strip_prefix("node-")?.parse().ok()?)?)
+                    let node_id: u64 = node.strip_prefix("node-")?.parse().ok()?;
+                    Caller::Node(NodeId::new(node_id)?)
                 }
                 _ => return None,
             };

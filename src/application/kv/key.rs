@@ -37,7 +37,10 @@ impl Key {
 
     /// Looks up a key. Short keys are compared faster with each other than with a slice.
     pub(super) fn find<'a, V: Clone>(map: &'a SharedMap<Key, V>, key: &[u8]) -> Option<&'a V> {
-        Key::short(key).map_or_else(|| map.get(key), |key| map.get(&key))
+        match Key::short(key) {
+            Some(short_key) => map.get(&short_key),
+            None => map.get(key),
+        }
     }
 
     pub(super) fn to_bytes(&self) -> Bytes {

@@ -31,10 +31,11 @@ const RETAINED_ENTRIES: u64 = 1 << 20;
 /// Last change of each group of keys, without those in the history.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct LastChanges {
+    /// Index of the last change of each group, by the prefix of its keys.
     groups: SharedMap<Bytes, LogIndex>,
     /// Number of bytes that the keys of a new group have in common.
     prefix_bytes: usize,
-    /// Index at which the depth last changed.
+    /// Index at which `prefix_bytes` last changed.
     prefix_change_index: LogIndex,
     /// Index up to which the changes of all keys are unknown.
     unknown_until: LogIndex,
@@ -53,6 +54,7 @@ impl LastChanges {
 
     /// Records a change. Indexes must not decrease.
     pub(super) fn record(&mut self, key: &Bytes, change_index: LogIndex) {
+        // Groups that were merged long ago are about to be dropped, so new groups can be precise again.
         if self.prefix_bytes < PREFIX_BYTES_MAX && is_old(self.prefix_change_index, change_index) {
             self.prefix_bytes = PREFIX_BYTES_MAX;
             self.prefix_change_index = change_index;
@@ -90,6 +92,7 @@ impl LastChanges {
     pub(super) fn is_unchanged_after(&self, range: &Range, index: LogIndex) -> bool {
         let start = range.start();
         let is_at_or_before_index = |change_index: &LogIndex| *change_index <= index;
+        // A group with a short prefix contains the start of the range, but sorts before it.
         let shorter_prefixes =
             (0..start.len().min(PREFIX_BYTES_MAX)).filter_map(|length| self.groups.get(&start[..length]));
         let groups_in_range =

@@ -18,6 +18,7 @@ struct UntrimmedHistory {
     last_index: LogIndex,
 }
 
+/// Always equal, so that it does not affect the comparison of two stores.
 impl PartialEq for OversizedCommand {
     fn eq(&self, _: &OversizedCommand) -> bool {
         true
@@ -51,7 +52,11 @@ impl OversizedCommand {
         history: &'a History<Entry>,
         index: LogIndex,
     ) -> Option<impl Iterator<Item = &'a Change<Entry>>> {
-        let untrimmed = self.0.as_ref().filter(|untrimmed| index < untrimmed.last_index)?;
-        Some(untrimmed.history.after(index).ok()?.chain(history.retained_after(index)))
+        let untrimmed = self.0.as_ref()?;
+        if index >= untrimmed.last_index {
+            return None;
+        }
+        let dropped_changes = untrimmed.history.after(index).ok()?;
+        Some(dropped_changes.chain(history.retained_after(index)))
     }
 }

@@ -38,11 +38,10 @@ impl Range {
         let start = prefix.into();
         // The first key after all of these has a greater last byte. A byte of 255 has no successor.
         let last_below_max = start.iter().rposition(|byte| *byte < u8::MAX);
-        let end = last_below_max.map_or(End::Open, |position| {
-            let mut end = start[..=position].to_vec();
-            end[position] += 1;
-            End::Before(end.into())
-        });
+        let Some(position) = last_below_max else { return Range { start, end: End::Open } };
+        let mut end_key = start[..=position].to_vec();
+        end_key[position] += 1;
+        let end = End::Before(end_key.into());
         Range { start, end }
     }
 
@@ -62,6 +61,7 @@ impl Range {
     #[must_use]
     pub fn starting_at(self, start: Bytes) -> Range {
         let is_past_key = self.end == End::Alone && start > self.start;
+        // Moving past a single key leaves an empty range.
         let end = if is_past_key { End::Before(start.clone()) } else { self.end };
         Range { start: start.max(self.start), end }
     }
@@ -95,15 +95,19 @@ impl Range {
 
     /// Returns whether all keys of the range begin with `prefix`.
     pub(super) fn is_within(&self, prefix: &[u8]) -> bool {
-        self.start.starts_with(prefix)
-            && match &self.end {
-                End::Alone => true,
-                End::Before(end) if end.starts_with(prefix) || *end <= self.start => true,
-                End::Before(_) | End::Open => {
-                    let prefix_end = Range::prefix(prefix.to_vec()).end;
-                    prefix_end == End::Open || prefix_end == self.end
-                }
+        if !self.start.starts_with(prefix) {
+            return false;
+        }
+        match &self.end {
+            End::Alone => true,
+            End::Before(end) if end.starts_with(prefix) => true,
+            // The range is empty.
+            End::Before(end) if *end <= self.start => true,
+            End::Before(_) | End::Open => {
+                let prefix_end = Range::prefix(prefix.to_vec()).end;
+                prefix_end == End::Open || prefix_end == self.end
             }
+        }
     }
 
     /// Returns the inclusive lower bound.

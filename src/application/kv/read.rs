@@ -22,6 +22,7 @@ use crate::base::sorted_map::SortedMap;
 const SYSTEM_KEYS_END: &[u8] = b"rivven0";
 
 impl KeyValue {
+    /// Answers a query. If it is a watch that has waited, none of its keys has changed up to `unchanged_until`.
     pub(super) fn answer(&self, query: &Query, unchanged_until: LogIndex) -> Bytes {
         match query {
             Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
@@ -37,20 +38,28 @@ impl KeyValue {
 
     pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
         let read_index = scan.at.unwrap_or_else(|| self.last_index());
-        let mut earlier = SortedMap::new();
+        // For each key that has changed since `read_index`, the entry that it had then, or `None` if it was absent.
+        let mut undo_entries = SortedMap::new();
         if read_index < self.last_index() {
             for change in self.changes_after(&scan.range, read_index)? {
-                earlier.entry(&change.key[..]).or_insert(&change.before);
+                undo_entries.entry(&change.key[..]).or_insert(&change.before);
             }
         }
         let current_entries = self.entries(&scan.range).map(|(key, entry)| (&key[..], entry));
-        let mut unchanged_entries = current_entries.filter(|(key, _)| !earlier.contains_key(key)).peekable();
-        let mut earlier = earlier.iter().filter_map(|(key, entry)| Some((*key, entry.as_ref()?))).peekable();
+        let mut unchanged_entries =
+            current_entries.filter(|(key, _)| !undo_entries.contains_key(key)).peekable();
+        let mut old_entries = undo_entries
+            .iter()
+            .filter_map(|(key, entry)| entry.as_ref().map(|entry| (*key, entry)))
+            .peekable();
+        // Merge the two sorted sequences.
         let entries_at_read_index =
-            core::iter::from_fn(|| match (unchanged_entries.peek(), earlier.peek()) {
-                (Some((key, _)), Some((earlier_key, _))) if earlier_key < key => earlier.next(),
+            core::iter::from_fn(|| match (unchanged_entries.peek(), old_entries.peek()) {
+                (Some((unchanged_key, _)), Some((old_key, _))) if old_key < unchanged_key => {
+                    old_entries.next()
+                }
                 (Some(_), _) => unchanged_entries.next(),
-                (None, _) => earlier.next(),
+                (None, _) => old_entries.next(),
             });
         let limit = scan.limit.clamp(1, Knob::ScanKeys.or(SCANNED_MAX));
         let mut page = Page { entries: Vec::new(), at: read_index, next: None };
@@ -70,6 +79,7 @@ impl KeyValue {
         Ok(page)
     }
 
+    /// Returns a page of ephemeral keys with their sessions. It begins at `first_key` of the first session.
     fn ephemeral_keys(
         &self,
         sessions: &RangeInclusive<LogIndex>,
@@ -102,9 +112,10 @@ impl KeyValue {
             Bound::Included(end) | Bound::Excluded(end) => end <= system_start,
             Bound::Unbounded => false,
         };
-        let before =
-            self.keys.count(start, if ends_before_system_keys { end } else { Bound::Excluded(system_start) });
-        before + self.keys.count(start.max(SYSTEM_KEYS_END), end)
+        let first_part_end = if ends_before_system_keys { end } else { Bound::Excluded(system_start) };
+        let count_before_system = self.keys.count(start, first_part_end);
+        let count_after_system = self.keys.count(start.max(SYSTEM_KEYS_END), end);
+        count_before_system + count_after_system
     }
 
     fn changes(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
@@ -120,10 +131,12 @@ impl KeyValue {
             let mut change = change.clone();
             if answer_bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
                 // All changes of a command are in one answer, but the earlier values may not fit into it.
-                match changes.last() {
-                    Some(last) if last.at < change.at => return Ok(Changes { until: last.at, changes }),
-                    Some(_) | None => change.before = None,
+                if let Some(previous) = changes.last()
+                    && previous.at < change.at
+                {
+                    return Ok(Changes { until: previous.at, changes });
                 }
+                change.before = None;
             }
             answer_bytes += ENTRY_OVERHEAD_BYTES
                 + change.key.len()
@@ -154,6 +167,7 @@ impl KeyValue {
     /// Returns the current entries of a range, in order.
     pub(super) fn entries<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
         let excludes_system_keys = self.excludes_system_keys(range);
+        // If system keys are excluded, the range has two parts: one before them, and one after them.
         let is_in_first_part = move |key: &Key| !excludes_system_keys || key[..] < *SYSTEM_PREFIX.as_bytes();
         let from_start = self.keys.from(Bound::Included(&range.start()[..]));
         let before_system = from_start.take_while(move |(key, _)| is_in_first_part(key));

@@ -52,9 +52,9 @@ impl KeyValue {
         let entry_bytes = |(key, versioned): (&Key, &VersionedEntry)| {
             ENTRY_OVERHEAD_BYTES + key.len() + versioned.entry.value.len()
         };
-        let entries: usize = self.keys.iter().map(entry_bytes).sum();
+        let entries_bytes: usize = self.keys.iter().map(entry_bytes).sum();
         let history_bytes = self.transaction_state.as_ref().map_or(0, |state| state.history.bytes());
-        bytes.reserve(HISTORY_FORMAT_PREFIX.len() + entries + history_bytes);
+        bytes.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + history_bytes);
         match (&self.transaction_state, &self.last_changes) {
             (state, Some(last_changes)) => {
                 bytes.extend_from_slice(&VERSIONS_FORMAT_PREFIX);
@@ -89,8 +89,8 @@ impl KeyValue {
         let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(restore_error)?;
         let keys = values
             .into_iter()
-            .map(|(key, value): (Bytes, _)| (key.into(), entry_without_indexes(value).into()));
-        let keys = keys.collect();
+            .map(|(key, value): (Bytes, _)| (key.into(), entry_without_indexes(value).into()))
+            .collect();
         *self = KeyValue::from_parts(keys, None, None);
         Ok(())
     }

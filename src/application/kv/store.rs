@@ -92,7 +92,7 @@ pub(super) struct TransactionState {
 
 impl TransactionState {
     pub(super) fn ephemeral_keys_of(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
-        // The tuple is the lowest one of its session.
+        // No key sorts before the empty one.
         let ephemeral_keys = self.ephemeral_keys.iter_from((session, Bytes::new()));
         ephemeral_keys.take_while(move |((holder, _), ())| *holder == session).map(|((_, key), ())| key)
     }
@@ -156,7 +156,7 @@ impl StateMachine for KeyValue {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        self.apply_in(&Context::at_first_level(index), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
@@ -167,10 +167,10 @@ impl StateMachine for KeyValue {
             self.enable_versions();
         }
         let answer = match Transaction::decode(command) {
-            None => {
-                let command = codec::decode_borrowed::<BorrowedCommand<'_>>(command);
-                command.map_or(Answer::Malformed, |command| self.execute(context, &command)).encode()
-            }
+            None => match codec::decode_borrowed::<BorrowedCommand<'_>>(command) {
+                Ok(command) => self.execute(context, &command).encode(),
+                Err(_) => Answer::Malformed.encode(),
+            },
             Some(_) if context.feature_level < TRANSACTIONS => {
                 encode_answer::<Transacted>(&Err(Refusal::FeatureLevel { level: context.feature_level }))
             }
@@ -194,7 +194,7 @@ impl StateMachine for KeyValue {
         state.last_index = context.index;
         let ephemeral_keys: Vec<Bytes> = state.ephemeral_keys_of(session).cloned().collect();
         for key in ephemeral_keys {
-            drop(self.set(key, None));
+            self.set(key, None);
         }
         self.trim_history();
     }
@@ -212,7 +212,10 @@ impl StateMachine for KeyValue {
     /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
     fn grows(&self, command: &[u8]) -> bool {
         let is_long = command.len() > EPHEMERAL_COMMAND_BYTES_MAX;
-        let is_growing_put = |operation: &Operation| matches!(operation, Operation::Put { is_held, .. } if is_long || !is_held);
+        let is_growing_put = |operation: &Operation| match operation {
+            Operation::Put { is_held, .. } => is_long || !is_held,
+            Operation::Delete(_) | Operation::Scan(_) => false,
+        };
         match Transaction::decode(command) {
             Some(transaction) => transaction.is_ok_and(|transaction| {
                 transaction.then.iter().chain(&transaction.otherwise).any(is_growing_put)

@@ -31,7 +31,9 @@ pub(crate) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
     let rest = parts.next()?;
     let name = rest.get(..name_length)?;
     let is_queue = QUEUE_KINDS.contains(&kind) && rest.get(name.len()) == Some(&b'/');
-    is_queue.then_some((name, key.len() - rest.len() + name.len() + 1))
+    let name_offset = key.len() - rest.len();
+    let prefix_length = name_offset + name.len() + "/".len();
+    is_queue.then_some((name, prefix_length))
 }
 
 /// Escapes the name of a group or a topic. One name begins with another exactly if the same holds for the results.

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes};
 use super::own::{OWN_COMMAND_PREFIX, OWN_QUERY_PREFIX, own_query, strip_own_command, strip_own_query};
 use super::store::KeyValue;
 use crate::application::access::Authorizer;
+use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
 };
@@ -19,6 +20,8 @@ const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
 const LENGTH_PREFIX_BYTES: usize = 8;
 /// Index of the last change of a state machine that was restored. It counts as recent.
 const UNKNOWN_INDEX: LogIndex = LogIndex::new(u64::MAX);
+/// An index that no history has compacted.
+const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 
 /// Runs the built-in key-value store next to your own state machine, on the same Raft log.
 ///
@@ -67,8 +70,10 @@ impl<'a> Destination<'a> {
         bytes: &'a [u8],
         unprefixed: Option<&'a [u8]>,
     ) -> Destination<'a> {
+        if version < first_versions.store {
+            return Destination::Machine(bytes);
+        }
         match unprefixed {
-            _ if version < first_versions.store => Destination::Machine(bytes),
             Some(unprefixed) if version >= first_versions.machine => Destination::Machine(unprefixed),
             Some(_) | None => Destination::Store(bytes),
         }
@@ -82,9 +87,9 @@ impl<S: StateMachine> WithMap<S> {
         WithMap {
             store: KeyValue::default(),
             machine,
-            map_since: 1,
-            machine_since: 1,
-            version: 1,
+            map_since: FIRST_VERSION,
+            machine_since: FIRST_VERSION,
+            version: FIRST_VERSION,
             last_machine_change: LogIndex::default(),
         }
     }
@@ -134,8 +139,7 @@ impl<S: StateMachine> WithMap<S> {
 
     /// Returns whether the user's state machine can tell which keys have changed.
     fn reports_keys(&self) -> bool {
-        // No history has compacted an index so far in the future.
-        self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
+        self.machine.changed_keys(FAR_FUTURE_INDEX).is_some()
     }
 
     fn route<'a>(&self, version: u16, bytes: &'a [u8], unprefixed: Option<&'a [u8]>) -> Destination<'a> {
@@ -178,7 +182,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        self.apply_in(&Context::at_first_level(index), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
@@ -281,7 +285,9 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if self.last_machine_change > after {
             match self.machine.changed_keys(after) {
                 Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| own_query(key))),
+                // Its history does not reach back so far.
                 None if self.reports_keys() => return None,
+                // All waiting queries of such a state machine wait for the bare prefix.
                 None => keys.push(Bytes::from_static(OWN_QUERY_PREFIX)),
             }
         }
@@ -350,7 +356,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.restore_as(1, snapshot)
+        self.restore_as(FIRST_VERSION, snapshot)
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
@@ -450,8 +456,8 @@ struct EncodedParts<'a> {
 fn split_combined(snapshot: &[u8]) -> Result<EncodedParts<'_>, RestoreError> {
     let malformed = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
     let rest = snapshot.strip_prefix(&COMBINED_PREFIX).ok_or_else(malformed)?;
-    let (store_bytes, rest) = rest.split_first_chunk::<LENGTH_PREFIX_BYTES>().ok_or_else(malformed)?;
-    let store_bytes = to_usize(u64::from_le_bytes(*store_bytes));
+    let (length_prefix, rest) = rest.split_first_chunk::<LENGTH_PREFIX_BYTES>().ok_or_else(malformed)?;
+    let store_bytes = to_usize(u64::from_le_bytes(*length_prefix));
     let (store, machine) = rest.split_at_checked(store_bytes).ok_or_else(malformed)?;
     Ok(EncodedParts { store, machine })
 }
@@ -543,9 +549,9 @@ mod tests {
         assert_eq!(both.query(&own_query(b"?")), "a?");
         assert_eq!(value(&both.query(b"key")), Some("v".into()));
         let mut copy = WithMap::new(Journal::default());
-        copy.restore_as(1, &both.snapshot()).unwrap();
+        copy.restore_as(FIRST_VERSION, &both.snapshot()).unwrap();
         assert_eq!((copy.machine(), copy.map()), (both.machine(), both.map()));
-        assert!(copy.restore_as(1, b"else").is_err());
+        assert!(copy.restore_as(FIRST_VERSION, b"else").is_err());
         assert_eq!(copy.machine(), both.machine(), "nothing has changed");
     }
 
@@ -578,7 +584,7 @@ mod tests {
         let mut copy = WithMap::new(Journal::default()).map_since(2);
         copy.restore_as(2, &both.snapshot()).unwrap();
         assert_eq!(value(&copy.query(b"key")), Some("v".into()));
-        copy.restore_as(1, &alone.snapshot()).unwrap();
+        copy.restore_as(FIRST_VERSION, &alone.snapshot()).unwrap();
         assert_eq!(copy.machine(), &alone);
     }
 

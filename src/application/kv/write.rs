@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::command::{Answer, BorrowedCommand};
 use super::key::Key;
 use super::last_changes::LastChanges;
-use super::store::{KeyValue, TransactionState, VersionedEntry, entry_without_indexes};
+use super::store::{KeyValue, TransactionState, VersionedEntry};
 use super::system::SYSTEM_PREFIX;
 use super::transaction::{
     DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
@@ -21,6 +21,13 @@ use crate::base::shared_map::SharedMap;
 
 /// Lower bound for the size limit of the history, in bytes.
 const HISTORY_BYTES_MIN: usize = 1024 * 1024;
+
+/// The value to which a key is set.
+pub(super) struct NewValue {
+    value: Bytes,
+    /// The session that the key is attached to, if it is ephemeral.
+    session: Option<LogIndex>,
+}
 
 /// Replaces a value, reusing its allocation if the length is the same and no other reference to it exists. That is
 /// faster than freeing one buffer and allocating another.
@@ -72,13 +79,13 @@ impl KeyValue {
                 Operation::Put { key, value, is_held } => {
                     let requested_session = if is_held { context.session } else { None };
                     let session = self.protected_session(context, &key).or(requested_session);
-                    Outcome::Put(self.set(key, Some((value, session))))
+                    Outcome::Put(self.set(key, Some(NewValue { value, session })))
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
                     let deleted_count = to_u64(keys.len());
                     for key in keys {
-                        drop(self.set(key, None));
+                        self.set(key, None);
                     }
                     Outcome::Deleted(deleted_count)
                 }
@@ -130,7 +137,9 @@ impl KeyValue {
         for operation in operations {
             match operation {
                 Operation::Put { key, is_held: true, .. } => {
-                    context.session.ok_or(Refusal::NoSession)?;
+                    if context.session.is_none() {
+                        return Err(Refusal::NoSession);
+                    }
                     if !is_owned_by_session(key) {
                         new_ephemeral_count += 1;
                     }
@@ -143,6 +152,7 @@ impl KeyValue {
                     }
                 }
                 Operation::Scan(Scan { range, at: Some(read_index), .. }) => {
+                    // This fails if the history does not reach back to that index.
                     drop(self.changes_after(range, *read_index)?);
                 }
                 Operation::Scan(_) => {}
@@ -153,7 +163,7 @@ impl KeyValue {
         }
         let Some(session) = context.session else { return Ok(()) };
         let owned_count =
-            self.transaction_state.iter().flat_map(|state| state.ephemeral_keys_of(session)).count();
+            self.transaction_state.as_ref().map_or(0, |state| state.ephemeral_keys_of(session).count());
         if owned_count + new_ephemeral_count > Knob::SessionKeys.or(HELD_MAX) {
             Err(Refusal::SessionFull)
         } else {
@@ -165,70 +175,77 @@ impl KeyValue {
     fn put(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         if self.has_history() {
             let session = self.protected_session(context, key);
-            self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), session)));
+            let new_value = NewValue { value: Bytes::copy_from_slice(value), session };
+            self.set(Bytes::copy_from_slice(key), Some(new_value));
         } else {
-            let has_versions = self.has_versions();
-            let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
-            let mut previous_length = None;
-            let overwrite = |versioned: &mut VersionedEntry| {
-                previous_length = Some(versioned.entry.value.len());
-                overwrite(&mut versioned.entry.value, value);
-                versioned.entry.modified = index;
-                if has_versions {
-                    versioned.version += 1;
-                }
-            };
-            let new_entry = || {
-                Entry {
-                    created: index,
-                    modified: index,
-                    ..entry_without_indexes(Bytes::copy_from_slice(value))
-                }
-                .into()
-            };
-            self.keys.change_or_insert(key.into(), overwrite, new_entry);
-            self.bytes += value.len();
-            match previous_length {
-                Some(length) => self.bytes -= length,
-                None => self.bytes += key.len(),
-            }
+            self.put_without_history(context, key, value);
         }
     }
 
-    /// Sets a key to a value with an optional session, or deletes the key. Returns the previous entry. The history must
-    /// have started.
-    pub(super) fn set(&mut self, key: Bytes, value: Option<(Bytes, Option<LogIndex>)>) -> Option<Entry> {
+    /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
+    fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
+        let has_versions = self.has_versions();
+        let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
+        let mut previous_length = None;
+        let update_entry = |versioned: &mut VersionedEntry| {
+            previous_length = Some(versioned.entry.value.len());
+            overwrite(&mut versioned.entry.value, value);
+            versioned.entry.modified = index;
+            if has_versions {
+                versioned.version += 1;
+            }
+        };
+        let new_entry = || {
+            let value = Bytes::copy_from_slice(value);
+            VersionedEntry::from(Entry { value, created: index, modified: index, session: None })
+        };
+        self.keys.change_or_insert(key.into(), update_entry, new_entry);
+        self.bytes += value.len();
+        match previous_length {
+            Some(length) => self.bytes -= length,
+            None => self.bytes += key.len(),
+        }
+    }
+
+    /// Sets a key, or deletes it if `new_value` is `None`. Returns the previous entry. The history must have started.
+    pub(super) fn set(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
         let has_versions = self.has_versions();
         let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
         let index = state.last_index;
-        let (created, version) = Key::find(&self.keys, &key)
-            .map_or((index, 0), |versioned| (versioned.entry.created, versioned.version));
-        let after = value.map(|(value, session)| Entry { value, created, modified: index, session });
-        let before = match after.clone() {
+        let existing = Key::find(&self.keys, &key);
+        let created = existing.map_or(index, |versioned| versioned.entry.created);
+        let old_version = existing.map_or(0, |versioned| versioned.version);
+        let new_entry =
+            new_value.map(|NewValue { value, session }| Entry { value, created, modified: index, session });
+        let replaced = match new_entry.clone() {
             Some(entry) => {
                 // Releases before 0.1.2 have no version counter, and all replicas must agree.
-                let version = if has_versions { version + 1 } else { 1 };
+                let version = if has_versions { old_version + 1 } else { 1 };
                 self.keys.insert(key.clone().into(), VersionedEntry { entry, version })
             }
             None => self.keys.remove(&key[..]),
         };
-        let before = before.map(|versioned| versioned.entry);
-        let session = |entry: &Option<Entry>| entry.as_ref().and_then(|entry| entry.session);
-        if let Some(session) = session(&before) {
-            state.ephemeral_keys.remove(&(session, key.clone()));
+        let old_entry = replaced.map(|versioned| versioned.entry);
+        let mut values_bytes = 0;
+        if let Some(entry) = &old_entry {
+            if let Some(session) = entry.session {
+                state.ephemeral_keys.remove(&(session, key.clone()));
+            }
+            self.bytes -= key.len() + entry.value.len();
+            values_bytes += entry.value.len();
         }
-        if let Some(session) = session(&after) {
-            state.ephemeral_keys.insert((session, key.clone()), ());
+        if let Some(entry) = &new_entry {
+            if let Some(session) = entry.session {
+                state.ephemeral_keys.insert((session, key.clone()), ());
+            }
+            self.bytes += key.len() + entry.value.len();
+            values_bytes += entry.value.len();
         }
-        let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
-        let with_key =
-            |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| key.len() + entry.value.len());
-        self.bytes = self.bytes + with_key(&after) - with_key(&before);
-        let length = length(&before) + length(&after);
-        if before.is_some() || after.is_some() {
-            state.history.record(Change { at: index, key, before: before.clone(), after }, length);
+        if old_entry.is_some() || new_entry.is_some() {
+            let change = Change { at: index, key, before: old_entry.clone(), after: new_entry };
+            state.history.record(change, values_bytes);
         }
-        before
+        old_entry
     }
 
     /// Returns the session that a system key stays attached to when any client overwrites it.

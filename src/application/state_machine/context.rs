@@ -45,6 +45,11 @@ impl Context {
     pub fn new(index: LogIndex, feature_level: u16) -> Context {
         Context { index, feature_level, ..Context::default() }
     }
+
+    /// Creates the context of a call of which only the index is known. It assumes feature level 1.
+    pub(in crate::application) fn at_first_level(index: LogIndex) -> Context {
+        Context::new(index, 1)
+    }
 }
 
 /// The state and the time at which a query runs.

@@ -80,7 +80,8 @@ impl Verified {
     }
 }
 
-/// Hashes the bytes of an encoding regardless of their order, in which those of two equal `HashMap`s differ.
+/// Hashes how often each byte value occurs. The encodings of two equal `HashMap`s differ only in their order, so they
+/// get the same hash.
 pub(crate) fn hash_of_histogram(bytes: &[u8]) -> u64 {
     let mut counts = [0_u64; 256];
     for byte in bytes {

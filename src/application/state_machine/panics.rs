@@ -23,8 +23,13 @@ impl CallError {
 /// Runs `work`, and returns its panic as the error.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, CallError> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        CallError::new(text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message"))
+        if let Some(message) = panic.downcast_ref::<String>() {
+            CallError::new(message)
+        } else if let Some(message) = panic.downcast_ref::<&str>() {
+            CallError::new(message)
+        } else {
+            CallError::new("no message")
+        }
     })
 }
 

@@ -12,6 +12,7 @@ use super::replicated::Replicated;
 use super::{depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::kv::strip_own_command;
+use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Encoding, Frozen, QueryContext, RestoreError, Rules,
     SHORT_COMMAND_BYTES, StateMachine, Verified,
@@ -55,7 +56,7 @@ impl<T: Replicated> Typed<T> {
     /// Wraps the initial state, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: T) -> Typed<T> {
-        Typed { state, version: 1, is_converted: false, has_builtin_format: Arc::default() }
+        Typed { state, version: FIRST_VERSION, is_converted: false, has_builtin_format: Arc::default() }
     }
 
     /// Returns a reference to the wrapped state.
@@ -173,7 +174,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        self.apply_in(&Context::at_first_level(index), command)
     }
 
     /// # Panics
@@ -245,7 +246,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let (query, _) = self.decode_query(query).filter(|(_, mode)| *mode != Some(Mode::Now))?;
+        let (query, mode) = self.decode_query(query)?;
+        if mode == Some(Mode::Now) {
+            return None;
+        }
         self.state.waits(&query).then(|| T::watched_prefix(&query))
     }
 
@@ -264,7 +268,8 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn verifier(&self) -> Option<Decoder> {
         let is_converted = self.is_converted;
         let has_builtin_format = Arc::clone(&self.has_builtin_format);
-        let original = (!has_builtin_format.load(Ordering::Relaxed)).then(|| self.state.clone());
+        let original =
+            if has_builtin_format.load(Ordering::Relaxed) { None } else { Some(self.state.clone()) };
         Some(Decoder::new(move |version, snapshot| {
             let verified = round_trip::check(version, snapshot, original);
             let is_builtin = verified.as_ref().is_ok_and(|verified| verified.encoding != Encoding::Custom);
@@ -290,13 +295,14 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.restore_as(1, snapshot)
+        self.restore_as(FIRST_VERSION, snapshot)
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
         match Self::load(version, snapshot) {
             Ok(mut loaded) => self.install(&mut loaded),
-            // A cluster that has left bincode because it cannot decode the state still has its initial snapshot.
+            // A cluster may have switched to CBOR because bincode cannot decode its state. Its initial snapshot is still in
+            // bincode, and equals the initial state that this node already has.
             Err(_) if codec::is_encoding_of(&self.state, snapshot) => {
                 self.version = version;
                 self.is_converted = T::snapshot_format(version) == SnapshotFormat::Cbor;

@@ -86,10 +86,13 @@ pub trait DatabaseApi: Sized {
     ) -> DatabaseResult<Bytes> {
         let needs_later_version = encoding::split_command(command)
             .is_some_and(|(needed_version, _)| needed_version > context.version);
-        let result = match Self::decode_command(command) {
-            _ if needs_later_version => CommandResult::TooEarly(context.version),
-            Some(command) => CommandResult::Answer(apply(command)?),
-            None => CommandResult::Malformed,
+        let decoded = Self::decode_command(command);
+        let result = if needs_later_version {
+            CommandResult::TooEarly(context.version)
+        } else if let Some(command) = decoded {
+            CommandResult::Answer(apply(command)?)
+        } else {
+            CommandResult::Malformed
         };
         Ok(result.encode())
     }

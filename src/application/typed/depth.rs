@@ -27,7 +27,7 @@ pub(super) fn is_too_deep(error: &CodecError) -> bool {
     matches!(error, CodecError::Malformed(reason) if reason.contains(TOO_DEEP_MESSAGE))
 }
 
-/// Any of serde's decoding roles, with the number of levels that may still be entered.
+/// Wraps a deserializer, a visitor, a seed or an accessor of serde, with the number of levels that may still be entered.
 ///
 /// It supports what bincode does: only the methods for containers recurse.
 struct DepthLimited<T> {

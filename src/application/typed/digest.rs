@@ -11,6 +11,9 @@ use crate::base::sorted_map::SortedMap;
 /// The hashes of the names of a struct's fields, with those of their values.
 pub(super) type FieldDigests = SortedMap<Digest, Digest>;
 
+/// Stands for the name of the only field of a value that has no named fields.
+const UNNAMED_FIELD: Digest = Digest(0);
+
 /// Hashes each field of a struct. A value without named fields counts as one field, and one that CBOR cannot describe as none.
 pub(super) fn hash_fields(value: &impl Serialize) -> FieldDigests {
     let mut cbor = Vec::new();
@@ -21,9 +24,13 @@ pub(super) fn hash_fields(value: &impl Serialize) -> FieldDigests {
 }
 
 fn hash_cbor_fields(cbor: &[u8]) -> FieldDigests {
-    let as_one_field =
-        |_| ciborium::from_reader(cbor).map(|value_digest| FieldDigests::from([(Digest(0), value_digest)]));
-    ciborium::from_reader(cbor).or_else(as_one_field).unwrap_or_default()
+    if let Ok(fields) = ciborium::from_reader(cbor) {
+        return fields;
+    }
+    match ciborium::from_reader(cbor) {
+        Ok(value_digest) => FieldDigests::from([(UNNAMED_FIELD, value_digest)]),
+        Err(_) => FieldDigests::new(),
+    }
 }
 
 /// Hashes all fields of a value together.
@@ -40,6 +47,7 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
+/// Hashes any value. It adds the hashes of the items of a collection, so that their order does not matter.
 struct DigestVisitor;
 
 impl<'de> Visitor<'de> for DigestVisitor {

@@ -30,9 +30,11 @@ pub trait Messages {
     type Query: DeserializeOwned + Serialize;
     type Reply: DeserializeOwned + Serialize;
 
+    /// Returns the name of the state machine and the versions that this binary supports.
     #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only a client asks"))]
     fn supported() -> Rules;
 
+    /// Returns the lowest version that can apply a command.
     fn version_for(command: &Self::Command) -> u16;
 
     /// Returns the limit on the nesting under the latest version.
@@ -135,7 +137,8 @@ pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
     value: &V,
     depth_max: usize,
 ) -> Result<(), CodecError> {
-    decode_exactly::<V>(&codec::try_encode(value)?, depth_max).map(drop)
+    decode_exactly::<V>(&codec::try_encode(value)?, depth_max)?;
+    Ok(())
 }
 
 /// Decodes the answer to a typed command.

@@ -17,10 +17,12 @@ pub(super) fn is_cbor(snapshot: &[u8]) -> bool {
 
 /// Returns whether a snapshot is that of a state in [`SnapshotFormat::Cbor`], and not of some other value.
 pub(super) fn is_cbor_of(state: &impl Serialize, snapshot: &[u8]) -> bool {
+    let Some(cbor) = snapshot.strip_prefix(&CBOR_PREFIX) else { return false };
     let mut encoded = Vec::new();
-    snapshot
-        .strip_prefix(&CBOR_PREFIX)
-        .is_some_and(|rest| ciborium::into_writer(state, &mut encoded).is_ok() && encoded == rest)
+    if ciborium::into_writer(state, &mut encoded).is_err() {
+        return false;
+    }
+    encoded == cbor
 }
 
 /// The format of the snapshots of a [`Replicated`](super::Replicated) state.

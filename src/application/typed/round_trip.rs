@@ -39,11 +39,14 @@ pub(super) fn check<T: Replicated>(
     if reencoded == snapshot {
         return Ok(verified);
     }
-    let original = original.filter(|original| {
-        content_hash.is_some_and(|content_hash| content_hash == digest::hash_value(original))
-    });
-    let has_same_fields = original.is_some();
-    if let Some(original) = original
+    let original_with_same_fields = match (original, content_hash) {
+        (Some(original), Some(content_hash)) if digest::hash_value(&original) == content_hash => {
+            Some(original)
+        }
+        _ => None,
+    };
+    let has_same_fields = original_with_same_fields.is_some();
+    if let Some(original) = original_with_same_fields
         && bytes_may_differ(version, original, &decoded, snapshot, &reencoded)?
     {
         return Ok(verified);
@@ -85,11 +88,12 @@ fn bytes_may_differ<T: Replicated>(
         codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(decoded, &bytes));
     drop(original);
     let reencoded_again = T::load(version, snapshot)?.save(version);
-    Ok(if reencoded_again == reencoded {
-        !has_same_order
-    } else {
-        hash_of_histogram(&reencoded_again) != hash_of_histogram(reencoded)
-    })
+    if reencoded_again == reencoded {
+        // A round trip is repeatable, so only another order of the original's collections explains the difference.
+        return Ok(!has_same_order);
+    }
+    // Two round trips of the same snapshot also yield different bytes, and not only another order.
+    Ok(hash_of_histogram(&reencoded_again) != hash_of_histogram(reencoded))
 }
 
 /// Returns whether `save` varies from call to call. Two calls can agree by chance, if each builds a small `HashMap`.
@@ -108,6 +112,7 @@ fn load_to_same_fields<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Re
     let fields = loaded.iter().flat_map(FieldDigests::keys);
     let mut differing_fields: Vec<_> =
         fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
+    // Load the two snapshots again in turn, and ignore each field that turns out to vary from load to load.
     for (snapshot, first_load) in snapshots.into_iter().zip(&loaded).cycle().take(REPEAT_COUNT) {
         if differing_fields.is_empty() {
             break;

@@ -78,8 +78,11 @@ impl<K, V> SortedMap<K, V> {
 /// The iterator of [`SortedMap::range`].
 #[must_use]
 pub struct Range<'a, K, V> {
+    /// The remaining entries of the first chunk.
     front: &'a [(K, V)],
+    /// The whole chunks between `front` and `back`.
     middle: &'a [Chunk<K, V>],
+    /// The remaining entries of the last chunk.
     back: &'a [(K, V)],
 }
 
@@ -261,7 +264,10 @@ impl<K, V> Iterator for IntoIter<K, V> {
     type Item = (K, V);
 
     fn next(&mut self) -> Option<(K, V)> {
-        self.remaining = self.remaining.checked_sub(1)?;
+        if self.remaining == 0 {
+            return None;
+        }
+        self.remaining -= 1;
         if self.front.len() == 0 {
             self.front = self.middle.next().unwrap_or_else(|| mem::take(&mut self.back)).into_iter();
         }

@@ -13,7 +13,7 @@ pub(super) type Chunk<K, V> = Vec<(K, V)>;
 /// An ordered map. Methods that `BTreeMap` also has behave the same.
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
-    /// The chunks before the last one. None is empty.
+    /// The chunks before the last one. None of them is empty.
     pub(super) leading_chunks: Vec<Chunk<K, V>>,
     /// It is separate, so that a small map needs only one allocation. It may be empty.
     pub(super) last_chunk: Chunk<K, V>,
@@ -111,7 +111,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Ord,
     {
-        // Most keys are ids that ascend.
+        // Most keys are IDs that ascend, and need no search.
         let search_result = match self.last_chunk.as_slice() {
             [.., (last_key, _)] if last_key.cmp(&key).is_lt() => Err(self.end()),
             _ => self.search(&key),
@@ -245,6 +245,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        // The admitted entries begin where those that the bound leaves out end.
         match bound {
             Bound::Included(key) => self.end_position(Bound::Excluded(key)),
             Bound::Excluded(key) => self.end_position(Bound::Included(key)),
@@ -333,7 +334,8 @@ impl<K, V> SortedMap<K, V> {
         entry
     }
 
-    /// Merges a chunk with the next one if it is empty, or if both are short. Then returns the length that it had.
+    /// Merges a chunk with the next one if it is empty, or if both are short. Returns its length before the merge, or
+    /// `None` if nothing was merged.
     #[inline(never)]
     fn merge_with_next(&mut self, chunk_index: usize) -> Option<usize> {
         let length = self.chunk(chunk_index).len();

@@ -30,12 +30,17 @@ fn check_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), De
 
 /// Checks both branches, so that the verdict does not depend on the state.
 fn check_transaction(permissions: &Permissions<'_>, transaction: &Transaction) -> Result<(), Denial> {
-    transaction.conditions.iter().try_for_each(|(name, _)| check_key(permissions, Access::Read, name))?;
-    transaction.then.iter().chain(&transaction.otherwise).try_for_each(|operation| match operation {
-        Operation::Put { key: name, .. } => check_key(permissions, Access::Write, name),
-        Operation::Delete(keys) => check_range(permissions, Access::Write, keys),
-        Operation::Scan(scan) => check_range(permissions, Access::Read, &scan.range),
-    })
+    for (key, _) in &transaction.conditions {
+        check_key(permissions, Access::Read, key)?;
+    }
+    for operation in transaction.then.iter().chain(&transaction.otherwise) {
+        match operation {
+            Operation::Put { key, .. } => check_key(permissions, Access::Write, key)?,
+            Operation::Delete(range) => check_range(permissions, Access::Write, range)?,
+            Operation::Scan(scan) => check_range(permissions, Access::Read, &scan.range)?,
+        }
+    }
+    Ok(())
 }
 
 fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
@@ -43,7 +48,7 @@ fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial
     let keys = match decoded.map_err(|_| malformed())? {
         Query::Scan(scan) => scan.range,
         Query::Count(keys) | Query::Watch { range: keys, .. } => keys,
-        Query::Version(name) => Range::key(name),
+        Query::Version(key) => Range::key(key),
         Query::Held { .. } => {
             return Err(Denial::new("a restricted client may not list the keys of sessions"));
         }
@@ -72,6 +77,7 @@ fn check_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> R
     if *keys == Range::all() {
         return Err(permissions.missing_permission(access, "all keys, so name a prefix"));
     }
+    // The range is denied. Prefer the simpler reason that even its first key is.
     check_key(permissions, access, keys.start())?;
     Err(permissions
         .missing_permission(access, format_args!("the whole range from key {}", quoted(keys.start()))))
@@ -97,6 +103,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
         Access::Read => is_within(system::DESCRIPTIONS_PREFIX),
         Access::Write => permissions.session.is_some_and(|session| is_within(&system::description(session))),
     };
+    // The holders of locks describe their sessions, so a grant for any lock includes the descriptions.
     let has_lock_grant = permissions.matching_grants(access, Resource::Lock).next().is_some();
     if permissions.matching_grants(access, Resource::Group).any(is_within_granted_group)
         || (is_accessible_description && has_lock_grant)

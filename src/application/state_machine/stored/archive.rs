@@ -19,9 +19,15 @@ use super::journal::{self, Header, Phase, Record, Revision, length_of, seal, uns
 use super::messages::{FileChunk, Rows};
 use super::readers::{DatabaseReader, Reader};
 use super::source::{hash_rows, read_file, read_rows};
+use super::transaction::SyncMode;
+use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::context::Context;
 use crate::application::state_machine::panics::CallError;
 use crate::base::id::LogIndex;
+
+/// The ID of the file in a backup. Only a transfer has to tell copies apart.
+const BACKUP_FILE_ID: u64 = 0;
+const CORRUPT_JOURNAL_MESSAGE: &str = "its journal is corrupt";
 
 #[derive(Debug, Deserialize, Serialize)]
 enum Part {
@@ -82,9 +88,7 @@ impl Archive {
                 Part::Head(self.reader.revision)
             }
             NextPart::Rows(_) if self.calls_read < self.reader.revision.call_count => {
-                let record = self.record_after(self.calls_read)?.ok_or("its journal is corrupt")?;
-                self.calls_read = record.end.call_count;
-                Part::Record(record)
+                Part::Record(self.read_next_record()?)
             }
             NextPart::Rows(after_key) => {
                 let chunk = read_rows(&self.reader, after_key, chunk_bytes)?;
@@ -92,12 +96,11 @@ impl Archive {
                 Part::Rows { rows: chunk.rows, is_last: chunk.is_last }
             }
             NextPart::File(offset) => {
-                // A restore needs the records in the file, too.
+                // A restore needs the records in the file, too, so check that all of them are intact.
                 while self.calls_read < self.reader.revision.call_count {
-                    self.calls_read =
-                        self.record_after(self.calls_read)?.ok_or("its journal is corrupt")?.end.call_count;
+                    self.read_next_record()?;
                 }
-                let chunk = read_file(&self.reader, 0, offset, chunk_bytes)?;
+                let chunk = read_file(&self.reader, BACKUP_FILE_ID, offset, chunk_bytes)?;
                 let end_offset = offset + length_of(&chunk.bytes);
                 self.next_part_kind =
                     if end_offset < chunk.file.length { NextPart::File(end_offset) } else { NextPart::End };
@@ -116,6 +119,12 @@ impl Archive {
             calls_read,
             next_part_kind,
         })
+    }
+
+    fn read_next_record(&mut self) -> DatabaseResult<Record> {
+        let record = self.record_after(self.calls_read)?.ok_or(CORRUPT_JOURNAL_MESSAGE)?;
+        self.calls_read = record.end.call_count;
+        Ok(record)
     }
 
     fn record_after(&self, call_count: u64) -> DatabaseResult<Option<Record>> {
@@ -140,7 +149,7 @@ impl Archive {
                 }
             }
         }
-        if is_intact { Ok(()) } else { Err("its journal is corrupt".into()) }
+        if is_intact { Ok(()) } else { Err(CORRUPT_JOURNAL_MESSAGE.into()) }
     }
 }
 
@@ -186,12 +195,12 @@ impl Restorer {
                     engine.header.base_call_count =
                         engine.header.base_call_count.min(record.start.call_count);
                     engine.header.journal_bytes += length_of(&sealed);
-                    engine.write_journal(vec![(record.end.call_count, Some(sealed))], false)?;
+                    engine.write_journal(vec![(record.end.call_count, Some(sealed))], SyncMode::IfDue)?;
                 }
                 Part::Rows { rows, is_last } => {
                     let phase = if is_last { Phase::Complete } else { engine.header.phase.clone() };
                     engine.add_rows(&rows, phase)?;
-                    engine.commit(is_last)?;
+                    engine.commit(SyncMode::forced_if(is_last))?;
                 }
                 Part::File(chunk) => engine.restore_file(&chunk)?,
             }
@@ -219,16 +228,10 @@ impl Engine {
         }
         if self.is_installing() {
             self.position.distrust();
-            loop {
-                match self.install_next_chunk() {
-                    Ok(true) => {}
-                    Ok(false) => break,
-                    Err(error) => {
-                        // No later start may install a file that the database has refused.
-                        self.discard_spool()?;
-                        return Err(error);
-                    }
-                }
+            if let Err(error) = self.install_spool() {
+                // No later start may install a file that the database has refused.
+                self.discard_spool()?;
+                return Err(error);
             }
             if !self.position.is_trusted() {
                 return Err("the restored file cannot be read back".into());
@@ -303,7 +306,7 @@ impl DatabaseHandle {
         let result = self.with(|engine| {
             engine.discard_spool()?;
             if engine.settings.copy_method == CopyMethod::Rows {
-                engine.begin_copy(Revision::default(), 1, Duration::ZERO, None)?;
+                engine.begin_copy(Revision::default(), FIRST_VERSION, Duration::ZERO, None)?;
                 engine.initialize()?;
             } else if !engine.replace_with_empty_file()? {
                 return Err("it is still being read".into());
@@ -314,9 +317,9 @@ impl DatabaseHandle {
                 && let Some(database) = &mut engine.database
             {
                 let version = engine.position.snapshot_version();
-                if version > 1 {
-                    database
-                        .raised(&Context { version, ..Context::new(engine.position.revision().index, 1) })?;
+                if version > FIRST_VERSION {
+                    let context = Context::at_first_level(engine.position.revision().index);
+                    database.raised(&Context { version, ..context })?;
                 }
                 importer.import(&mut **database, version)?;
                 engine.header = Header {
@@ -325,7 +328,7 @@ impl DatabaseHandle {
                     ..Header::default()
                 };
             }
-            engine.write_journal(Vec::new(), true)
+            engine.write_journal(Vec::new(), SyncMode::Force)
         });
         result.map_err(|error| if is_import { DatabaseError::Restore(error.message) } else { error.into() })
     }

@@ -17,9 +17,10 @@ use super::position::ReplayPosition;
 use super::readers::{Allowance, DatabaseReader, Reader, Readers};
 use super::settings::Settings;
 use super::space::Space;
-use super::transaction::OpenTransaction;
+use super::transaction::{OpenTransaction, SyncMode};
 use super::transfer_source::{Receiver, TransferSource};
 use super::views::{OpenView, Views};
+use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::interface::StateMachine;
 use crate::application::state_machine::panics::{CallError, catch_panic};
 use crate::application::state_machine::restore_error::RestoreError;
@@ -32,9 +33,13 @@ use crate::base::time::Instant;
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Least allowance of a reader, in bytes. Otherwise it is the size of the journal.
 const READER_ALLOWANCE_BYTES_MIN: usize = 16 * 1024 * 1024;
-/// Maximum number of old records that one commit deletes, and the bytes after which it deletes no further one.
+/// Maximum number of old records that one commit deletes.
 const TRIMMED_RECORDS_MAX: usize = 256;
+/// Bytes of deleted records after which a commit deletes no further record.
 const TRIMMED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Stands for commits of an unknown or negligible size, so that the next forced sync is not skipped.
+const NOMINAL_UNSYNCED_BYTES: usize = 1;
+
 /// A database, and the node's position in its history.
 pub(super) struct Engine {
     // These three fields hold views, so they come before the database, and are dropped before it.
@@ -50,7 +55,7 @@ pub(super) struct Engine {
     pub(super) version: Option<u16>,
     /// Cluster time at the head, or zero if the database has not recorded it.
     pub(super) time: Duration,
-    /// The snapshots that its anchor names.
+    /// The snapshots in the database's [`Anchor`], which are known to belong to the same history as its rows.
     anchored_snapshots: Vec<Revision>,
     pub(super) position: ReplayPosition,
     /// `None` if no call was made since the last commit.
@@ -93,7 +98,7 @@ impl Engine {
             position: ReplayPosition::new(),
             transaction: None,
             // The last process may have left its commits in the page cache.
-            unsynced_bytes: 1,
+            unsynced_bytes: NOMINAL_UNSYNCED_BYTES,
             checkpoint: LogIndex::default(),
             began_with_recovery: false,
             has_identifying_snapshot: false,
@@ -123,7 +128,7 @@ impl Engine {
         let view = self.committed_view()?;
         let Some((_, sealed_header)) = view.journal(HEADER_RECORD)? else {
             let mut has_rows = false;
-            view.rows_as(1, None, &mut |_, _| {
+            view.rows_as(FIRST_VERSION, None, &mut |_, _| {
                 // The scan ends at the second row.
                 let is_first = !has_rows;
                 has_rows = true;
@@ -134,7 +139,7 @@ impl Engine {
                 return Err(DatabaseError::NotEmpty.into());
             }
             self.initialize()?;
-            return self.write_journal(Vec::new(), false);
+            return self.write_journal(Vec::new(), SyncMode::IfDue);
         };
         if let Some((format, _)) = journal::verify_checksum(&sealed_header)
             && format != FORMAT
@@ -179,7 +184,7 @@ impl Engine {
     /// Commits the open transaction and drops the database, which jobs that are still running would keep open.
     pub(super) fn close(&mut self) {
         // The log has these calls, too.
-        let _ = self.run_guarded(|engine| engine.commit(false));
+        let _ = self.run_guarded(|engine| engine.commit(SyncMode::IfDue));
         self.readers.revoke_all();
         self.transfer_source.receivers.clear();
         self.views.clear_cache();
@@ -212,19 +217,21 @@ impl Engine {
             self.version = Some(self.head_version());
         }
         self.position.restore_snapshot(revision, version);
-        self.has_identifying_snapshot |= revision.call_count > 0;
+        if revision.call_count > 0 {
+            self.has_identifying_snapshot = true;
+        }
         if is_trusted && revision != self.header.head {
             // The node finds an error through the handle.
             let _ = self.run_guarded(Engine::write_anchor);
         } else if is_trusted {
             // The snapshot replaces the log entries from which a restart would repeat the unsynced calls.
-            let _ = self.run_guarded(|engine| engine.commit(true));
+            let _ = self.run_guarded(|engine| engine.commit(SyncMode::Force));
         }
     }
 
     /// Records durably that the rows belong to the history of the node's snapshot.
     pub(super) fn write_anchor(&mut self) -> DatabaseResult<()> {
-        self.commit(false)?;
+        self.commit(SyncMode::IfDue)?;
         self.position.trust();
         // The last snapshot may not be durable yet.
         self.anchored_snapshots = vec![self.position.revision_before_snapshot(), self.position.revision()];
@@ -233,7 +240,7 @@ impl Engine {
             version: self.head_version(),
             time: self.time,
         };
-        self.write_journal(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], true)
+        self.write_journal(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], SyncMode::Force)
     }
 
     /// Returns whether the anchor names the node's snapshot.
@@ -242,7 +249,7 @@ impl Engine {
         revision.call_count > 0 && self.anchored_snapshots.contains(&revision)
     }
 
-    /// Checks that the database contains the node's revision, and no call after the `last_index` index of its log.
+    /// Checks that the database contains the node's revision, and no call after the `last_index` of its log.
     pub(super) fn find_gap(&mut self, last_index: LogIndex) -> DatabaseResult<Option<StateGap>> {
         let view = self.view()?;
         let header = &self.header;
@@ -323,7 +330,10 @@ impl Engine {
         if self.is_current() {
             return self.database()?.next_deadline();
         }
-        Ok(self.next_journaled_call()?.filter(|next| next.kind == CallKind::Timer).map(|timer| timer.time))
+        match self.next_journaled_call()? {
+            Some(call) if call.kind == CallKind::Timer => Ok(Some(call.time)),
+            Some(_) | None => Ok(None),
+        }
     }
 
     /// Makes a call at the head of the database.
@@ -339,23 +349,22 @@ impl Engine {
         transaction.push(call);
         // The pages that a deletion frees are not reusable in the same transaction, and the leader may have counted on them.
         if transaction.is_full() || self.space.needs_sync() {
-            self.commit(false)?;
+            self.commit(SyncMode::IfDue)?;
         }
         Ok(answer)
     }
 
     /// Commits the open transaction, if it has any calls.
-    pub(super) fn commit(&mut self, sync: bool) -> DatabaseResult<()> {
+    pub(super) fn commit(&mut self, sync: SyncMode) -> DatabaseResult<()> {
         let Some(OpenTransaction { start, calls, bytes: calls_bytes }) = self.transaction.take() else {
-            return if sync && self.unsynced_bytes > 0 {
-                self.write_journal(Vec::new(), true)
-            } else {
-                Ok(())
-            };
+            if sync == SyncMode::Force && self.unsynced_bytes > 0 {
+                self.write_journal(Vec::new(), SyncMode::Force)?;
+            }
+            return Ok(());
         };
         let has_dropped_readers = self.drop_readers_over_allowance();
         // Some engines reuse the pages of a view only after a sync.
-        let sync = sync || has_dropped_readers;
+        let sync = if has_dropped_readers { SyncMode::Force } else { sync };
         let mut changes = self.trim_journal()?;
         let record = seal(&Record { start, end: self.header.head, calls });
         self.header.journal_bytes += length_of(&record);
@@ -370,19 +379,19 @@ impl Engine {
     pub(super) fn write_journal(
         &mut self,
         mut changes: Vec<JournalChange>,
-        sync: bool,
+        sync: SyncMode,
     ) -> DatabaseResult<()> {
-        let sync = sync
+        let must_sync = sync == SyncMode::Force
             || self.space.needs_sync()
             || self.unsynced_bytes >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES_MAX);
         changes.push((HEADER_RECORD, Some(seal(&self.header))));
         self.views.clear_cache();
-        if sync {
+        if must_sync {
             self.views.record_sync();
         }
-        self.database()?.commit(&changes, sync)?;
-        self.unsynced_bytes = self.unsynced_bytes.max(1);
-        if sync {
+        self.database()?.commit(&changes, must_sync)?;
+        self.unsynced_bytes = self.unsynced_bytes.max(NOMINAL_UNSYNCED_BYTES);
+        if must_sync {
             self.database()?.sync_commits()?;
             self.unsynced_bytes = 0;
             self.space.unsynced_bytes = 0;
@@ -409,27 +418,30 @@ impl Engine {
 
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
     pub(super) fn trim_journal(&mut self) -> DatabaseResult<Vec<JournalChange>> {
-        let journal_bytes_max = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
-        let journal_bytes_max =
-            journal_bytes_max.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
+        let target_bytes = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
+        let journal_bytes_max = target_bytes.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
         let mut deletions = Vec::new();
         self.transfer_source.receiver_blocking_trim = None;
         while self.header.journal_bytes > journal_bytes_max && deletions.len() < TRIMMED_RECORDS_MAX {
-            // The last record stays, because it has the version of the rows.
             let oldest = self.committed_view()?.journal(self.header.base_call_count + 1)?;
-            let Some((number, oldest)) = oldest.filter(|(number, _)| *number < self.header.head.call_count)
-            else {
-                break;
-            };
-            // A corrupt record is of no use to any node.
-            let is_after_snapshot =
-                unseal::<Record>(&oldest).is_some_and(|oldest| oldest.end.index > self.checkpoint);
-            if is_after_snapshot || self.retain_for_receivers(number) {
+            let Some((record_number, sealed_record)) = oldest else { break };
+            // The last record stays, because it has the version of the rows.
+            if record_number >= self.header.head.call_count {
                 break;
             }
-            self.header.base_call_count = number;
-            self.header.journal_bytes = self.header.journal_bytes.saturating_sub(length_of(&oldest));
-            deletions.push((number, None));
+            // A corrupt record is of no use to any node.
+            let is_after_snapshot =
+                unseal::<Record>(&sealed_record).is_some_and(|record| record.end.index > self.checkpoint);
+            if is_after_snapshot {
+                break;
+            }
+            let is_needed_by_receiver = self.retain_for_receivers(record_number);
+            if is_needed_by_receiver {
+                break;
+            }
+            self.header.base_call_count = record_number;
+            self.header.journal_bytes = self.header.journal_bytes.saturating_sub(length_of(&sealed_record));
+            deletions.push((record_number, None));
         }
         #[cfg(feature = "knobs")]
         {
@@ -442,8 +454,8 @@ impl Engine {
     fn retain_for_receivers(&mut self, oldest_record_number: u64) -> bool {
         let allowance = self.allowance();
         let retained_bytes = self.header.journal_bytes;
-        let space_allowance = if self.space.is_low_after(0) { allowance.lost_space_bytes } else { u64::MAX };
-        // The limits of readers apply to one that has a view.
+        let space_allowance = if self.space.is_low() { allowance.lost_space_bytes } else { u64::MAX };
+        // A receiver that is still copying has a view, so `drop_readers_over_allowance` limits it instead.
         let is_over_allowance = |_: &NodeId, receiver: &mut Receiver| {
             let retained_bytes_max =
                 allowance.bytes.saturating_add(receiver.credit_bytes).min(space_allowance);
@@ -467,7 +479,7 @@ impl Engine {
 
     /// Returns a view of the head.
     pub(super) fn view(&mut self) -> DatabaseResult<Arc<OpenView>> {
-        self.commit(false)?;
+        self.commit(SyncMode::IfDue)?;
         self.committed_view()
     }
 
@@ -494,7 +506,7 @@ impl Engine {
 
     /// Takes all views away before the state is replaced. Returns whether the last read has returned.
     pub(super) fn close_views(&mut self) -> DatabaseResult<bool> {
-        self.commit(false)?;
+        self.commit(SyncMode::IfDue)?;
         self.position.on_replacing_state();
         self.views.clear_cache();
         self.transfer_source.receivers.clear();
@@ -533,7 +545,7 @@ impl Engine {
         self.unsynced_bytes += rows_bytes;
         self.space.record_write(rows_bytes);
         self.header.phase = phase;
-        self.write_journal(Vec::new(), false)
+        self.write_journal(Vec::new(), SyncMode::IfDue)
     }
 }
 

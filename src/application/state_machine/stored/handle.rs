@@ -14,6 +14,7 @@ use super::journal::{Phase, StateGap, length_of, seal};
 use super::messages::{Fragment, Request};
 use super::readers::{DatabaseReader, Retention};
 use super::source::{RowDigest, ServeOptions, hash_rows};
+use super::transaction::SyncMode;
 use super::transfer_source::FragmentedChunk;
 use crate::application::state_machine::panics::CallError;
 use crate::base::id::{LogIndex, NodeId};
@@ -22,6 +23,7 @@ use crate::base::time::Instant;
 
 /// Shortest time between two ticks. Rounds that come sooner do not count for the timeouts of transfers.
 const TICK: Duration = Duration::from_millis(900);
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Number of chunks of a spool that one round verifies or installs.
 const CHUNKS_PER_ROUND: usize = 16;
 
@@ -74,6 +76,7 @@ pub(crate) struct Resources {
     pub(crate) command_limit: Option<u64>,
     /// The [cost](super::disk_cost) of the commands that may follow before the next round, if there is a limit.
     pub(crate) window: Option<u64>,
+    /// The free space below which the disk counts as full, in bytes.
     pub(crate) reserve: u64,
     /// The last reader that was dropped since the previous round.
     pub(crate) dropped: Option<DatabaseReader>,
@@ -116,6 +119,7 @@ impl DatabaseHandle {
         lock(&self.0)
     }
 
+    /// Runs `work`. Its error is final: every later call returns it, too.
     pub(super) fn with<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
@@ -129,11 +133,11 @@ impl DatabaseHandle {
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
     ) -> Result<T, CallError> {
         let mut engine = self.lock();
-        engine.run_guarded(|engine| engine.commit(false))?;
+        engine.run_guarded(|engine| engine.commit(SyncMode::IfDue))?;
         catch_failure(|| work(&mut engine))
     }
 
-    /// Sets the directory. One that the application has named stays.
+    /// Sets the directory. The node's data directory never replaces a directory that the user has chosen.
     #[cfg(feature = "storage")]
     pub(crate) fn set_directory(
         &self,
@@ -156,6 +160,7 @@ impl DatabaseHandle {
         }
     }
 
+    /// Returns the database's first error, if there was any.
     pub(crate) fn check_failure(&self) -> Result<(), CallError> {
         self.with(|_| Ok(()))
     }
@@ -163,8 +168,10 @@ impl DatabaseHandle {
     /// Makes all calls durable, so that a snapshot may replace their log entries.
     pub(crate) fn sync(&self) -> Result<(), CallError> {
         self.with(|engine| {
-            engine.has_identifying_snapshot |= engine.position.revision().call_count > 0;
-            engine.commit(true)
+            if engine.position.revision().call_count > 0 {
+                engine.has_identifying_snapshot = true;
+            }
+            engine.commit(SyncMode::Force)
         })
     }
 
@@ -246,15 +253,15 @@ impl Engine {
     /// Commits the open transaction, releases what is no longer needed, and measures the space.
     fn clean_up(&mut self) -> DatabaseResult<()> {
         self.space.release_ballast();
-        self.commit(self.space.needs_sync())?;
+        self.commit(SyncMode::forced_if(self.space.needs_sync()))?;
         // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
         let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
         let has_dropped_readers = self.drop_readers_over_allowance();
-        let sync = has_dropped_readers || (is_out_of_space && self.views.can_release_pages());
+        let must_sync = has_dropped_readers || (is_out_of_space && self.views.can_release_pages());
         // A database that has not been checked may belong to another cluster.
         let deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
-        if sync || !deletions.is_empty() {
-            self.write_journal(deletions, sync)?;
+        if must_sync || !deletions.is_empty() {
+            self.write_journal(deletions, SyncMode::forced_if(must_sync))?;
         }
         self.space.reusable_bytes = 0;
         if self.space.must_trim_journal() {
@@ -265,7 +272,7 @@ impl Engine {
 
     /// Syncs the database, and measures the unused space in its files.
     pub(super) fn measure_reusable(&mut self) -> DatabaseResult<()> {
-        self.commit(true)?;
+        self.commit(SyncMode::Force)?;
         self.views.clear_cache();
         self.space.reusable_bytes = self.database()?.reusable_bytes()?;
         self.space.measure();
@@ -287,13 +294,13 @@ impl Engine {
         }
         if report.gap.is_some() {
             if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
-                // The source is not the reason for the wait, so the node stays with it.
+                // The source is not the reason for the wait. Report an empty chunk, so that the node keeps that source.
                 report.stored = Some((0, TICK));
             } else if let Some((source, chunk)) = chunk
                 && self.receive(source, &chunk)?
             {
                 let transfer_nanos =
-                    length_of(&chunk).saturating_mul(1_000_000_000) / self.settings.transfer_rate.max(1);
+                    length_of(&chunk).saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1);
                 report.stored = Some((length_of(&chunk), Duration::from_nanos(transfer_nanos)));
             }
             for _ in 0..CHUNKS_PER_ROUND {
@@ -303,7 +310,7 @@ impl Engine {
         }
         self.position.on_checked(report.gap);
         // The node acknowledges entries from now on, so a crash must not take the state away again.
-        self.commit(self.position.is_usable())?;
+        self.commit(SyncMode::forced_if(self.position.is_usable()))?;
         if self.position.is_usable() {
             self.position.trust();
             self.discard_spool()?;

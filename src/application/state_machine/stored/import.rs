@@ -62,7 +62,7 @@ pub(super) enum ImportPhase {
     /// No backup of a state in memory is being restored.
     #[default]
     Off,
-    /// One is, but nothing in it has concerned this state machine so far. A wrapper may add it in a later version.
+    /// Such a backup is being restored, but nothing in it has concerned this state machine so far. A wrapper may add it in a later version.
     Unused,
     /// The importer has got a snapshot or a call.
     Loaded,

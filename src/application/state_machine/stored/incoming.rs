@@ -8,8 +8,9 @@ use super::spool::Spool;
 /// A transfer to this node.
 #[derive(Default)]
 pub(super) struct IncomingTransfer {
-    /// Beginning of a chunk that arrives in fragments, and the checksum of that chunk.
+    /// Beginning of a chunk that arrives in fragments.
     pub(super) partial_chunk: Vec<u8>,
+    /// Checksum of that whole chunk.
     pub(super) checksum: u64,
     pub(super) spool: Option<Spool>,
     /// Whether the missing calls have not fitted, so that a copy is tried.
@@ -19,17 +20,20 @@ pub(super) struct IncomingTransfer {
     pub(super) in_place_revision: Option<Revision>,
     /// Disk space that the last chunk lacked.
     pub(super) missing_bytes: Option<u64>,
-    /// Bytes of rows after which that was found. The shortage counts until another attempt gets further.
+    /// Bytes of rows that had arrived when the space ran out. The shortage counts until another attempt gets further.
     pub(super) stopped_at_bytes: u64,
-    /// Ticks that are left of the backoff after that, and its whole length.
+    /// Ticks until a transfer that ran out of space is retried.
     pub(super) backoff_ticks_left: u32,
+    /// Whole length of the last backoff. The next backoff is twice as long.
     pub(super) backoff_ticks: u32,
 }
 
 /// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
 pub(super) struct SizeEstimate {
     pub(super) revision: Revision,
+    /// The key after which the next chunk begins.
     pub(super) after_key: Option<Bytes>,
+    /// Size of the new rows so far.
     pub(super) bytes: u64,
     pub(super) old_rows: OldRows,
 }

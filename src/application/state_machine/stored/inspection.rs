@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Stored;
 use super::engine::Engine;
 use super::journal::{HEADER_RECORD, Header, Phase, Record, length_of, unseal};
+use super::transaction::SyncMode;
 use crate::application::state_machine::context::Context;
 use crate::base::id::LogIndex;
 
@@ -63,13 +64,13 @@ impl Stored {
             return None;
         }
         let view = engine.committed_view().ok()?;
-        let mut next_record_number = 1;
+        let mut next_record_number = HEADER_RECORD + 1;
         let mut trimmable_bytes = 0;
         let (_, sealed_header) = view.journal(HEADER_RECORD).ok()??;
         let head_call_count = unseal::<Header>(&sealed_header)?.head.call_count;
         // The last committed record always stays.
-        while let Some((number, record)) =
-            view.journal(next_record_number).ok()?.filter(|(number, _)| *number < head_call_count)
+        while let Some((number, record)) = view.journal(next_record_number).ok()?
+            && number < head_call_count
             && unseal::<Record>(&record)?.end.index <= engine.checkpoint
         {
             trimmable_bytes += length_of(&record);
@@ -83,10 +84,13 @@ impl Stored {
     pub fn tamper(&self, context: &Context, command: &[u8]) -> bool {
         let tamper = |engine: &mut Engine| {
             engine.database()?.apply(context, command)?;
-            engine.commit(false)?;
-            engine.write_journal(Vec::new(), false)
+            engine.commit(SyncMode::IfDue)?;
+            engine.write_journal(Vec::new(), SyncMode::IfDue)
         };
         let is_current = self.handle.lock().is_current();
-        is_current && self.handle.with(tamper).is_ok()
+        if !is_current {
+            return false;
+        }
+        self.handle.with(tamper).is_ok()
     }
 }

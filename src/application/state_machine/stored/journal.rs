@@ -45,7 +45,7 @@ pub(super) struct Revision {
 
 impl Revision {
     pub(super) fn after_call(self, call: &Call) -> Revision {
-        // The tag tells the kinds of calls apart.
+        // The tag tells the kinds of calls apart. No session has the ID 0, or one of the three highest IDs.
         let (kind_tag, command) = match &call.kind {
             CallKind::Command(command) => (0, &command[..]),
             CallKind::SessionEnd(session) => (session.value(), &[][..]),
@@ -78,6 +78,7 @@ pub(super) struct Call {
 pub(super) enum CallKind {
     Command(Bytes),
     SessionEnd(LogIndex),
+    /// A new version of the state machine becomes active.
     Raise,
     Timer,
     Recovery,
@@ -181,6 +182,7 @@ pub(super) struct Record {
     pub(super) calls: Vec<Call>,
 }
 
+/// Encodes a value between a format byte and a checksum.
 pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
     seal_as(FORMAT, value)
 }
@@ -199,20 +201,25 @@ pub(super) fn verify_checksum(bytes: &[u8]) -> Option<(u8, &[u8])> {
     (xxh3_64(content) == u64::from_le_bytes(*checksum)).then_some((*format, value))
 }
 
+/// Reverses [`seal`]. Returns `None` if the bytes are corrupt or of another format.
 pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     unseal_as(FORMAT, bytes)
 }
 
 pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
-    let (_, value) = verify_checksum(bytes).filter(|(found, _)| *found == format)?;
+    let (actual_format, value) = verify_checksum(bytes)?;
+    if actual_format != format {
+        return None;
+    }
     codec::decode_state(value).ok()
 }
 
 /// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
 pub(super) fn record_after(view: &dyn View, call_count: u64) -> DatabaseResult<Option<Record>> {
     let Some((_, bytes)) = view.journal(call_count.saturating_add(1))? else { return Ok(None) };
-    let record: Option<Record> = unseal(&bytes);
-    Ok(record.filter(|record| (record.start.call_count..record.end.call_count).contains(&call_count)))
+    let Some(record) = unseal::<Record>(&bytes) else { return Ok(None) };
+    let has_next_call = (record.start.call_count..record.end.call_count).contains(&call_count);
+    Ok(has_next_call.then_some(record))
 }
 
 /// Returns whether the journal leads from a revision to the head, with all of its records intact.
@@ -240,7 +247,7 @@ pub(super) fn calls_after(
         return Ok(None);
     }
     if from.call_count >= header.head.call_count {
-        return Ok((from == header.head).then(Vec::new));
+        return Ok(if from == header.head { Some(Vec::new()) } else { None });
     }
     let Some(Record { start: record_start, mut calls, .. }) = record_after(view, from.call_count)? else {
         return Ok(None);

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::database::CopyMethod;
 use super::journal::{Call, Revision, seal, seal_as, unseal, unseal_as};
 
+/// Format of a request that is followed by the receiver's [`CopyMethod`].
 const FORMAT_WITH_METHOD: u8 = 2;
 
 /// What the receiver has.
@@ -86,11 +87,13 @@ pub(super) enum Chunk {
     File(FileChunk),
 }
 
+/// Keys and their values.
 pub(super) type Rows = Vec<(Bytes, Bytes)>;
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct RowsChunk {
     pub(super) revision: Revision,
+    /// The last key of the previous chunk, or `None` in the first chunk.
     pub(super) after_key: Option<Bytes>,
     pub(super) rows: Rows,
     pub(super) is_last: bool,

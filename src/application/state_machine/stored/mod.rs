@@ -91,7 +91,7 @@ use super::interface::StateMachine;
 use super::panics::CallError;
 use super::restore_error::RestoreError;
 use crate::application::access::Authorizer;
-use crate::application::rules::Rules;
+use crate::application::rules::{FIRST_VERSION, Rules};
 use crate::base::id::LogIndex;
 
 /// First bytes of a snapshot.
@@ -116,7 +116,7 @@ pub struct Stored {
     handle: DatabaseHandle,
     rules: Rules,
     authorizer: Authorizer,
-    /// Whether a node has found it. Otherwise nothing would sync the database before the log is compacted.
+    /// Whether a node has called [`StateMachine::stored`]. Otherwise nothing would sync the database before the log is compacted.
     is_registered_with_node: AtomicBool,
 }
 
@@ -133,7 +133,7 @@ impl Stored {
         Ok(Stored { handle, rules, authorizer, is_registered_with_node: AtomicBool::new(false) })
     }
 
-    /// Opens a database like [`open_reader`](Stored::open), so that it can also be restored from the backup of a state in memory.
+    /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
     ///
     /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
     /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
@@ -151,7 +151,7 @@ impl Stored {
     ///
     /// # Errors
     ///
-    /// Fails like [`open_reader`](Stored::open).
+    /// Fails like [`open`](Stored::open).
     pub fn open_with_import<D: Database, M: StateMachine + Send + 'static>(
         database: D,
         previous: M,
@@ -280,7 +280,7 @@ impl StateMachine for Stored {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        self.apply_in(&Context::at_first_level(index), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
@@ -314,6 +314,7 @@ impl StateMachine for Stored {
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let query_waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
         let is_waiting = self.handle.with(query_waits).unwrap_or(false);
+        // The empty prefix matches every key.
         is_waiting.then(Bytes::new)
     }
 
@@ -340,7 +341,7 @@ impl StateMachine for Stored {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.restore_as(1, snapshot)
+        self.restore_as(FIRST_VERSION, snapshot)
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {

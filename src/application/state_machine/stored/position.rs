@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::database::DatabaseResult;
 use super::journal::{Call, Revision, StateGap};
+use crate::application::rules::FIRST_VERSION;
 
 /// How far the node's log has come. This is behind the head of the database while the journal is replayed.
 pub(super) struct ReplayPosition {
@@ -34,7 +35,7 @@ pub(super) enum OnMismatch {
     Fail,
     /// A [forced recovery](super::survivor) skips it, and all later ones.
     Skip,
-    /// That has happened.
+    /// A call has been skipped, so all further calls are skipped, too.
     Skipping,
 }
 
@@ -44,7 +45,7 @@ impl ReplayPosition {
         ReplayPosition {
             revision: Revision::default(),
             revision_before_snapshot: Revision::default(),
-            snapshot_version: 1,
+            snapshot_version: FIRST_VERSION,
             is_usable: false,
             is_trusted: false,
             on_mismatch: OnMismatch::Fail,
@@ -130,13 +131,15 @@ impl ReplayPosition {
     /// Moves past a call, which must be the next recorded one. Returns its recorded answer.
     pub(super) fn replay(&mut self, call: &Call) -> DatabaseResult<Bytes> {
         let next_revision = self.revision.after_call(call);
-        let journaled = self
-            .journaled_calls
-            .pop_front()
-            .filter(|journaled| self.revision.after_call(journaled) == next_revision);
+        let matching_answer = match self.journaled_calls.pop_front() {
+            Some(journaled) if self.revision.after_call(&journaled) == next_revision => {
+                Some(journaled.answer)
+            }
+            Some(_) | None => None,
+        };
         self.revision = next_revision;
-        match journaled {
-            Some(journaled) => Ok(journaled.answer),
+        match matching_answer {
+            Some(answer) => Ok(answer),
             None if self.on_mismatch == OnMismatch::Skip => {
                 self.on_mismatch = OnMismatch::Skipping;
                 Ok(Bytes::new())

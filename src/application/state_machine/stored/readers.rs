@@ -66,8 +66,8 @@ pub(super) struct Reader {
     pub(super) time: Duration,
     pub(super) deadline: Deadline,
     view: Mutex<Option<Arc<OpenView>>>,
-    /// Bytes that it has read, and the most that count.
     read_bytes: AtomicU64,
+    /// Size of the whole state, which limits the credit that reading earns.
     state_bytes: AtomicU64,
 }
 
@@ -110,7 +110,10 @@ impl Reader {
             !self.deadline.has_passed() && visit(key, value)
         })?;
         // A reader that was dropped meanwhile has not seen all rows.
-        self.view().map(drop)
+        if self.is_dropped() {
+            return Err(DROPPED_MESSAGE.into());
+        }
+        Ok(())
     }
 
     pub(super) fn file_length(&self) -> DatabaseResult<u64> {
@@ -142,8 +145,9 @@ struct Registration {
     reader: Weak<Reader>,
     /// A read that ignores its deadline keeps the view after its reader was dropped.
     view: Weak<OpenView>,
-    /// What had been written when it began, and the space on the disk.
+    /// [`Readers::written_bytes`] when the reader began.
     written_bytes_at_start: u64,
+    /// Usable disk space when the reader began.
     usable_bytes: Option<u64>,
     /// Time of the first round of maintenance since then.
     first_seen_at: Option<Instant>,
@@ -161,8 +165,8 @@ pub(super) struct Readers {
     registrations: Vec<Registration>,
     /// Bytes of the journal records that this process has written.
     pub(super) written_bytes: u64,
-    /// Number of readers that were dropped, and the last one that is not reported yet.
     pub(super) dropped_count: u64,
+    /// The last reader that was dropped, until a round of maintenance reports it.
     pub(super) unreported_drop: Option<DatabaseReader>,
 }
 
@@ -188,11 +192,11 @@ impl Readers {
 
     /// Drops the readers that retain more than their allowance. Returns whether there were any.
     pub(super) fn enforce_allowance(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
-        let before = self.dropped_count;
+        let previous_dropped_count = self.dropped_count;
         for registration in core::mem::take(&mut self.registrations) {
             let Some(reader) = registration.reader.upgrade() else { continue };
             let lost_space_bytes = match (registration.usable_bytes, usable_bytes) {
-                (Some(before), Some(now)) => before.saturating_sub(now),
+                (Some(initial_bytes), Some(current_bytes)) => initial_bytes.saturating_sub(current_bytes),
                 (None, _) | (_, None) => 0,
             };
             let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
@@ -204,7 +208,7 @@ impl Readers {
             }
             self.registrations.push(registration);
         }
-        self.dropped_count > before
+        self.dropped_count > previous_dropped_count
     }
 
     pub(super) fn record_dropped(&mut self, purpose: DatabaseReader) {

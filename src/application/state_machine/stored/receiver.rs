@@ -15,10 +15,12 @@ use super::incoming::{OldRows, SizeEstimate};
 use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
 use super::messages::{Chunk, FileChunk, Fragment, ReceiverState, Request, RowsChunk};
 use super::spool::{COPY_FILE, Spool, SpoolContent, Verification};
+use super::transaction::SyncMode;
 use crate::base::features::COPY_METHODS;
 use crate::base::id::NodeId;
 
-/// Most ticks for which a transfer pauses for lack of space.
+/// Shortest and longest backoff of a transfer that lacks space.
+const BACKOFF_TICKS_MIN: u32 = 2;
 const BACKOFF_TICKS_MAX: u32 = 32;
 
 impl Engine {
@@ -74,6 +76,7 @@ impl Engine {
         }
         self.incoming.partial_chunk.extend_from_slice(&bytes);
         if xxh3_64(&self.incoming.partial_chunk) != checksum {
+            // Further fragments follow.
             return Ok(!bytes.is_empty());
         }
         let chunk = core::mem::take(&mut self.incoming.partial_chunk);
@@ -112,11 +115,11 @@ impl Engine {
         for call in calls.into_iter().take(missing_call_count) {
             self.append(call)?;
             let is_synced = self.space.unsynced_bytes == 0;
-            if is_synced && self.space.shortfall(0, self.space.reusable_bytes).is_some() {
+            if is_synced && self.space.is_exhausted() {
                 break;
             }
         }
-        self.commit(false)?;
+        self.commit(SyncMode::IfDue)?;
         // The source has found this revision in its journal. An anchor must not record a guessed version.
         if !self.position.is_trusted() && self.version.is_some() {
             self.write_anchor()?;
@@ -132,25 +135,9 @@ impl Engine {
         chunk: &RowsChunk,
         chunk_bytes: u64,
     ) -> DatabaseResult<bool> {
-        if chunk.after_key.is_none() {
-            self.incoming.estimate = None;
-            self.discard_spool()?;
-            let has_state = self.header.phase == Phase::Complete && self.header.head.call_count > 0;
-            let replaces_in_place = self.incoming.in_place_revision == Some(chunk.revision);
-            if has_state
-                && !replaces_in_place
-                && let Some(directory) = self.space.directory.as_deref()
-            {
-                let mut spool = Spool::create(
-                    directory,
-                    chunk.revision,
-                    version,
-                    Some(source),
-                    SpoolContent::Rows(None),
-                )?;
-                spool.time = time;
-                self.incoming.spool = Some(spool);
-            }
+        let is_first_chunk = chunk.after_key.is_none();
+        if is_first_chunk {
+            self.begin_receiving_rows(source, version, time, chunk.revision)?;
         }
         if let Some(estimate) = self
             .incoming
@@ -162,10 +149,11 @@ impl Engine {
         }
         let Some(spool) = &mut self.incoming.spool else {
             // The first chunk releases the space of the old rows.
-            let fits = chunk.after_key.is_none()
-                || self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes);
-            if !fits {
-                return Ok(false);
+            if !is_first_chunk {
+                let fits = self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes);
+                if !fits {
+                    return Ok(false);
+                }
             }
             return self.store_rows(Some(source), version, time, chunk);
         };
@@ -188,7 +176,31 @@ impl Engine {
         Ok(true)
     }
 
-    /// Measures the next rows of the database, up to twice the `chunk_bytes` of a chunk.
+    /// Discards any earlier copy. Creates a spool for the new copy, unless its rows go straight into the database.
+    fn begin_receiving_rows(
+        &mut self,
+        source: NodeId,
+        version: u16,
+        time: Duration,
+        revision: Revision,
+    ) -> DatabaseResult<()> {
+        self.incoming.estimate = None;
+        self.discard_spool()?;
+        let has_state = self.header.phase == Phase::Complete && self.header.head.call_count > 0;
+        let replaces_in_place = self.incoming.in_place_revision == Some(revision);
+        if has_state
+            && !replaces_in_place
+            && let Some(directory) = self.space.directory.as_deref()
+        {
+            let mut spool =
+                Spool::create(directory, revision, version, Some(source), SpoolContent::Rows(None))?;
+            spool.time = time;
+            self.incoming.spool = Some(spool);
+        }
+        Ok(())
+    }
+
+    /// Measures the next rows of the database, up to twice `chunk_bytes`.
     ///
     /// The size in the header can be far too low, because a short command can write large rows. The chunks in the spool have
     /// fitted without the space of the old rows, so the measurement only has to stay ahead of the later ones.
@@ -273,7 +285,7 @@ impl Engine {
             if chunk.is_last { Phase::Complete } else { Phase::Copying { after_key: chunk.end(), source } };
         self.add_rows(&chunk.rows, phase)?;
         // A survivor can continue with a whole copy, even if the snapshot for it never arrives.
-        self.commit(chunk.is_last)?;
+        self.commit(SyncMode::forced_if(chunk.is_last))?;
         Ok(true)
     }
 
@@ -285,9 +297,12 @@ impl Engine {
             if self.space.shortfall(chunk.file.length, 0).is_some() {
                 // The database may yet refuse a backup, and no node could then supply the old state.
                 let database_file_bytes = if source.is_some() { self.view()?.file_length()? } else { 0 };
-                if !self.check_space_or_back_off(chunk.file.length, database_file_bytes)
-                    || !self.replace_with_empty_file()?
-                {
+                let fits_in_place = self.check_space_or_back_off(chunk.file.length, database_file_bytes);
+                if !fits_in_place {
+                    return Ok(false);
+                }
+                let is_emptied = self.replace_with_empty_file()?;
+                if !is_emptied {
                     return Ok(false);
                 }
             }
@@ -321,7 +336,8 @@ impl Engine {
         self.incoming.missing_bytes = self.space.shortfall(bytes, freed_bytes);
         if self.incoming.missing_bytes.is_some() {
             self.incoming.wants_copy = false;
-            self.incoming.backoff_ticks = (2 * self.incoming.backoff_ticks).clamp(2, BACKOFF_TICKS_MAX);
+            self.incoming.backoff_ticks =
+                (2 * self.incoming.backoff_ticks).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
             self.incoming.backoff_ticks_left = self.incoming.backoff_ticks;
         }
         self.incoming.missing_bytes.is_none()
@@ -332,12 +348,18 @@ impl Engine {
         self.incoming.spool.as_ref().is_some_and(|spool| spool.completed_for_snapshot.is_some())
     }
 
+    /// Verifies and installs all of a complete spool, unless a reader is in the way.
+    pub(super) fn install_spool(&mut self) -> DatabaseResult<()> {
+        while self.install_next_chunk()? {}
+        Ok(())
+    }
+
     /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a reader is in the way.
     pub(super) fn install_next_chunk(&mut self) -> DatabaseResult<bool> {
-        let Some(spool) = self.incoming.spool.as_mut().filter(|spool| spool.completed_for_snapshot.is_some())
-        else {
+        let Some(spool) = &mut self.incoming.spool else { return Ok(false) };
+        if spool.completed_for_snapshot.is_none() {
             return Ok(false);
-        };
+        }
         let directory = self.space.directory()?;
         let Spool { revision, version, time, source, .. } = *spool;
         match (spool.verify_next_chunk(directory)?, &spool.content) {
@@ -353,13 +375,14 @@ impl Engine {
             (Verification::Intact, SpoolContent::Rows(_)) => {
                 // Without space, the spool is deleted, and the rest comes from the source.
                 if let Some(chunk) = spool.read_next_rows(directory)?
-                    && self.space.shortfall(0, self.space.reusable_bytes).is_none()
-                    && self.store_rows(source, version, time, &chunk)?
-                    && !chunk.is_last
+                    && !self.space.is_exhausted()
                 {
-                    return Ok(true);
+                    let is_stored = self.store_rows(source, version, time, &chunk)?;
+                    if is_stored && !chunk.is_last {
+                        return Ok(true);
+                    }
                 }
-                self.commit(true)?;
+                self.commit(SyncMode::Force)?;
             }
         }
         self.discard_spool()?;

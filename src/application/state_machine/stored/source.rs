@@ -24,7 +24,7 @@ pub(crate) struct ServeOptions {
     pub(crate) to: NodeId,
     /// Approximate size of a chunk, in bytes.
     pub(crate) bytes: usize,
-    /// Whether a state that is ahead of this one is replaced.
+    /// Whether this node's state is known to be the latest, so that it replaces even that of a receiver with more calls.
     pub(crate) is_latest: bool,
     /// The ID of the copy, if this request begins one.
     pub(crate) copy_id: u64,
@@ -58,11 +58,14 @@ impl Engine {
             return Ok(ReadPlan::Nothing);
         }
         let mut receiver = Receiver { idle_ticks: 0, is_waiting: true, ..known_receiver };
-        receiver
-            .fragmented_chunk
-            .take_if(|encoded| encoded.receiver_state != request.receiver_state || request.offset == 0);
+        if let Some(cached) = &receiver.fragmented_chunk {
+            let wants_next_fragment = cached.receiver_state == request.receiver_state && request.offset > 0;
+            if !wants_next_fragment {
+                receiver.fragmented_chunk = None;
+            }
+        }
         let plan = match &receiver.fragmented_chunk {
-            Some(encoded) => ReadPlan::Cached(encoded.whole.clone()),
+            Some(cached) => ReadPlan::Cached(cached.whole.clone()),
             None => self.plan_next(&mut receiver, options, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
@@ -78,31 +81,33 @@ impl Engine {
         request: &Request,
     ) -> DatabaseResult<ReadPlan> {
         let head = self.header.head;
-        if let ReceiverState::Complete(after) = request.receiver_state {
-            if let Some(finished_copy) = receiver.copy.take_if(|copy| copy.reader.revision == after) {
+        if let ReceiverState::Complete(receiver_head) = request.receiver_state {
+            if let Some(finished_copy) = receiver.copy.take_if(|copy| copy.reader.revision == receiver_head) {
                 receiver.credit_bytes = finished_copy.reader.credit_bytes();
             }
             let view = self.committed_view()?;
-            let is_supported =
-                |calls: Vec<Call>| calls.iter().all(|call| call.version >= request.lowest_version);
-            if journal::calls_after(&**view, &self.header, after)?.is_some_and(is_supported) {
-                receiver.journal_needed_after = after.call_count;
+            if let Some(calls) = journal::calls_after(&**view, &self.header, receiver_head)?
+                && calls.iter().all(|call| call.version >= request.lowest_version)
+            {
+                receiver.journal_needed_after = receiver_head.call_count;
                 receiver.copy = None;
-                receiver.is_waiting = after.call_count < request.needed_call_count;
-                return Ok(ReadPlan::Calls { view, header: self.header.clone(), start: after });
+                receiver.is_waiting = receiver_head.call_count < request.needed_call_count;
+                return Ok(ReadPlan::Calls { view, header: self.header.clone(), start: receiver_head });
             }
-            if after.call_count > head.call_count && !options.is_latest {
+            if receiver_head.call_count > head.call_count && !options.is_latest {
                 return Ok(ReadPlan::Nothing);
             }
         }
         // Equal revisions have equal rows, so this node can continue a copy that another one has begun.
         let continues_head =
             matches!(request.receiver_state, ReceiverState::Rows(revision, _) if revision == head);
-        let copy = match receiver.copy.take().filter(|copy| !continues_head || copy.reader.revision == head) {
+        if continues_head && receiver.copy.as_ref().is_some_and(|copy| copy.reader.revision != head) {
+            receiver.copy = None;
+        }
+        let is_head_useful = continues_head || head.call_count >= request.needed_call_count;
+        let copy = match receiver.copy.take() {
             Some(copy) => copy,
-            None if !self.transfer_source.can_begin_copy()
-                || (head.call_count < request.needed_call_count && !continues_head) =>
-            {
+            None if !self.transfer_source.can_begin_copy() || !is_head_useful => {
                 return Ok(ReadPlan::Nothing);
             }
             None => OutgoingCopy {
@@ -117,8 +122,8 @@ impl Engine {
         Ok(match request.receiver_state.clone() {
             ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
             _ if sends_file => ReadPlan::File { copy, offset: 0 },
-            ReceiverState::Rows(revision, after) if revision == copy.reader.revision => {
-                ReadPlan::Rows { reader: copy.reader, after_key: after }
+            ReceiverState::Rows(revision, after_key) if revision == copy.reader.revision => {
+                ReadPlan::Rows { reader: copy.reader, after_key }
             }
             ReceiverState::Nothing
             | ReceiverState::Complete(_)
@@ -140,26 +145,31 @@ impl ReadPlan {
         2 * chunk_bytes
     }
 
-    /// Reads a chunk of about `bytes` bytes, and returns it as one fragment.
-    pub(super) fn read(self, request: &Request, bytes: usize) -> DatabaseResult<Fragment> {
+    /// Reads a chunk of about `target_bytes` bytes, and returns it as one fragment.
+    pub(super) fn read(self, request: &Request, target_bytes: usize) -> DatabaseResult<Fragment> {
         let chunk = match self {
             ReadPlan::Cached(chunk) => return Ok(chunk),
             ReadPlan::Nothing => Chunk::Nothing,
             ReadPlan::Calls { view, header, start } => Chunk::Calls {
                 start,
-                calls: read_calls(&**view, &header, start, request.needed_call_count, bytes)?,
+                calls: read_calls(&**view, &header, start, request.needed_call_count, target_bytes)?,
             },
-            ReadPlan::Rows { reader, after_key } => match read_rows(&reader, after_key, bytes) {
-                _ if reader.is_dropped() => Chunk::Nothing,
-                rows if request.method.is_some() => {
+            ReadPlan::Rows { reader, after_key } => {
+                let rows = read_rows(&reader, after_key, target_bytes);
+                // The error of a dropped reader is not one of the database.
+                if reader.is_dropped() {
+                    Chunk::Nothing
+                } else if request.method.is_some() {
+                    // Only a receiver that names its copy method can decode this variant.
                     Chunk::VersionedRows { version: reader.version, time: reader.time, rows: rows? }
+                } else {
+                    Chunk::Rows(rows?)
                 }
-                rows => Chunk::Rows(rows?),
-            },
-            ReadPlan::File { copy, offset } => match read_file(&copy.reader, copy.id, offset, bytes) {
-                _ if copy.reader.is_dropped() => Chunk::Nothing,
-                file => Chunk::File(file?),
-            },
+            }
+            ReadPlan::File { copy, offset } => {
+                let file_chunk = read_file(&copy.reader, copy.id, offset, target_bytes);
+                if copy.reader.is_dropped() { Chunk::Nothing } else { Chunk::File(file_chunk?) }
+            }
         };
         let bytes = Bytes::from(seal(&chunk));
         Ok(Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes })
@@ -176,10 +186,10 @@ fn read_calls(
 ) -> DatabaseResult<Vec<Call>> {
     let mut calls = Vec::new();
     let mut calls_bytes = 0;
-    while let Some(next) =
-        journal::calls_after(view, header, reached_revision)?.filter(|next| !next.is_empty())
+    while let Some(next_calls) = journal::calls_after(view, header, reached_revision)?
+        && !next_calls.is_empty()
     {
-        for mut call in next {
+        for mut call in next_calls {
             if reached_revision.call_count >= call_count_max || calls_bytes >= chunk_bytes {
                 return Ok(calls);
             }
@@ -213,9 +223,14 @@ pub(super) fn read_rows(
     Ok(RowsChunk { revision: reader.revision, after_key, rows, is_last })
 }
 
-/// Reads about `bytes` bytes of the engine's file.
-pub(super) fn read_file(reader: &Reader, id: u64, offset: u64, bytes: usize) -> DatabaseResult<FileChunk> {
-    let chunk_bytes = to_u64(bytes.next_multiple_of(FILE_UNIT_BYTES));
+/// Reads about `target_bytes` bytes of the engine's file.
+pub(super) fn read_file(
+    reader: &Reader,
+    id: u64,
+    offset: u64,
+    target_bytes: usize,
+) -> DatabaseResult<FileChunk> {
+    let chunk_bytes = to_u64(target_bytes.next_multiple_of(FILE_UNIT_BYTES));
     let file = FileId { id, length: reader.file_length()?, chunk_bytes };
     let remaining_bytes =
         file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;

@@ -23,14 +23,15 @@ use crate::base::space_budget::SpaceBudget;
 
 /// Default reserve, in bytes.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
-/// Name of the ballast, and the bytes by which it grows in one round.
+/// Name of the ballast file.
 pub(crate) const BALLAST_FILE: &str = "state.reserve";
+/// Bytes by which the ballast grows in one round.
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which there is a ballast, in reserves.
 const BALLAST_THRESHOLD_RESERVES: u64 = 256;
 /// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
 const UNSYNCED_RESERVES_MAX: u64 = 16;
-/// Below 7/16 of a reserve, the maximum length of a command is this many bytes times the remaining ration, in reserves.
+/// Below 7/16 of a reserve, the maximum length of a command is this many bytes times the remaining budget, in reserves.
 const COMMAND_BYTES_PER_RESERVE: u64 = 2048;
 
 /// Returns the disk space that a command is assumed to take: its length in the log, the journal, the rows and the engine's
@@ -44,6 +45,7 @@ pub(super) struct Space {
     pub(super) directory: Option<Box<dyn Directory>>,
     /// Whether the application has named the directory. Otherwise it is the node's data directory.
     pub(super) is_user_directory: bool,
+    /// The free space below which the disk counts as full, in bytes. The module's table lists the fractions of it.
     pub(super) reserve: u64,
     free_bytes: Option<u64>,
     /// Unused bytes inside the database's files. They are measured only while space is short.
@@ -85,13 +87,9 @@ impl Space {
 
     /// Returns the space that the database can use. The log and the engine's other files need some of it outside.
     pub(super) fn usable_bytes(&self) -> Option<u64> {
-        self.free_bytes.map(|free_bytes| {
-            if free_bytes < self.reserve / 4 {
-                free_bytes
-            } else {
-                free_bytes.saturating_add(self.reusable_bytes)
-            }
-        })
+        let free_bytes = self.free_bytes?;
+        let can_use_reusable_bytes = free_bytes >= self.reserve / 4;
+        Some(if can_use_reusable_bytes { free_bytes.saturating_add(self.reusable_bytes) } else { free_bytes })
     }
 
     pub(super) fn record_write(&mut self, command_bytes: usize) {
@@ -118,8 +116,18 @@ impl Space {
         self.usable_bytes().is_some_and(|usable_bytes| usable_bytes / 3 < self.reserve)
     }
 
+    /// Returns whether less than two reserves are left.
+    pub(super) fn is_low(&self) -> bool {
+        self.is_low_after(0)
+    }
+
+    /// Returns whether a transfer to this node lacks the space to store anything more.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.shortfall(0, self.reusable_bytes).is_some()
+    }
+
     /// Returns whether less than two reserves are left, once the database has taken `additional_bytes` bytes.
-    pub(super) fn is_low_after(&self, additional_bytes: u64) -> bool {
+    fn is_low_after(&self, additional_bytes: u64) -> bool {
         self.usable_bytes()
             .is_some_and(|usable_bytes| usable_bytes.saturating_sub(additional_bytes) / 2 < self.reserve)
     }
@@ -137,7 +145,7 @@ impl Space {
             .min(usable_bytes.saturating_sub(quarter_reserve))
     }
 
-    /// Returns whether the node's own files may take `bytes` more.
+    /// Returns whether two reserves stay free if the node's own files take `bytes` more.
     pub(super) fn can_spare(&self, bytes: u64) -> bool {
         self.free_bytes.is_none_or(|free_bytes| free_bytes.saturating_sub(bytes) / 2 >= self.reserve)
     }
@@ -161,6 +169,7 @@ impl Space {
         self.is_full
     }
 
+    /// Charges the space that commands have taken since the last measurement to the budget, and credits what was freed.
     fn update_budget(&mut self) {
         let left_bytes = self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve / 8);
         let charged_bytes = self.space_budget.left.saturating_sub(left_bytes).min(self.uncharged_bytes);
@@ -174,7 +183,7 @@ impl Space {
 
     /// Returns the length of the longest command that the disk accepts, if it is full.
     ///
-    /// A restart renews the ration. A nearly full disk therefore has a second limit that depends only on the free space, so
+    /// A restart renews the budget. A nearly full disk therefore has a second limit that depends only on the free space, so
     /// that inserts leave space for shorter deletions however often the node restarts.
     pub(super) fn command_limit(&self) -> Option<u64> {
         let mut limit = self.space_budget.command_limit();
@@ -192,6 +201,7 @@ impl Space {
         self.free_bytes.is_some().then_some(window)
     }
 
+    /// Returns the usable bytes beyond the reserve.
     fn headroom(&self) -> u64 {
         self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve)
     }
@@ -210,14 +220,15 @@ impl Space {
 
     /// Writes the next part of the ballast, if the disk may fill but still has space.
     pub(super) fn grow_ballast(&self) -> io::Result<()> {
-        if self.free_bytes.is_none_or(|free_bytes| free_bytes / BALLAST_THRESHOLD_RESERVES > self.reserve)
-            || !self.can_spare(self.reserve / 2)
-        {
+        let may_fill =
+            self.free_bytes.is_some_and(|free_bytes| free_bytes / BALLAST_THRESHOLD_RESERVES <= self.reserve);
+        let ballast_bytes = self.reserve / 2;
+        if !may_fill || !self.can_spare(ballast_bytes) {
             return Ok(());
         }
         let directory = self.directory()?;
         let Some(length) = directory.length(BALLAST_FILE)? else { return directory.create(BALLAST_FILE) };
-        match (self.reserve / 2).saturating_sub(length).min(BALLAST_STEP_BYTES) {
+        match ballast_bytes.saturating_sub(length).min(BALLAST_STEP_BYTES) {
             0 => Ok(()),
             step_bytes => directory.write(BALLAST_FILE, length, &vec![0; to_usize(step_bytes)]),
         }

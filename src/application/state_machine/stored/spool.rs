@@ -67,11 +67,13 @@ pub(super) struct Spool {
     pub(super) end: Cursor,
     /// Once it is complete, the revision of the node's snapshot.
     pub(super) completed_for_snapshot: Option<Revision>,
+    /// Bytes that were appended since the progress was last saved.
     #[serde(skip)]
     unsaved_bytes: usize,
+    /// End of the chunks that this process has read back.
     #[serde(skip)]
     verified: Cursor,
-    /// End of the rows that this process has taken.
+    /// End of the rows that this process has passed on to the database.
     #[serde(skip)]
     installed: Cursor,
 }
@@ -171,12 +173,11 @@ impl Spool {
         let length = match &self.content {
             SpoolContent::File(file) => to_usize(file.chunk_bytes).min(remaining_bytes),
             SpoolContent::Rows(_) => {
-                let Ok(length) =
-                    directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?.try_into()
-                else {
+                let prefix = directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?;
+                let Ok(length_prefix) = <[u8; LENGTH_PREFIX_BYTES]>::try_from(prefix) else {
                     return Ok(None);
                 };
-                to_usize(u64::from_le_bytes(length)).saturating_add(LENGTH_PREFIX_BYTES)
+                to_usize(u64::from_le_bytes(length_prefix)).saturating_add(LENGTH_PREFIX_BYTES)
             }
         };
         if length == 0 || length > remaining_bytes {

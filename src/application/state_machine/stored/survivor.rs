@@ -48,13 +48,14 @@ impl DatabaseHandle {
                 return Ok(None);
             }
             engine.resume_spool()?;
-            while engine.install_next_chunk()? {}
+            engine.install_spool()?;
             let gap = engine.find_gap(last_index)?;
             Ok(if engine.has_fallback_state() { None } else { gap })
         })
     }
 
-    /// Prepares for the calls of a forced recovery, whose log ends at `last_index`, before its marks, and continues at `resume_index`.
+    /// Prepares for the calls of a forced recovery. The survivor's own log ends at `last_index`, and the recovered log
+    /// continues at `resume_index`.
     pub(crate) fn begin_recovery(
         &self,
         last_index: LogIndex,
@@ -90,9 +91,12 @@ impl DatabaseHandle {
         self.with(|engine| {
             let on_mismatch = engine.position.stop_skipping();
             let rows_revision = engine.revision_before(context.index)?;
-            if on_mismatch == OnMismatch::Fail
-                || (on_mismatch == OnMismatch::Skip && engine.position.revision() == rows_revision)
-            {
+            let has_log_led_to_rows = match on_mismatch {
+                OnMismatch::Fail => true,
+                OnMismatch::Skip => engine.position.revision() == rows_revision,
+                OnMismatch::Skipping => false,
+            };
+            if has_log_led_to_rows {
                 return Ok(None);
             }
             engine.position.adopt(rows_revision);

@@ -15,6 +15,7 @@ use super::journal::{Phase, length_of};
 use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, RowsChunk};
 use super::source::ReadPlan;
 use super::spool::{COPY_FILE, Spool, SpoolContent};
+use super::transaction::SyncMode;
 use super::*;
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
@@ -287,7 +288,10 @@ fn replay_of_another_command_fails_unless_an_anchor_vouches_for_the_rows() {
 #[test]
 fn backup_fails_at_a_corrupt_record_only_if_that_may_follow_the_snapshot() {
     let (stored, _) = with_records();
-    stored.handle.with(|engine| engine.write_journal(vec![(3, Some(b"corrupt".to_vec()))], true)).unwrap();
+    stored
+        .handle
+        .with(|engine| engine.write_journal(vec![(3, Some(b"corrupt".to_vec()))], SyncMode::Force))
+        .unwrap();
     assert!(stored.handle.archive_after(LogIndex::new(3)).is_err());
     assert!(stored.handle.archive_after(LogIndex::new(5)).is_ok());
 }
@@ -329,7 +333,10 @@ fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
     let (mut stored, snapshot) = with_records();
     stored.handle.lock().position.trust();
     stored.restore(&snapshot).unwrap();
-    stored.handle.with(|engine| engine.write_journal(vec![(4, Some(b"corrupt".to_vec()))], true)).unwrap();
+    stored
+        .handle
+        .with(|engine| engine.write_journal(vec![(4, Some(b"corrupt".to_vec()))], SyncMode::Force))
+        .unwrap();
     stored.handle.with(Engine::load).unwrap();
     assert_eq!(stored.handle.find_survivor_gap(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
 }
@@ -602,7 +609,7 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     for key in [b"a", b"b", b"c"] {
         engine.database().unwrap().insert(key, &[1; 999]).unwrap();
     }
-    engine.write_journal(Vec::new(), false).unwrap();
+    engine.write_journal(Vec::new(), SyncMode::IfDue).unwrap();
     engine.space.directory = Some(Disk::with_free(0));
     let chunk = |after, key: &'static str, is_last| {
         let rows = vec![(Bytes::from(key), Bytes::from(vec![1_u8; 400]))];

@@ -7,6 +7,20 @@ use crate::base::knobs::Knob;
 /// two, so it is a little less than one.
 const TRANSACTION_BYTES_MAX: usize = 960 * 1024;
 
+/// Whether a commit must be synced.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum SyncMode {
+    /// Only if the engine has a reason of its own, such as too many unsynced bytes.
+    IfDue,
+    Force,
+}
+
+impl SyncMode {
+    pub(super) fn forced_if(condition: bool) -> SyncMode {
+        if condition { SyncMode::Force } else { SyncMode::IfDue }
+    }
+}
+
 /// The calls since the last commit. They become one record of the journal.
 pub(super) struct OpenTransaction {
     /// Revision before the first call.
