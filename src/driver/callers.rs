@@ -91,6 +91,7 @@ impl Callers {
             return;
         };
         match purpose {
+            // A rejection is not measured, and has no vitals.
             _ if matches!(reply, Reply::Rejected(_)) => {}
             Purpose::Command => self.latencies.record(Operation::Commit, now.saturating_since(received_at)),
             Purpose::Read => self.latencies.record(Operation::Read, now.saturating_since(received_at)),
@@ -116,6 +117,7 @@ impl Callers {
     pub(super) fn on_settled(&mut self, now: Instant, node: &mut (impl ObservedNode + ?Sized)) {
         self.latencies.advance(now);
         node.drain_timings(&mut |timing| match timing {
+            // The time that a query waits on purpose is no read latency.
             RequestTiming::QueryWaits(id) => {
                 if let Some(pending_request) = self.pending_requests.get_mut(&id) {
                     pending_request.purpose = Purpose::OtherData;
@@ -148,8 +150,9 @@ impl Callers {
     }
 
     fn vitals(&self, now: Instant, wall_time: WallSeconds) -> Vitals {
-        let node_if_recent = |alarm: Option<Alarm>| {
-            alarm.filter(|alarm| now < alarm.at + ALARM_WINDOW).map(|alarm| alarm.node)
+        let node_if_recent = |alarm: Option<Alarm>| match alarm {
+            Some(alarm) if now < alarm.at + ALARM_WINDOW => Some(alarm.node),
+            Some(_) | None => None,
         };
         let mut vitals = Vitals {
             release: env!("CARGO_PKG_VERSION").to_owned(),

@@ -12,7 +12,7 @@ use crate::raft::{Body, Indexes};
 
 /// Number of batches after any other work for which more of it is expected.
 const BUSY_BATCHES: u8 = 4;
-/// Time after which it is no longer expected, however few batches there were.
+/// Time after which such work is no longer expected, however few batches there were.
 const BUSY_TIME: Duration = Duration::from_millis(10);
 /// Maximum number of entries in the batch of an idle node. The slower of two followers often receives two at once.
 const ENTRIES_MAX: usize = 2;
@@ -81,6 +81,7 @@ impl Demand {
     }
 }
 
+/// Returns whether a message belongs to a read, or carries records or a snapshot. A heartbeat with a context confirms reads.
 fn is_read_or_bulk(message: &Message) -> bool {
     if let Message::Raft(message) = message {
         return matches!(&message.body, Body::Heartbeat { context, .. } if !context.is_empty());

@@ -33,7 +33,7 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     /// It is dropped after the workers, because its observer may own the data directory.
     node: Box<N>,
     inbox: mpsc::Receiver<Inbound>,
-    /// Queue that is read before the inbox. It is closed if inputs have none of their own.
+    /// Queue of the transport's inputs, which is read before the inbox. It is closed if they share the inbox.
     pub(crate) inputs: mpsc::Receiver<Inbound>,
     clock: C,
     /// Time that the observer gets with an output: that of the drain, or of an input during it.
@@ -73,13 +73,14 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         inbox: mpsc::Receiver<Inbound>,
     ) -> EventLoop<N, C, T, W> {
         transport.set_policy(node.policy());
+        let (_, closed_queue) = mpsc::channel(1);
         EventLoop {
             predialed_peers: node.config().peers.clone(),
             node,
             transport,
             workers,
             inbox,
-            inputs: mpsc::channel(1).1,
+            inputs: closed_queue,
             observed_at: clock.now(),
             callers: Callers::new(clock.now()),
             clock,
@@ -213,7 +214,8 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Fires the timers that are due. A clock that has gone back also reaches the node, which panics instead of hanging.
     fn fire_due_timers(&mut self, now: Instant) -> Result<(), DriverError> {
-        if self.node.deadline().is_some_and(|deadline| deadline <= now || now < self.observed_at) {
+        let has_clock_gone_back = now < self.observed_at;
+        if self.node.deadline().is_some_and(|deadline| deadline <= now || has_clock_gone_back) {
             catch_panic(|| self.node.handle_timeout(now))?;
         }
         Ok(())
@@ -229,8 +231,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Send { to, message }) => {
                     unreachable_peers.extend(self.send(to, message.into()))
                 }
-                Some(NodeOutput::Dial(name)) if self.predialed_peers.remove(&name) => {}
-                Some(NodeOutput::Dial(name)) => self.transport.dial(name),
+                Some(NodeOutput::Dial(name)) => {
+                    let was_predialed = self.predialed_peers.remove(&name);
+                    if !was_predialed {
+                        self.transport.dial(name);
+                    }
+                }
                 Some(NodeOutput::HangUp(name)) => self.transport.hang_up(&name),
                 Some(NodeOutput::Gossip(output)) => self.transport.gossip(output),
                 Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),

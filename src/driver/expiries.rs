@@ -12,6 +12,7 @@ pub(crate) struct Expiries(Arc<Mutex<SortedMap<Key, usize>>>);
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Key {
+    /// Expiry of the certificate, in seconds since the Unix epoch.
     expires: u64,
     holder: Principal,
 }
@@ -38,7 +39,9 @@ impl Expiries {
 impl Drop for Entry {
     fn drop(&mut self) {
         let mut counts = lock(&self.expiries.0);
-        if let Some(count @ 2..) = counts.remove(&self.key) {
+        if let Some(count) = counts.remove(&self.key)
+            && count > 1
+        {
             counts.insert(self.key, count - 1);
         }
     }

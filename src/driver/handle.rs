@@ -44,7 +44,7 @@ pub struct Handle {
     inputs: mpsc::Sender<Inbound>,
     /// One permit for each caller that may wait for a slot in the queue.
     caller_permits: Arc<Semaphore>,
-    /// The last sender that was announced in the inbox.
+    /// The last sender that was announced in the inbox. The node attributes each request to the last announced sender.
     announced_sender: Arc<Mutex<Option<Sender>>>,
     /// The last lineage that was announced among the inputs.
     #[cfg(feature = "quic-base")]
@@ -185,7 +185,8 @@ impl Handle {
             // Before the first announcement, the node knows a sender by its role alone.
             let assumed_sender = announced_sender.unwrap_or_else(|| from.into());
             if assumed_sender != *sender {
-                if slot_count == 1 {
+                let has_slot_for_announcement = slot_count == 2;
+                if !has_slot_for_announcement {
                     continue;
                 }
                 *announced_sender = Some(*sender);

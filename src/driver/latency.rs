@@ -93,6 +93,7 @@ impl Latencies {
         let mut tail_count = 0;
         for bucket in (0..BUCKET_COUNT).rev() {
             tail_count += count_in(bucket);
+            // The slowest 1% of the measurements end in this bucket.
             if tail_count > total / 100 {
                 return Some(upper_bound_of(bucket));
             }
@@ -143,6 +144,7 @@ fn histograms() -> PerOperation<Histogram> {
     }
 }
 
+/// Returns the bucket for a duration. The buckets are log-linear, as in an HDR histogram.
 fn bucket_of(duration: Duration) -> usize {
     let micros = saturating_u64(duration.as_micros());
     let shift = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();

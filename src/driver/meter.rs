@@ -119,7 +119,7 @@ impl Default for Meter {
     }
 }
 
-/// The totals that remain to be exported in one update.
+/// Exports the node's totals as counters. Each update must export them in the same order as the previous one.
 struct CounterExporter<'a>(core::slice::IterMut<'a, u64>);
 
 impl CounterExporter<'_> {
@@ -146,10 +146,10 @@ impl<S: StateMachine> Observer<S> for Meter {
 
     fn settled(&mut self, now: Instant, node: &Node<S>) {
         let has_ended = node.halted().is_some() || node.has_left();
-        if self.next_update_at.is_none_or(|next_update_at| next_update_at <= now)
-            || has_ended != self.had_ended
-        {
-            if self.next_update_at.is_none() {
+        let is_update_due = self.next_update_at.is_none_or(|next_update_at| next_update_at <= now);
+        if is_update_due || has_ended != self.had_ended {
+            let is_first_update = self.next_update_at.is_none();
+            if is_first_update {
                 self.started_at = now;
                 export_zeros();
             }

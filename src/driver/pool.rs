@@ -14,6 +14,8 @@ use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The idle timeout of the thread that stays.
+const NO_IDLE_TIMEOUT: Duration = Duration::MAX;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -34,7 +36,7 @@ struct Shared {
 /// A pool of threads. They end when it is dropped.
 pub(super) struct Pool {
     shared: Arc<Shared>,
-    /// Each thread has a clone.
+    /// Each thread holds a clone until it ends. Nothing is ever sent.
     exit_sender: mpsc::Sender<!>,
     /// Closes when the pool is dropped and all threads have ended.
     exit_receiver: Option<mpsc::Receiver<!>>,
@@ -45,7 +47,7 @@ impl Pool {
     pub(super) fn start() -> std::io::Result<Pool> {
         let (exit_sender, exit_receiver) = mpsc::channel(1);
         let pool = Pool { shared: Arc::default(), exit_sender, exit_receiver: Some(exit_receiver) };
-        pool.add_thread(Duration::MAX)?;
+        pool.add_thread(NO_IDLE_TIMEOUT)?;
         Ok(pool)
     }
 
@@ -82,11 +84,8 @@ impl Pool {
             drop(exit_sender);
         };
         // The state machine runs here if its own thread cannot start.
-        std::thread::Builder::new()
-            .name("rivven job".to_owned())
-            .stack_size(STACK_BYTES)
-            .spawn(work)
-            .map(drop)
+        std::thread::Builder::new().name("rivven job".to_owned()).stack_size(STACK_BYTES).spawn(work)?;
+        Ok(())
     }
 }
 

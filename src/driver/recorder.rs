@@ -19,11 +19,11 @@ use crate::base::time::Instant;
 use crate::flight::{Key, Payloads, Reason, Ring, Tape};
 use crate::node::{Caller, Event, Halt, Input, Node, Output, Request, StateMachineFailure};
 
-/// Maximum number of flights in a directory. The oldest ones are removed.
+/// Maximum number of recordings in a directory. The oldest ones are removed.
 const FILES_MAX: usize = 8;
-/// Minimum time between two flights that are written because of an alarm.
+/// Minimum time between two recordings that are written because of an alarm.
 const ALARM_INTERVAL: Duration = Duration::from_secs(600);
-/// File name extension of flights.
+/// File name extension of recordings.
 const EXTENSION: &str = ".flight";
 
 /// Settings of a recorder.
@@ -76,7 +76,7 @@ pub enum RecorderError {
     Nothing,
 }
 
-/// Sender for the result of a requested flight.
+/// Sender for the result of a requested recording.
 type RecordingSender = oneshot::Sender<Result<Written, RecorderError>>;
 
 /// A cloneable handle that requests flight recordings from a [`Recorder`].
@@ -91,7 +91,7 @@ struct RecordingRequests {
     /// Whether `waiters` has requests. It is checked after each drain, so that the list is locked only when necessary.
     has_waiters: AtomicBool,
     waiters: Mutex<Vec<RecordingSender>>,
-    /// Whether a flight is being written. There is only one at a time.
+    /// Whether a recording is being written. There is only one at a time.
     is_writing: AtomicBool,
     /// Whether the recorder has ended.
     is_closed: AtomicBool,
@@ -116,7 +116,7 @@ impl Trigger {
         if self.requests.is_closed.load(Ordering::Acquire) {
             self.requests.lock_waiters().clear();
         }
-        // Any request wakes the driver: an idle one would not check for requested flights.
+        // Any request wakes the driver: an idle one would not check for requested recordings.
         let _ = self.node.request(Caller::Operator, Request::Status).await;
         receiver.await.unwrap_or(Err(RecorderError::Nothing))
     }
@@ -127,6 +127,7 @@ pub struct Recorder {
     ring: Ring,
     settings: Settings,
     requests: Arc<RecordingRequests>,
+    /// Description of an alarm for which a recording is yet to be written.
     pending_alarm: Option<String>,
     last_alarm_at: Option<Instant>,
 }
@@ -154,7 +155,7 @@ impl Recorder {
         }
     }
 
-    /// Takes the requests for a flight, and its reason. Usually there are none.
+    /// Takes the requests for a recording, and its reason. Usually there are none.
     fn take_requests(&mut self) -> Option<(Reason, Vec<RecordingSender>)> {
         if self.requests.is_writing.load(Ordering::Acquire) {
             return None;
@@ -162,7 +163,8 @@ impl Recorder {
         if let Some(description) = self.pending_alarm.take() {
             return Some((Reason::Alarm(description), Vec::new()));
         }
-        if !self.requests.has_waiters.swap(false, Ordering::Acquire) {
+        let had_waiters = self.requests.has_waiters.swap(false, Ordering::Acquire);
+        if !had_waiters {
             return None;
         }
         let waiters = core::mem::take(&mut *self.requests.lock_waiters());
@@ -175,14 +177,17 @@ impl Recorder {
         let requests = Arc::clone(&self.requests);
         requests.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
-        let write = move || {
-            let result = tape.map_or(Err(RecorderError::Nothing), |tape| write(&settings, tape));
+        let write_and_reply = move || {
+            let result = match tape {
+                Some(tape) => write(&settings, tape),
+                None => Err(RecorderError::Nothing),
+            };
             requests.is_writing.store(false, Ordering::Release);
             for waiter in waiters {
                 let _ = waiter.send(result.clone());
             }
         };
-        if std::thread::Builder::new().name("flight".to_owned()).spawn(write).is_err() {
+        if std::thread::Builder::new().name("flight".to_owned()).spawn(write_and_reply).is_err() {
             // The closure is dropped with its senders, so the waiting requests fail.
             self.requests.is_writing.store(false, Ordering::Release);
         }
@@ -273,7 +278,7 @@ fn write(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
     }
 }
 
-/// Saves a flight under a unique name, readable by its owner only, and removes old flights.
+/// Saves a recording under a unique name, readable by its owner only, and removes old recordings.
 #[expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -302,7 +307,7 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
         Ok((chunks.steps(), file.metadata()?.len()))
     };
     let (steps, bytes) = write().inspect_err(|_: &io::Error| {
-        // A partial flight is useless, and takes space that may be scarce.
+        // A partial recording is useless, and takes space that may be scarce.
         let _ = fs::remove_file(&partial_path);
     })?;
     let files = fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path()));

@@ -143,7 +143,7 @@ struct Threads {
 struct State {
     /// Whether the primary thread is outside of the runtime.
     is_primary_blocked: bool,
-    /// Time at which it last left. `None` while the standby thread sleeps without a timeout.
+    /// Time at which the primary thread last left the runtime. `None` while the standby thread sleeps without a timeout.
     blocked_since: Option<Instant>,
     is_finished: bool,
     /// Makes the standby thread leave the runtime.
@@ -205,10 +205,10 @@ impl Threads {
     fn wait_for_takeover(&self) -> bool {
         let mut state = lock(&self.state);
         while !state.is_finished {
-            state = match state
+            let remaining_delay = state
                 .blocked_since
-                .and_then(|blocked_since| TAKEOVER_DELAY.checked_sub(blocked_since.elapsed()))
-            {
+                .and_then(|blocked_since| TAKEOVER_DELAY.checked_sub(blocked_since.elapsed()));
+            state = match remaining_delay {
                 Some(remaining_delay) => unpoisoned(self.changed.wait_timeout(state, remaining_delay)).0,
                 None if state.is_primary_blocked => return true,
                 None => {

@@ -55,14 +55,15 @@ impl<T: Operation> Threads<T> {
                 return executor.run(Box::new(job));
             }
         }
+        // A job in the pool delays no other one, so it may always continue.
         pool.run(move || job(&mut || true));
     }
 
     /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
     pub(super) async fn close(&mut self) {
-        if let Some(RunningStore { thread, exit_receiver: stopped }) = self.store.take() {
+        if let Some(RunningStore { thread, exit_receiver }) = self.store.take() {
             drop(thread);
-            let _ = stopped.await;
+            let _ = exit_receiver.await;
         }
         let executor = self.executor.take();
         let pool = self.pool.take();

@@ -32,6 +32,7 @@ impl Stored {
     /// The error of the file system, with the path.
     pub fn prepare_directory(path: impl AsRef<Path>) -> io::Result<()> {
         let directory = FolderDirectory(SystemFolder::of_others(path.as_ref()));
+        // `None` sorts first: unknown free space counts as too little, and a missing file is left alone.
         if directory.free_bytes() < directory.length(BALLAST_FILE)? {
             directory.remove(BALLAST_FILE)?;
         }
@@ -55,17 +56,21 @@ impl Stored {
     /// Sets the [directory](Stored::directory) on any file system, such as that of the simulator.
     #[must_use]
     pub fn folder(self, folder: impl Folder) -> Stored {
-        self.handle().set_directory(Box::new(FolderDirectory(folder)), true);
+        let is_user_directory = true;
+        self.handle().set_directory(Box::new(FolderDirectory(folder)), is_user_directory);
         self
     }
 
     /// Uses the data directory of the node, unless the application has named another one.
     #[cfg(feature = "quic-base")]
     pub(crate) fn default_to(&self, data_dir: &Path) {
-        self.handle().set_directory(Box::new(FolderDirectory(SystemFolder::of_others(data_dir))), false);
+        let directory = FolderDirectory(SystemFolder::of_others(data_dir));
+        let is_user_directory = false;
+        self.handle().set_directory(Box::new(directory), is_user_directory);
     }
 }
 
+/// Adapts a [`Folder`] to the [`Directory`] of a database.
 struct FolderDirectory<F>(F);
 
 impl<F: Folder> FolderDirectory<F> {

@@ -246,7 +246,10 @@ impl SystemFolder {
         // Its last holder may have renamed or removed it in the meantime.
         let inode = file.metadata()?.ino();
         let is_same_file = fs::metadata(&path).is_ok_and(|metadata| metadata.ino() == inode);
-        Ok((is_lock_free && is_same_file).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
+        if !is_lock_free || !is_same_file {
+            return Ok(None);
+        }
+        Ok(Some(SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
     }
 
     /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
@@ -297,10 +300,10 @@ fn check_lock(path: &Path, lock_result: Result<(), fs::TryLockError>) -> Result<
     match lock_result {
         Ok(()) => Ok(()),
         Err(fs::TryLockError::WouldBlock) => {
-            let holder = fs::read_to_string(path.join(LOCK_FILE_NAME)).unwrap_or_default();
-            let holder = match holder.parse::<u32>() {
-                Ok(holder) if holder == std::process::id() => " (locked by this process)".to_owned(),
-                Ok(holder) => format!(" (locked by process {holder})"),
+            let lock_file_content = fs::read_to_string(path.join(LOCK_FILE_NAME)).unwrap_or_default();
+            let holder = match lock_file_content.parse::<u32>() {
+                Ok(process_id) if process_id == std::process::id() => " (locked by this process)".to_owned(),
+                Ok(process_id) => format!(" (locked by process {process_id})"),
                 Err(_) => String::new(),
             };
             Err(StorageError::InUse { place: format!("{}{holder}", path.display()) })

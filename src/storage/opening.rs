@@ -23,7 +23,8 @@ pub fn open(
     owner: &Owner,
 ) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
     let folder = SystemFolder::claim(directory)?;
-    let storage_and_state = open_folder(&folder, owner, std::hash::RandomState::new().hash_one(()))?;
+    let random_salt = std::hash::RandomState::new().hash_one(());
+    let storage_and_state = open_folder(&folder, owner, random_salt)?;
     folder.begin_service()?;
     Ok(storage_and_state)
 }

@@ -30,7 +30,7 @@ use super::{Storage as _, StorageError};
 use crate::formation::FormationState;
 use crate::node::Durable;
 
-/// Marker file that exists while the files are being renamed. It may contain their number.
+/// Marker file that exists while the files are being renamed. It may contain the number of the quarantine.
 const IN_PROGRESS_MARKER: &str = "quarantine.begun";
 /// Marker file that exists after all files were renamed.
 const DONE_MARKER: &str = "quarantined";
@@ -96,7 +96,8 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
     let mut number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
     // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
     let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));
-    if interrupted_number(folder) != Some(number) || names.iter().any(would_overwrite) {
+    let is_resumed = interrupted_number(folder) == Some(number);
+    if !is_resumed || names.iter().any(would_overwrite) {
         number += 1;
         write_marker(folder, number)?;
     }
@@ -135,7 +136,9 @@ fn write_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
 fn interrupted_number<F: Folder>(folder: &F) -> Option<u64> {
     let mut bytes = [0; 8];
     folder.open(IN_PROGRESS_MARKER).ok()?.read(0, &mut bytes).ok()?;
-    Some(u64::from_le_bytes(bytes)).filter(|number| *number > 0)
+    // Quarantines are numbered from 1, so zeros are a torn write.
+    let number = u64::from_le_bytes(bytes);
+    (number > 0).then_some(number)
 }
 
 /// Renamed to [`open_or_quarantine`].

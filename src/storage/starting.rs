@@ -47,7 +47,9 @@ impl StartReport {
     pub fn read(folder: &Path) -> Option<String> {
         let path = folder.join(FILE_NAME);
         let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
-        std::fs::read_to_string(path).ok().filter(|text| age < AGE_MAX && !text.is_empty())
+        let text = std::fs::read_to_string(path).ok()?;
+        let is_current = age < AGE_MAX && !text.is_empty();
+        is_current.then_some(text)
     }
 }
 

@@ -98,7 +98,8 @@ struct WindowKey {
 }
 
 impl AuditLog {
-    /// Returns the number of events that were suppressed before this one, or `None` if this one is.
+    /// Counts an event against its rate limit. Returns `None` if it is suppressed, or else the number of events that were
+    /// suppressed before it.
     fn admit(&self, caller: Option<Principal>, kind: EventKind) -> Option<u64> {
         let now = Instant::now();
         let mut windows = lock(&self.0);
@@ -244,7 +245,9 @@ pub(crate) struct Audited {
 enum ResultLogging {
     RefusalsOnly,
     AllResults,
+    /// All results. An answer is an [`EnrollmentResponse`].
     Enrollment,
+    /// All results. An answer is a [`PolicyError`].
     PolicyChange,
 }
 
@@ -448,6 +451,7 @@ fn describe_node_request(request: NodeRequest) -> Description {
             let text = format!("end{when} the sessions {sessions}").into();
             Description { text, logging: ResultLogging::PolicyChange }
         }
+        // Only the first page of the list is logged.
         NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
             Description::privileged("list sessions")
         }

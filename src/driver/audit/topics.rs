@@ -38,7 +38,8 @@ impl TopicNames {
 
     /// Appends the names to the description of their request.
     pub(super) fn append_to(&self, request: &mut String) {
-        for (id, name) in self.0.get().into_iter().flatten() {
+        let Some(names) = self.0.get() else { return };
+        for (id, name) in names {
             request.push_str(&format!("; topic {id} is {name:?}"));
         }
     }

@@ -62,11 +62,11 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn next_result(&mut self) -> impl Future<Output = NodeInput> + Send {
-        let ready = &mut self.ready_results;
+        let ready_results = &mut self.ready_results;
         let jobs = &mut self.jobs;
         let next_completion = self.disk.completed();
         async move {
-            if let Some(input) = ready.pop_front() {
+            if let Some(input) = ready_results.pop_front() {
                 return input;
             }
             tokio::select! {

@@ -35,6 +35,7 @@ pub struct ThreadDisk {
     space_check: Option<oneshot::Receiver<bool>>,
 }
 
+/// An operation for the storage thread. It returns its completion, unless its result has a channel of its own.
 struct StoreCall(StoreFn);
 
 type StoreFn = Box<dyn FnOnce(&mut dyn Storage) -> Option<Completion> + Send>;
@@ -57,7 +58,8 @@ impl Shared {
     /// Performs an operation that is no write, and reports the failure of the store as that of a write.
     fn perform<T>(&self, operation: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         self.guard.perform(operation).inspect_err(|error| {
-            if !self.is_failure_reported.swap(true, Ordering::Relaxed) {
+            let was_reported = self.is_failure_reported.swap(true, Ordering::Relaxed);
+            if !was_reported {
                 let _ = self.outbox.send(Completion::Written(WriteId::default(), Err(error.clone())));
             }
         })
@@ -103,7 +105,9 @@ impl ThreadDisk {
     ) -> oneshot::Receiver<T> {
         let (sender, result) = oneshot::channel();
         self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
-            let _ = sender.send(shared.perform(|| run(storage)).ok()?);
+            if let Ok(value) = shared.perform(|| run(storage)) {
+                let _ = sender.send(value);
+            }
             None
         });
         result
@@ -119,7 +123,10 @@ impl ThreadDisk {
 
     fn run_in_pool(&mut self, job: impl FnOnce(&Shared) -> Completion + Send + 'static) {
         let shared = Arc::clone(&self.shared);
-        self.threads.run(false, move |_| drop(shared.outbox.send(job(&shared))));
+        let uses_state_machine = false;
+        self.threads.run(uses_state_machine, move |_should_continue| {
+            let _ = shared.outbox.send(job(&shared));
+        });
     }
 
     fn finish(&self) {
@@ -147,6 +154,7 @@ impl Disk for ThreadDisk {
 
     fn read(&mut self, id: ReadId, read: Read) {
         self.run_on_storage_thread(OperationKind::Read, move |shared, storage| {
+            // The inner `Ok` keeps a failed read from failing the whole store.
             Some(Completion::Read(id, shared.perform(|| Ok(storage.read(&read))).flatten()))
         });
     }
@@ -191,7 +199,8 @@ impl Disk for ThreadDisk {
 
     fn regains_room(&mut self) -> bool {
         let previous_check = self.space_check.as_mut().map(oneshot::Receiver::try_recv);
-        if previous_check != Some(Err(oneshot::error::TryRecvError::Empty)) {
+        let is_check_running = previous_check == Some(Err(oneshot::error::TryRecvError::Empty));
+        if !is_check_running {
             self.space_check = Some(self.submit_with_result(|storage| Ok(storage.regains_room())));
         }
         previous_check == Some(Ok(true))

@@ -22,7 +22,7 @@ use crate::storage::Storage;
 
 /// Maximum duration of a write for which a node should wait. Beside a longer one, two wake-ups do not matter.
 const FAST_WRITE_DURATION_MAX: Duration = Duration::from_millis(2);
-/// Number of consecutive longer writes after which a disk counts as slow.
+/// Number of consecutive writes above [`FAST_WRITE_DURATION_MAX`] after which a disk counts as slow.
 const SLOW_DISK_THRESHOLD: u32 = 2;
 
 /// What the schedule needs to know about an operation.
@@ -184,6 +184,7 @@ impl<T: Operation> Shared<T> {
                 return drop(store);
             }
             let timeout = match &state.store {
+                // The runtime's thread has the store.
                 None => IDLE_TIME,
                 Some(_) if state.queue.len() > 0 => Duration::ZERO,
                 Some(store) => store
@@ -248,7 +249,7 @@ impl<T: Operation> Shared<T> {
 struct Store {
     storage: Box<dyn Storage>,
     maintenance: Maintenance,
-    /// Time of its next step, unless an operation comes first.
+    /// Time of the next step of maintenance, unless an operation comes first.
     next_maintenance_at: Option<Instant>,
     /// Number of consecutive writes that took longer than [`FAST_WRITE_DURATION_MAX`].
     consecutive_slow_writes: u32,

@@ -89,7 +89,7 @@ pub enum OnGap {
 }
 
 impl OnGap {
-    /// Adds a gap to the list, or fails with it.
+    /// Adds a gap to the list, or fails with it. A gap that adjoins the last one extends it.
     pub(crate) fn record(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
         match self {
             OnGap::Fail => return Err(BackupError::Gap(gap)),
@@ -125,11 +125,13 @@ impl Gap {
         self.partition == next.partition && self.end == next.first
     }
 
+    /// Describes damaged records, after which the log continues.
     pub(crate) fn damaged(metadata: &Metadata, partition: PartitionId, offsets: Range<Offset>) -> Gap {
         let gap = Gap::to_end(metadata, partition, Some(offsets.start), "they are damaged".to_owned());
         Gap { end: Some(offsets.end), ..gap }
     }
 
+    /// Describes the loss of all records from `first` on, or of the whole partition if that is `None`.
     pub(crate) fn to_end(
         metadata: &Metadata,
         partition: PartitionId,

@@ -120,7 +120,8 @@ impl BackupFile {
 
 impl<F: Folder> BackupFile<F> {
     fn create_in(folder: F, name: &str) -> Result<BackupFile<F>, BackupError> {
-        if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        let is_name_free = folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if !is_name_free {
             return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
         }
         let file_writer = FileWriter { file: folder.create(&temporary_name(name))?, end: 0 };
@@ -235,8 +236,12 @@ impl<R: Read> Backup<R> {
             remove_marker(folder).map_err(|error| failed(folder, &error))?;
             Ok(contents)
         };
-        // This frees the space of the partial data. If it fails, too, the first error says more.
-        restore().inspect_err(|_| drop(mark_and_clear(folder)))
+        let result = restore();
+        if result.is_err() {
+            // This frees the space of the partial data. If it fails, too, the first error says more.
+            let _ = mark_and_clear(folder);
+        }
+        result
     }
 }
 
@@ -261,7 +266,8 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
     let is_store_unused = has_unused_store(folder);
     let is_node_data =
         |name: &String| (is_store_file(name) && !is_store_unused) || name.starts_with("quarantine");
-    Ok(!names.iter().any(|name| name == RESTORE_MARKER) && names.iter().any(is_node_data))
+    let is_restore_unfinished = names.iter().any(|name| name == RESTORE_MARKER);
+    Ok(!is_restore_unfinished && names.iter().any(is_node_data))
 }
 
 /// Removes the data and the marker of an incomplete restore. Returns whether there was one.
@@ -274,7 +280,8 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
                 .map_err(|error| failed(folder, &error))?;
             Ok(true)
         }
-        result => result.map(|()| false),
+        Err(error) => Err(error),
+        Ok(()) => Ok(false),
     }
 }
 

@@ -83,7 +83,9 @@ pub(crate) enum BackupFrame {
     Database(Bytes),
     /// The backup has the records of all partitions. The snapshot and the entries of its head come before that head.
     OfCluster,
+    /// A chunk of the snapshot's state, in the backup of a cluster.
     Snapshot(Bytes),
+    /// Some of the Raft entries, in the backup of a cluster.
     Entries(Vec<Entry>),
     /// The topics that still existed when their records were copied, and the records that could not be copied.
     Copied(BTreeSet<TopicId>, Vec<Gap>),
@@ -92,7 +94,9 @@ pub(crate) enum BackupFrame {
 /// Writes the frames of a backup, and collects changes into parts.
 pub(crate) struct Writer<W> {
     pub(crate) out: W,
+    /// Checksum of the last frame, which seeds that of the next.
     checksum: u64,
+    /// Changes that are not written yet.
     part: Vec<Change>,
     part_bytes: usize,
     part_count: u64,
@@ -170,6 +174,7 @@ impl<R: Read> Reader<R> {
             return Err(BackupError::NoBackup);
         }
         let format_number = u32::from_le_bytes(*number_bytes);
+        // The inverse of `Format::number`. An unknown number fails the round trip.
         let format =
             Format { has_database: format_number.is_multiple_of(2), is_interleaved: format_number > 2 };
         if format.number() != format_number {

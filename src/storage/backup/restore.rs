@@ -29,7 +29,9 @@ pub struct Backup<R> {
     /// The node as which it is restored.
     owner: Owner,
     is_of_cluster: bool,
+    /// Time from which the new index and term are derived.
     wall_time: WallSeconds,
+    /// The database into which a state on disk is restored.
     database: Option<DatabaseHandle>,
     /// The rules of that database, unless its state machine has loaded the backup.
     unchecked_rules: Option<Rules>,
@@ -206,7 +208,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if the backup is damaged or incomplete, or was not taken from a cluster member.
     pub fn preview(mut self) -> Result<(ForcedRecovery, Vec<Gap>), BackupError> {
-        let (logs, copies) = self.read_rest(|_| Ok(()), |_| Ok(()))?;
+        let (logs, copies) = self.read_rest(|_batch| Ok(()), |_database_part| Ok(()))?;
         Ok((self.forced_recovery_with(copies)?, logs.gaps))
     }
 
@@ -299,6 +301,7 @@ impl<R: Read> Backup<R> {
                     logs.gaps = gaps;
                     copies = Some(logs.copies(&self.owner, metadata, &topics));
                 }
+                // The backup of a cluster must have a `Copied` frame, and no other backup may.
                 (BackupFrame::End(part_count), _)
                     if part_count == logs.part_count && copies.is_some() == self.is_of_cluster =>
                 {
@@ -356,6 +359,7 @@ impl RestoredLogs {
     /// Checks that a change continues its log. A store would accept a log with a gap, and then refuse to open.
     fn check(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
         let end = self.log_ends.remove(partition);
+        // `None` if the change does not continue the log.
         let new_end = match what {
             What::Remove => return Ok(()),
             What::Restart(start) => Some(*start),

@@ -50,7 +50,7 @@ pub fn back_up_with(
     }
     durable.check(owner.node)?;
     let database_handle = database::open(&durable, machine)?;
-    // It only supplies the report.
+    // The metadata only supplies names for the report, so the backup proceeds without it.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
     let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
@@ -85,6 +85,7 @@ pub fn back_up_with(
     Ok(Report { contents, gaps, deleted_topics: Vec::new(), partitions_elsewhere })
 }
 
+/// Returns the topic name and the number of each partition of which `node` has no replica.
 fn partitions_elsewhere(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)> {
     let remote_partitions =
         metadata.all_partitions().filter(|(_, partition)| !partition.replicas.contains(&node));
@@ -104,11 +105,13 @@ fn write_logs(
     let mut gaps = Vec::new();
     let mut result = Ok(());
     let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
+        // A batch without a payload stands for damaged records.
         if batch.records.is_empty() {
             on_gap.record(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
         // The first batch may be partly trimmed.
-        if started_partitions.insert(partition) {
+        let is_first_batch = started_partitions.insert(partition);
+        if is_first_batch {
             writer.write_change(Change { partition, what: What::Restart(batch.first) })?;
         }
         Ok(writer.write_change(Change { partition, what: What::Append(batch) })?)

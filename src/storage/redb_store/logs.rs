@@ -32,7 +32,8 @@ type BatchTable<'a> = redb::Table<'a, BatchKey, &'static [u8]>;
 impl RedbStorage {
     pub(super) fn create_log_tables(&self, transaction: &WriteTransaction) -> Result<(), StorageError> {
         transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
-        transaction.open_table(BATCHES).map(drop).map_err(|error| self.storage_error(error))
+        transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
+        Ok(())
     }
 
     pub(super) fn read_logs(&self, transaction: &ReadTransaction) -> Result<Logs<()>, StorageError> {
@@ -116,7 +117,8 @@ impl RedbStorage {
                 return Ok(());
             }
         }
-        if stored_extent.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
+        let creates_log = matches!(change.what, What::Append(_) | What::Restart(_));
+        if stored_extent.is_none() && !creates_log {
             return Ok(());
         }
         let record = encode_record(&checksum_key(topic, number, 0), &Extent { start, end, high_watermark });
@@ -138,6 +140,7 @@ impl RedbStorage {
         Ok(())
     }
 
+    /// Removes the batches that begin between these offsets, inclusive.
     fn drop_batches(
         &self,
         batches: &mut BatchTable<'_>,
@@ -189,10 +192,10 @@ impl RedbStorage {
         let straddling_batch =
             self.last_batch(batches, key, start.value())?.filter(|batch| batch.end() > start);
         let first_kept_offset = straddling_batch.map_or(start, |batch| batch.first).value();
-        match first_kept_offset.checked_sub(1) {
-            Some(last_offset) => self.drop_batches(batches, key, 0, last_offset),
-            None => Ok(()),
+        if first_kept_offset == 0 {
+            return Ok(());
         }
+        self.drop_batches(batches, key, 0, first_kept_offset - 1)
     }
 
     pub(super) fn read_batches(&self, read: &Read) -> Result<Vec<Batch>, StorageError> {
@@ -305,7 +308,7 @@ fn name((topic, number): LogKey) -> String {
     format!("the log of partition {number} of topic {topic}")
 }
 
-/// Returns the key of a record in the form that its checksum covers.
+/// Returns the key of a record in the form that its checksum covers. For an extent, `first_offset` is 0.
 fn checksum_key(topic: u64, number: u32, first_offset: u64) -> Vec<u8> {
     [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first_offset.to_le_bytes()].concat()
 }

@@ -146,19 +146,19 @@ impl RedbStorage {
         let temporary_path = path.with_extension("new");
         let place = temporary_path.display().to_string();
         let create = || Self::open_file(place.clone(), owner, &temporary_path);
-        let failed =
+        let io_failure =
             |error: std::io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
         match create() {
             Ok(store) => drop(store),
             Err(in_use @ StorageError::InUse { .. }) => return Err(in_use),
             Err(_) if temporary_path.exists() => {
                 // This is the leftover of a crash. Nothing in it was ever acknowledged.
-                std::fs::remove_file(&temporary_path).map_err(failed)?;
+                std::fs::remove_file(&temporary_path).map_err(io_failure)?;
                 drop(create()?);
             }
             Err(error) => return Err(error),
         }
-        std::fs::rename(&temporary_path, path).map_err(failed)
+        std::fs::rename(&temporary_path, path).map_err(io_failure)
     }
 
     /// Opens the store on a custom storage backend. `place` names it in errors.
@@ -234,8 +234,8 @@ impl RedbStorage {
                     return Err(StorageError::Format { place: self.place.clone(), found, supported: FORMAT });
                 }
             }
-            let found: Option<Owner> = self.read_meta(&meta, "owner")?;
-            let found = found.ok_or_else(|| damage_error(&self.place, "owner", "it is missing"))?;
+            let stored_owner: Option<Owner> = self.read_meta(&meta, "owner")?;
+            let found = stored_owner.ok_or_else(|| damage_error(&self.place, "owner", "it is missing"))?;
             if found != *owner {
                 let place = self.place.clone();
                 let expected = owner.clone();

@@ -23,7 +23,6 @@ use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::gap::Gap;
 use super::replay::{Replay, Successor};
-use super::spares::segment_name;
 use crate::base::codec;
 use crate::base::primitives::to_usize;
 use crate::storage::folder::Bytes as FileBytes;
@@ -52,9 +51,11 @@ pub(super) fn load(folder: &dyn AnyFolder, owner_hash: u64, segment_numbers: &[u
         return None;
     }
     replay.trim_summaries();
-    let first = *segment_numbers.first()?;
+    let first_number = *segment_numbers.first()?;
     let last_segment = *replay.full_segments.back()?;
-    while let Some(released_segment) = replay.full_segments.pop_front_if(|segment| segment.number < first) {
+    while let Some(released_segment) =
+        replay.full_segments.pop_front_if(|segment| segment.number < first_number)
+    {
         replay.required_snapshot_index = replay.required_snapshot_index.max(released_segment.highest_index);
     }
     let expected_segments: Vec<u64> =
@@ -63,7 +64,7 @@ pub(super) fn load(folder: &dyn AnyFolder, owner_hash: u64, segment_numbers: &[u
         return None;
     }
     let is_continued = match Successor::after(folder, last_segment.number, owner_hash)? {
-        Successor::Record(first) => replay.continues_with(first.header),
+        Successor::Record(first_record) => replay.continues_with(first_record.header),
         Successor::Gap(gap) => gap.previous_end == last_segment.end,
     };
     is_continued.then_some(replay)
@@ -109,13 +110,11 @@ fn advance(
             break;
         }
         if expected_segment.is_gap() {
-            let Ok(Some(gap)) = Gap::load(folder, "", number, owner_hash) else { return None };
+            let Ok(Some(gap)) = Gap::load(folder, number, owner_hash) else { return None };
             replay.apply_gap(number, &gap);
             continue;
         }
-        let mut content =
-            LoadedSegment::load_with_bad_blocks_zeroed(folder, &segment_name(number), number, owner_hash)
-                .ok()?;
+        let mut content = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
         let replayed_segment =
             replay.replay_segment(&mut content, || Successor::after(folder, number, owner_hash)).ok()?.info;
         if replayed_segment.end != expected_segment.end {
@@ -146,7 +145,7 @@ impl Checkpoints {
         Checkpoints { folder, job: None, last_job_segment: segment, length: 0 }
     }
 
-    /// Starts a job if enough segments were filled since the last one, and that has ended.
+    /// Starts a job if the previous job has ended, and enough segments were filled since it began.
     pub(super) fn start_if_due(&mut self, owner_hash: u64, full_segments: &[SegmentInfo]) {
         match self.job.as_ref().map(mpsc::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return,
@@ -154,9 +153,10 @@ impl Checkpoints {
             Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
         }
         self.job = None;
-        let Some(last_segment) = full_segments.last().filter(|last_segment| !last_segment.is_gap()) else {
+        let Some(last_segment) = full_segments.last() else { return };
+        if last_segment.is_gap() {
             return;
-        };
+        }
         let interval_segments =
             INTERVAL_SEGMENTS_MIN.max(self.length * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last_segment.length);
         if last_segment.number + 1 < self.last_job_segment + interval_segments {

@@ -88,9 +88,12 @@ impl DecodedRecord {
 
 /// Reason why one segment cannot be read.
 pub(super) enum SegmentError {
+    /// The file system has failed.
     System(io::Error),
+    /// The segment belongs to another node or cluster.
     Owner,
     Header(HeaderError),
+    /// Its content is damaged, for this reason.
     Body(String),
 }
 
@@ -128,8 +131,17 @@ impl LoadedSegment {
         LoadedSegment::from_bytes(bytes, number, owner_hash)
     }
 
-    /// Reads a segment from the file `name`, with zeros for the blocks that the disk has lost.
+    /// Reads a segment, with zeros for the blocks that the disk cannot read.
     pub(super) fn load_with_bad_blocks_zeroed(
+        folder: &dyn AnyFolder,
+        number: u64,
+        owner_hash: u64,
+    ) -> Result<LoadedSegment, SegmentError> {
+        LoadedSegment::load_file_with_bad_blocks_zeroed(folder, &segment_name(number), number, owner_hash)
+    }
+
+    /// Like [`LoadedSegment::load_with_bad_blocks_zeroed`], from the file `name`.
+    pub(super) fn load_file_with_bad_blocks_zeroed(
         folder: &dyn AnyFolder,
         name: &str,
         number: u64,
@@ -196,9 +208,11 @@ impl LoadedSegment {
         // A header that continues a known predecessor is not stale.
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
         let header = candidates.find(|candidate| {
+            let is_confirmed_by_next =
+                next_header.is_some_and(|next_header| next_header.previous_checksum == candidate.checksum);
             candidate.is_confirmed_by(&damaged_header)
                 || (has_predecessor && candidate.differs_only_in_checksum(&damaged_header))
-                || next_header.is_some_and(|next_header| next_header.previous_checksum == candidate.checksum)
+                || is_confirmed_by_next
         })?;
         self.correct_header(offset, &header.encode());
         Some(header)
@@ -239,15 +253,17 @@ impl LoadedSegment {
     pub(super) fn valid_record(&mut self, offset: u64) -> Option<RecordHeader> {
         let header = self.record_header(offset).or_else(|| self.rebuild_header(offset))?;
         self.previous_record = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
-        let is_valid = self.header.is_valid_body(offset, header, self.body(offset, header))
-            || self.correct_flipped_bit(offset, header);
-        is_valid.then_some(header)
+        if self.header.is_valid_body(offset, header, self.body(offset, header)) {
+            return Some(header);
+        }
+        let is_corrected = self.correct_flipped_bit(offset, header);
+        is_corrected.then_some(header)
     }
 
     /// Returns the header at `offset` if it is valid, whatever the state of its body.
     pub(super) fn record_header(&self, offset: u64) -> Option<RecordHeader> {
-        RecordHeader::decode(self.bytes.get(to_usize(offset)..)?)
-            .filter(|header| self.header.is_valid_header(offset, *header))
+        let header = RecordHeader::decode(self.bytes.get(to_usize(offset)..)?)?;
+        self.header.is_valid_header(offset, header).then_some(header)
     }
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
@@ -272,7 +288,8 @@ impl LoadedSegment {
             .changes()
             .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
         let ends_with_length = changes.last()?.batch().is_some();
-        let is_plausible = *damaged_payloads.first()? > decoded.payloads_offset || ends_with_length;
+        let is_first_payload_intact = *damaged_payloads.first()? > decoded.payloads_offset;
+        let is_plausible = is_first_payload_intact || ends_with_length;
         is_plausible.then_some(DecodedRecord { damaged_payloads, is_confirmed: false, ..decoded })
     }
 
@@ -339,8 +356,8 @@ impl LoadedSegment {
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut first_hole = None;
         while offset < end {
-            if let Some(decoded) =
-                self.decode_despite_damaged_payload(offset).filter(|decoded| decoded.is_confirmed)
+            if let Some(decoded) = self.decode_despite_damaged_payload(offset)
+                && decoded.is_confirmed
             {
                 offset += record_bytes(decoded.header.length);
                 visit(decoded, &self.bytes);
@@ -355,8 +372,7 @@ impl LoadedSegment {
 
 /// Reads the first record of a segment, if it is valid.
 pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<DecodedRecord> {
-    let mut content =
-        LoadedSegment::load_with_bad_blocks_zeroed(folder, &segment_name(number), number, owner_hash).ok()?;
+    let mut content = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
     let header = content.valid_record(SEGMENT_HEADER_BYTES)?;
     content.decode(SEGMENT_HEADER_BYTES, header).ok()
 }
@@ -371,9 +387,10 @@ pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64
     let offset_finder = OffsetFinder::new(&content.header);
     let has_later_record_at = |position: u64| {
         let bytes = &content.bytes[to_usize(position)..];
-        let Some(header) = RecordHeader::decode(bytes).filter(|header| header.serial > serial) else {
+        let Some(header) = RecordHeader::decode(bytes) else { return false };
+        if header.serial <= serial {
             return false;
-        };
+        }
         let original_offset = offset_finder.find(&header);
         // Few other bytes get this far, so that few bodies are read in vain.
         let is_possible = original_offset < length && original_offset.is_multiple_of(ALIGNMENT);
@@ -405,14 +422,14 @@ pub(super) fn read_with_bad_blocks_zeroed(
 ) -> io::Result<()> {
     match file.read(offset, buffer) {
         Err(error) if is_bad_block(&error) => {}
-        read => return read,
+        result => return result,
     }
     while !buffer.is_empty() {
         let length = (BLOCK_BYTES - to_usize(offset) % BLOCK_BYTES).min(buffer.len());
         let (block, rest) = buffer.split_at_mut(length);
         match file.read(offset, block) {
             Err(error) if is_bad_block(&error) => block.fill(0),
-            read => read?,
+            result => result?,
         }
         offset += to_u64(length);
         buffer = rest;

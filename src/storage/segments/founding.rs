@@ -5,15 +5,17 @@ use super::file_names::is_store_file;
 use super::folder::AnyFolder;
 use super::format::{Change, Record};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
-use super::spares::{Creation, segment_name};
+use super::spares::{Creation, FIRST_SEGMENT_NUMBER, segment_name};
 use crate::formation::FormationState;
 use crate::storage::folder::Bytes;
 
 /// Returns whether `folder` has a store to which no node has written. An error counts as `false`.
 pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
     let names = folder.list().unwrap_or_default();
-    match names.iter().filter(|name| is_store_file(name)).collect::<Vec<_>>()[..] {
-        [name] if *name == segment_name(1) => is_unused(folder) == Some(true),
+    let store_files: Vec<&String> = names.iter().filter(|name| is_store_file(name)).collect();
+    match store_files[..] {
+        [name] if *name == segment_name(FIRST_SEGMENT_NUMBER) => is_unused(folder) == Some(true),
+        // A crash has interrupted the creation of the first segment.
         [name] => name == Creation::Now.name(),
         _ => false,
     }
@@ -21,13 +23,15 @@ pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
 
 /// Returns whether the first segment has at most the founding record, or `None` if it cannot be read.
 fn is_unused(folder: &dyn AnyFolder) -> Option<bool> {
-    let bytes = read_file(folder, &segment_name(1), Bytes::read).ok()?;
+    let bytes = read_file(folder, &segment_name(FIRST_SEGMENT_NUMBER), Bytes::read).ok()?;
     let owner_hash = SegmentHeader::decode(&bytes).ok()?.owner_hash;
-    let mut content = LoadedSegment::load(folder, 1, owner_hash).ok()?;
+    let mut content = LoadedSegment::load(folder, FIRST_SEGMENT_NUMBER, owner_hash).ok()?;
     let Some(first_record) = content.decode_despite_damaged_payload(SEGMENT_HEADER_BYTES) else {
-        return Some(!has_later_record(&content, SEGMENT_HEADER_BYTES, 0));
+        // Serial numbers count from 1, so every record is later than 0.
+        let has_any_record = has_later_record(&content, SEGMENT_HEADER_BYTES, 0);
+        return Some(!has_any_record);
     };
-    // The first write of a node has its boot number.
+    // The first write of a node that runs has a boot number, and the founding record has none.
     let is_founding_record = matches!(
         first_record.record,
         Record::Batch(Change { boot: None, standing: Some(FormationState::Pledged(_)), .. })

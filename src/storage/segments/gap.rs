@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::content::{SegmentError, read_file};
 use super::folder::AnyFolder;
-use super::spares::{GAP_SUFFIX, segment_name};
+use super::spares::{GAP_SUFFIX, LIVE_FILE_PREFIX, segment_name};
 use crate::base::codec;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
@@ -42,13 +42,22 @@ impl Gap {
     /// Reads the gap with this number, if there is one.
     pub(super) fn load(
         folder: &dyn AnyFolder,
+        number: u64,
+        owner_hash: u64,
+    ) -> Result<Option<Gap>, SegmentError> {
+        Gap::load_with_prefix(folder, LIVE_FILE_PREFIX, number, owner_hash)
+    }
+
+    /// Like [`Gap::load`], for a file whose name has a prefix, such as that of a quarantine.
+    pub(super) fn load_with_prefix(
+        folder: &dyn AnyFolder,
         prefix: &str,
         number: u64,
         owner_hash: u64,
     ) -> Result<Option<Gap>, SegmentError> {
         let bytes = match read_file(folder, &format!("{prefix}{}", name(number)), FileBytes::read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(SegmentError::System)?,
+            result => result.map_err(SegmentError::System)?,
         };
         if let Some((stored_checksum, body)) = bytes.split_first_chunk()
             && *stored_checksum == checksum(body, number, owner_hash)
@@ -76,6 +85,7 @@ impl Gap {
 /// Renames the file of a segment that the log no longer needs, so that an operator can examine it.
 pub(super) fn quarantine(folder: &dyn AnyFolder, number: u64) -> io::Result<()> {
     let name = segment_name(number);
+    // Quarantines of a whole store are numbered from 1.
     folder.rename(&name, &format!("damaged.0.{name}"))
 }
 

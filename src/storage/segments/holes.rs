@@ -24,7 +24,7 @@ impl SegmentLog {
             }
             if self.index.is_in_use(number) {
                 // The moved batches must not use up the reserve.
-                if self.ensure_spares(0)? {
+                if self.ensure_next_file()? {
                     self.start_moving(number);
                 }
                 break;
@@ -40,7 +40,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Returns whether the segments up to this one have entries that no snapshot covers.
+    /// Returns whether the segments up to `number` have entries that no snapshot covers.
     pub(super) fn needs_snapshot(&self, number: u64) -> bool {
         let segments = self.full_segments.iter().copied().chain([self.current.info()]);
         segments
@@ -50,7 +50,7 @@ impl SegmentLog {
 
     /// Writes a gap again if its file is damaged or missing.
     pub(super) fn verify_gap(&mut self, number: u64) -> io::Result<()> {
-        match Gap::load(&*self.folder, "", number, self.owner_hash) {
+        match Gap::load(&*self.folder, number, self.owner_hash) {
             Ok(Some(_)) => return Ok(()),
             Err(SegmentError::System(error)) if !is_bad_block(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {}", gap::name(number));

@@ -27,6 +27,7 @@ const SAMPLED_EXTENTS_MAX: usize = 256;
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Index {
     logs: SortedMap<PartitionId, Log>,
+    /// The data that is not deleted, by segment number. Segments without any are absent.
     live: SortedMap<u64, LiveData>,
 }
 
@@ -53,6 +54,7 @@ pub(super) struct LogExtent {
 /// Data in a segment that is not deleted.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct LiveData {
+    /// Number of extents.
     extents: u64,
     bytes: u64,
 }
@@ -60,7 +62,9 @@ struct LiveData {
 /// The result of [`Index::live_bytes`].
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct LiveBytes {
+    /// Live bytes in the segments up to the given one.
     pub(super) up_to_last: u64,
+    /// Live bytes in all segments.
     pub(super) total: u64,
 }
 
@@ -149,8 +153,9 @@ impl Index {
     pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
         let log = self.logs.get(&partition);
         let last_extent = log.and_then(|log| log.extents.back());
-        entry.first == log.map_or(Offset::default(), |log| log.end)
-            && last_extent.is_none_or(|last_extent| last_extent.epoch <= entry.epoch)
+        let log_end = log.map_or(Offset::default(), |log| log.end);
+        let is_epoch_in_order = last_extent.is_none_or(|last_extent| last_extent.epoch <= entry.epoch);
+        entry.first == log_end && is_epoch_in_order
     }
 
     /// Returns the extents of all logs.
@@ -166,9 +171,10 @@ impl Index {
 
     /// Returns the parts of a log from the offset `from` on.
     pub(super) fn extents(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
-        let all = self.logs.get(&partition).map(|log| &log.extents);
-        let position = all.map_or(0, |all| all.partition_point(|extent| extent.end <= from));
-        all.into_iter().flatten().skip(position).copied()
+        let extents = self.logs.get(&partition).map(|log| &log.extents);
+        let position = extents.map_or(0, |extents| extents.partition_point(|extent| extent.end <= from));
+        // An unknown log has no extents.
+        extents.into_iter().flatten().skip(position).copied()
     }
 
     /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its parts.

@@ -158,6 +158,7 @@ impl LogWrites {
         if self.payloads.is_empty() {
             return false;
         }
+        // The placeholder has the length of a seal in the encoding, and `seal` overwrites it.
         let operation = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
         self.records.push(LogRecord { partition: SEAL_PARTITION, operation });
         true

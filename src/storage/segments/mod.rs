@@ -142,8 +142,9 @@ impl SegmentLog {
         if has_seal {
             logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..payloads_start], self.current.serial + 1);
         }
-        let last_index = batch.entries.last().map_or(0, |entry| entry.at.index.value());
-        self.current.highest_index = self.current.highest_index.max(last_index);
+        if let Some(last_entry) = batch.entries.last() {
+            self.current.highest_index = self.current.highest_index.max(last_entry.at.index.value());
+        }
         let payloads_offset = self.current.end + to_u64(payloads_start);
         self.write_and_sync()?;
         self.is_last_batch_confirmed = false;
@@ -176,6 +177,7 @@ impl SegmentLog {
         if has_written_state || may_have_dead_segment {
             self.release_segments()?;
         }
+        // Without partition logs, a checkpoint saves no time.
         if has_written_state && self.index.partitions().next().is_some() {
             self.checkpoints.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
         }
@@ -201,7 +203,7 @@ impl SegmentLog {
     /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
     ///
     /// The state is missing if the segment was created just before a crash. It is made durable before the
-    /// records after it. The record has this many `batch_count` of partitions. Returns whether a state was written.
+    /// records after it. The record has `batch_count` batches of partitions. Returns whether a state was written.
     fn rotate_if_needed(&mut self, batch_count: usize) -> io::Result<bool> {
         let lacks_state = self.current.lacks_state();
         let needed_bytes = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
@@ -211,7 +213,7 @@ impl SegmentLog {
         } else if has_holes {
             true
         } else if self.displaces_trailer(needed_bytes, batch_count) {
-            self.ensure_spares(0)?
+            self.ensure_next_file()?
         } else {
             false
         };
@@ -243,7 +245,8 @@ impl SegmentLog {
         let has_records = records_start < end;
         let fits_only_without_trailer =
             (end + needed_bytes..end + needed_bytes + trailer_bytes).contains(&length);
-        has_records && needed_bytes <= length / 4 && fits_only_without_trailer
+        let is_trailer_worth_rotating = needed_bytes <= length / 4;
+        has_records && is_trailer_worth_rotating && fits_only_without_trailer
     }
 
     /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no space.

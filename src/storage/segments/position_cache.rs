@@ -8,7 +8,6 @@ use super::current::SegmentInfo;
 use super::folder::AnyFolder;
 use super::logs::PayloadLocation;
 use super::positions::BatchPositions;
-use super::spares::segment_name;
 use crate::base::id::PartitionId;
 use crate::base::sorted_map::SortedMap;
 use crate::partition::log::Entry;
@@ -16,7 +15,7 @@ use crate::storage::folder::is_bad_block;
 
 /// Maximum number of sections of trailers that are kept.
 const SECTIONS_MAX: usize = 64;
-/// Their maximum share of the cache's limit, as a divisor.
+/// The sections may take the cache's limit divided by this.
 const SECTIONS_DIVISOR: usize = 8;
 
 /// Batch positions of recently read segments.
@@ -24,7 +23,7 @@ const SECTIONS_DIVISOR: usize = 8;
 pub(super) struct PositionCache {
     /// Positions of all batches, by segment.
     segments: SortedMap<u64, CachedSegment>,
-    /// The oldest comes first.
+    /// Sections that were read from trailers, oldest first.
     sections: VecDeque<CachedSection>,
     /// Number of lookups so far.
     lookup_count: u64,
@@ -33,7 +32,7 @@ pub(super) struct PositionCache {
 
 #[derive(Debug, Default)]
 struct CachedSegment {
-    /// The cache's clock at the last lookup.
+    /// The cache's `lookup_count` at the last lookup of this segment.
     last_used: u64,
     positions: BatchPositions,
 }
@@ -157,12 +156,7 @@ pub(super) fn scan(
     let mut load_result = LoadedSegment::load(folder, segment.number, owner_hash);
     let has_lost_sectors = matches!(&load_result, Err(SegmentError::System(error)) if is_bad_block(error));
     if has_lost_sectors {
-        load_result = LoadedSegment::load_with_bad_blocks_zeroed(
-            folder,
-            &segment_name(segment.number),
-            segment.number,
-            owner_hash,
-        );
+        load_result = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment.number, owner_hash);
     }
     let mut positions = BatchPositions::default();
     match load_result {

@@ -43,9 +43,9 @@ impl SegmentLog {
         let mut batches = self.read_intact(&read)?;
         if batches.is_empty() && was_cached {
             self.failed_read_count += 1;
-            if !self.position_cache.has_damage(extent.segment)
-                || self.failed_read_count.is_multiple_of(FAILURES_PER_SCAN)
-            {
+            let is_damage_known = self.position_cache.has_damage(extent.segment);
+            let is_rescan_due = self.failed_read_count.is_multiple_of(FAILURES_PER_SCAN);
+            if !is_damage_known || is_rescan_due {
                 self.position_cache.remove(extent.segment);
             }
         }

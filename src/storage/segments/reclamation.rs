@@ -49,10 +49,12 @@ const RELEASES_PER_STEP: usize = 8;
 /// Fraction of the last segment on a full disk, as a divisor, that Raft entries leave for the next start and its deletions.
 const MARGIN_DIVISOR: u64 = 16;
 
-/// The fraction that they leave while the node rations that margin.
+/// Like [`MARGIN_DIVISOR`], while the node rations the margin.
 const RATIONED_MARGIN_DIVISOR: u64 = 1024;
-/// Room for a record without any changes, in bytes. It takes less.
+/// Upper bound on the size of the empty record that confirms a batch, in bytes.
 const CONFIRMATION_BYTES: u64 = 64;
+/// The index of a snapshot that would replace the entries of all segments.
+const ALL_ENTRIES: u64 = u64::MAX;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
 const ITEM_OVERHEAD_BYTES_MAX: usize = 128;
 
@@ -62,17 +64,12 @@ impl SegmentLog {
     /// If only batches of partitions keep the first segment, they may have to be moved. Returns whether more
     /// segments can be released.
     pub(super) fn release_segments(&mut self) -> io::Result<bool> {
-        let Some(snapshot_index) = self.state.snapshot.as_ref().map(|metadata| metadata.at.index.value())
-        else {
-            return Ok(false);
-        };
+        let Some(snapshot) = &self.state.snapshot else { return Ok(false) };
+        let snapshot_index = snapshot.at.index.value();
         self.replace_holes()?;
         let mut released_count = 0;
-        while let Some(oldest_segment) = self
-            .full_segments
-            .front()
-            .copied()
-            .filter(|oldest_segment| oldest_segment.highest_index <= snapshot_index)
+        while let Some(oldest_segment) = self.full_segments.front().copied()
+            && oldest_segment.highest_index <= snapshot_index
         {
             if self.index.is_in_use(oldest_segment.number) {
                 if self.mover.is_idle() && self.usage(snapshot_index).is_wasteful(&self.index) {
@@ -154,7 +151,7 @@ impl SegmentLog {
 
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
     pub(super) fn reclaim(&mut self) -> io::Result<bool> {
-        while !self.ensure_spares(0)? {
+        while !self.ensure_next_file()? {
             let previous_count = self.spares.count();
             while self.spares.count() <= previous_count {
                 if !self.reclaim_step()? {
@@ -172,14 +169,16 @@ impl SegmentLog {
 
     /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
     pub(super) fn check_margin(&mut self) -> io::Result<()> {
-        let remaining_bytes = self.remaining_segment_bytes().checked_sub(to_u64(self.buffer.len()));
-        if self.is_margin_rationed
-            || remaining_bytes.is_none_or(|remaining_bytes| remaining_bytes >= self.margin_bytes())
-        {
+        let leaves_margin = match self.remaining_segment_bytes().checked_sub(to_u64(self.buffer.len())) {
+            Some(remaining_bytes) => remaining_bytes >= self.margin_bytes(),
+            // The record goes to the next segment.
+            None => true,
+        };
+        if self.is_margin_rationed || leaves_margin {
             return Ok(());
         }
         if self.spares.count() == 0 {
-            self.ensure_spares(0)?;
+            self.ensure_next_file()?;
         }
         match self.spares.count() {
             0 => Err(io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_ADVICE)),
@@ -201,6 +200,7 @@ impl SegmentLog {
         fits_in_current || self.folder.free_bytes().is_none_or(|free_bytes| free_bytes >= self.segment_bytes)
     }
 
+    /// Returns the bytes at the end of the last segment on a full disk that Raft entries leave for the next start.
     pub(super) fn margin_bytes(&self) -> u64 {
         self.segment_bytes / MARGIN_DIVISOR
     }
@@ -212,7 +212,12 @@ impl SegmentLog {
     /// Returns whether batches of these lengths can be written without the reserve.
     pub(super) fn has_space_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
         let needed_bytes = record_bytes(lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
-        Ok(self.current.end + needed_bytes <= self.current.length || self.ensure_spares(0)?)
+        Ok(self.current.end + needed_bytes <= self.current.length || self.ensure_next_file()?)
+    }
+
+    /// Creates spare files until there is one for the next segment beyond the reserve. Returns whether the disk had space.
+    pub(super) fn ensure_next_file(&mut self) -> io::Result<bool> {
+        self.ensure_spares(0)
     }
 
     /// Creates spare files until there is one for the next segment, and `extra_files`, beyond the reserve.
@@ -256,7 +261,7 @@ impl SegmentLog {
         if self.full_segments.is_empty() && !is_near_margin {
             return Ok(None);
         }
-        let has_space = match self.ensure_spares(0) {
+        let has_space = match self.ensure_next_file() {
             // A reader on a read-only file system writes nothing.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
             result => result?,
@@ -269,7 +274,7 @@ impl SegmentLog {
         self.has_reported_full = true;
         self.is_margin_rationed = is_near_margin;
         let missing_files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
-        let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
+        let usage = Usage { pressure: Pressure::High, ..self.usage(ALL_ENTRIES) };
         Ok(Some(usage.missing_bytes(&self.index) + missing_files * self.segment_bytes))
     }
 
@@ -308,13 +313,14 @@ impl SegmentLog {
             let free_bytes =
                 self.folder.free_bytes().and_then(|free_bytes| free_bytes.checked_sub(reserved_bytes));
             let mut snapshot_state = lock(&self.snapshot_state);
-            let fits = snapshot_state
-                .failed_snapshot_bytes
-                .is_some_and(|bytes| free_bytes.is_some_and(|free_bytes| bytes <= free_bytes));
-            if fits {
+            let snapshot_fits = match (snapshot_state.failed_snapshot_bytes, free_bytes) {
+                (Some(snapshot_bytes), Some(free_bytes)) => snapshot_bytes <= free_bytes,
+                (None, _) | (_, None) => false,
+            };
+            if snapshot_fits {
                 snapshot_state.failed_snapshot_bytes = None;
             }
-            fits
+            snapshot_fits
         };
         if has_space {
             self.has_reported_full = false;
@@ -356,8 +362,9 @@ impl SegmentLog {
 /// Use of the segments that could be released if they had no live batches.
 #[derive(Clone, Copy, Debug)]
 struct Usage {
-    /// Number of the last of these segments, and the bytes that were written to all of them.
+    /// Number of the last of these segments.
     last_segment: u64,
+    /// Bytes that were written to all of them.
     written_bytes: u64,
     segment_bytes: u64,
     pressure: Pressure,
@@ -384,7 +391,7 @@ impl Usage {
         self.missing_bytes(index) == 0
     }
 
-    /// Returns how many more bytes have to be deleted until that is the case.
+    /// Returns how many more bytes have to be deleted until these segments are [wasteful](Usage::is_wasteful).
     fn missing_bytes(&self, index: &Index) -> u64 {
         let live_bytes = index.live_bytes(self.last_segment);
         let allowed_waste = match self.pressure {

@@ -1,14 +1,23 @@
 //! Binary format of a segment: a header, then one record for each write batch.
 //!
 //! ```text
-//!   segment:  magic 8 │ format 4 │ length 4 │ number 8 │ salt 8 │ owner 8 │ CRC32C 4 │ 0 … up to 4096
-//!   record:   length 4 │ CRC32C 4 │ serial 8 │ CRC32C of the record before 4 │
-//!             CRC32C of all before and of the location 4 │ body │ 0 … up to 8
+//!   segment header                               record
+//!   offset  bytes  field                         offset  bytes  field
+//!        0      8  magic                              0      4  length of the body
+//!        8      4  format                             4      4  checksum of the record
+//!       12      4  reserved, zeros                    8      8  serial number
+//!       16      8  segment number                    16      4  checksum of the previous record
+//!       24      8  salt                              20      4  checksum of the header
+//!       32      8  hash of the owner                 24      …  body, padded with zeros to a multiple of 8
+//!       40      4  checksum of these fields
+//!       44      …  padding up to 4096
 //! ```
 //!
-//! All numbers are little-endian. The checksum of a record covers its location (the segment's number and salt, and the
-//! offset), its serial number, the previous record's checksum, and its body. A record is therefore valid only where it
-//! was written, and only after the same predecessor. Recycling a file invalidates its old records.
+//! All numbers are little-endian, and all checksums are CRC32C.
+//!
+//! The checksum of a record covers its location (the segment's number and salt, and the offset), its serial number, the
+//! previous record's checksum, and its body. A record is therefore valid only where it was written, and only after the same
+//! predecessor. Recycling a file invalidates its old records.
 //!
 //! The record header has its own checksum, so that a search for records need not read the bodies of invalid ones. The
 //! salt is drawn at random at each start, so that no client can send bytes that look like a valid record.
@@ -25,21 +34,37 @@ const MAGIC: [u8; 8] = *b"rivvenlg";
 pub(super) const FORMAT: u32 = 4;
 /// Offset of the first record, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: u64 = 4096;
-/// Length of the fields before the checksum in a segment's header, in bytes.
-const SEGMENT_FIELDS_BYTES: usize = 40;
+
+// Offsets of the fields in a segment's header.
+const FORMAT_OFFSET: usize = 8;
+const SEGMENT_NUMBER_OFFSET: usize = 16;
+const SALT_OFFSET: usize = 24;
+const OWNER_HASH_OFFSET: usize = 32;
+const SEGMENT_CHECKSUM_OFFSET: usize = 40;
+/// Value of the unused field after the format.
+const RESERVED_FIELD: [u8; 4] = [0; 4];
+
+// Offsets of the fields in a record's header.
+const LENGTH_OFFSET: usize = 0;
+const CHECKSUM_OFFSET: usize = 4;
+const SERIAL_OFFSET: usize = 8;
+const PREVIOUS_CHECKSUM_OFFSET: usize = 16;
+const HEADER_CHECKSUM_OFFSET: usize = 20;
 
 /// Length of a record's header, in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
-/// Place of the serial number and of the predecessor's checksum in a record's header.
-pub(super) const CHAIN_LINK_RANGE: core::ops::Range<usize> = 8..20;
+/// The bytes of a record's header that link it to its predecessor: the serial number and the previous checksum.
+pub(super) const CHAIN_LINK_RANGE: core::ops::Range<usize> = SERIAL_OFFSET..HEADER_CHECKSUM_OFFSET;
 /// Alignment of records, in bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
-/// Identity of a segment, as stored in its header.
+/// Header of a segment. The checksums of the segment's records depend on it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct SegmentHeader {
     pub(super) number: u64,
+    /// Random number of the process that began the segment.
     pub(super) salt: u64,
+    /// See [`hash_owner`].
     pub(super) owner_hash: u64,
 }
 
@@ -55,15 +80,18 @@ pub(super) enum HeaderError {
 /// Header of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct RecordHeader {
+    /// Length of the body, in bytes.
     pub(super) length: usize,
+    /// Checksum of the record's location, its link to the previous record, and its body.
     pub(super) checksum: u32,
+    /// Number of the record in the log. It counts from 1, across segments.
     pub(super) serial: u64,
     pub(super) previous_checksum: u32,
     /// Checksum of the other fields, and of the record's location.
     header_checksum: u32,
 }
 
-/// Returns a hash of the owner.
+/// Returns the hash by which a segment names the node and the cluster that it belongs to.
 pub(super) fn hash_owner(owner: &Owner) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&codec::encode(owner))
 }
@@ -73,57 +101,61 @@ impl SegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
-        bytes.extend_from_slice(&[0; 4]);
-        for number in [self.number, self.salt, self.owner_hash] {
-            bytes.extend_from_slice(&number.to_le_bytes());
-        }
+        bytes.extend_from_slice(&RESERVED_FIELD);
+        bytes.extend_from_slice(&self.number.to_le_bytes());
+        bytes.extend_from_slice(&self.salt.to_le_bytes());
+        bytes.extend_from_slice(&self.owner_hash.to_le_bytes());
         bytes.extend_from_slice(&crc32c(&bytes).to_le_bytes());
         bytes
     }
 
     /// Decodes the header of a segment.
     pub(super) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderError> {
-        let (fields, rest) = bytes.split_at_checked(SEGMENT_FIELDS_BYTES).ok_or(HeaderError::Torn)?;
+        let (fields, rest) = bytes.split_at_checked(SEGMENT_CHECKSUM_OFFSET).ok_or(HeaderError::Torn)?;
         let checksum = rest.first_chunk::<4>().ok_or(HeaderError::Torn)?;
         let is_intact = fields.starts_with(&MAGIC) && u32::from_le_bytes(*checksum) == crc32c(fields);
         if !is_intact {
             return Err(HeaderError::Torn);
         }
-        let format = u32_at(fields, 8);
+        let format = u32_at(fields, FORMAT_OFFSET);
         if format != FORMAT {
             return Err(HeaderError::Format(format));
         }
         Ok(SegmentHeader {
-            number: u64_at(fields, 16),
-            salt: u64_at(fields, 24),
-            owner_hash: u64_at(fields, 32),
+            number: u64_at(fields, SEGMENT_NUMBER_OFFSET),
+            salt: u64_at(fields, SALT_OFFSET),
+            owner_hash: u64_at(fields, OWNER_HASH_OFFSET),
         })
     }
 
     /// Rebuilds the damaged header of a segment from its first record, if that is intact.
     ///
-    /// If the salt is damaged, too, the record's header yields one with the same effect on all checksums. Its body confirms that.
+    /// The salt may be damaged, too. So this solves for the bits of the stored salt that must flip for the first record's header
+    /// to be valid. The result has the same effect on all checksums as the original salt. The record's body confirms it.
     pub(super) fn rebuild(bytes: &[u8], number: u64, owner_hash: u64) -> Option<SegmentHeader> {
         let record = bytes.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
         let first_record_header = RecordHeader::decode(record)?;
-        let stored_salt = u64_at(bytes, 24);
+        let stored_salt = u64_at(bytes, SALT_OFFSET);
         let header_with_mask =
             |salt_mask: u64| SegmentHeader { number, salt: stored_salt ^ salt_mask, owner_hash };
         let checksum_with_mask = |salt_mask| {
             header_with_mask(salt_mask).header_checksum(SEGMENT_HEADER_BYTES, &first_record_header)
         };
-        let salt_mask = CrcSolver::new(checksum_with_mask)
-            .find(first_record_header.header_checksum ^ checksum_with_mask(0));
-        let segment = header_with_mask(salt_mask);
+        let checksum_difference = first_record_header.header_checksum ^ checksum_with_mask(0);
+        let salt_mask = CrcSolver::new(checksum_with_mask).solve(checksum_difference);
+        let rebuilt_header = header_with_mask(salt_mask);
+
         let body = &record[RECORD_HEADER_BYTES..][..first_record_header.length];
-        segment.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body).then_some(segment)
+        let is_confirmed = rebuilt_header.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body);
+        is_confirmed.then_some(rebuilt_header)
     }
 
     /// Returns the checksum of a record at `offset`.
-    fn checksum(&self, offset: u64, serial: u64, previous_checksum: u32, body: &[u8]) -> u32 {
+    fn record_checksum(&self, offset: u64, serial: u64, previous_checksum: u32, body: &[u8]) -> u32 {
         crc32c_append(self.location_checksum(offset, serial, previous_checksum), body)
     }
 
+    /// Returns the part that both checksums of a record begin with: its location, and its link to the previous record.
     fn location_checksum(&self, offset: u64, serial: u64, previous_checksum: u32) -> u32 {
         let numbers = [self.number, self.salt, offset, serial, u64::from(previous_checksum)];
         crc32c(numbers.map(u64::to_le_bytes).as_flattened())
@@ -133,7 +165,8 @@ impl SegmentHeader {
     fn header_checksum(&self, offset: u64, header: &RecordHeader) -> u32 {
         let length = to_u64(header.length);
         let location_checksum = self.location_checksum(offset, header.serial, header.previous_checksum);
-        crc32c_append(crc32c_append(location_checksum, &length.to_le_bytes()), &header.checksum.to_le_bytes())
+        let checksum_with_length = crc32c_append(location_checksum, &length.to_le_bytes());
+        crc32c_append(checksum_with_length, &header.checksum.to_le_bytes())
     }
 
     /// Returns whether a record's header is valid at `offset`.
@@ -166,7 +199,7 @@ impl SegmentHeader {
         previous_checksum: u32,
         body: &[u8],
     ) -> RecordHeader {
-        let checksum = self.checksum(offset, serial, previous_checksum, body);
+        let checksum = self.record_checksum(offset, serial, previous_checksum, body);
         let header =
             RecordHeader { length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
         RecordHeader { header_checksum: self.header_checksum(offset, &header), ..header }
@@ -176,11 +209,13 @@ impl SegmentHeader {
     ///
     /// The difference that a bit makes to a CRC depends only on its distance from the end.
     pub(super) fn find_flipped_bit(&self, offset: u64, header: RecordHeader, body: &[u8]) -> Option<usize> {
+        /// The polynomial of CRC32C, in reversed bit order.
         const POLYNOMIAL: u32 = 0x82F6_3B78;
         let observed_difference =
-            header.checksum ^ self.checksum(offset, header.serial, header.previous_checksum, body);
+            header.checksum ^ self.record_checksum(offset, header.serial, header.previous_checksum, body);
         let mut difference = 1_u32;
         for bit in (0..body.len() * 8).rev() {
+            // One step of the CRC's shift register yields the difference that the next earlier bit makes.
             difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
             if difference == observed_difference {
                 return Some(bit);
@@ -191,50 +226,52 @@ impl SegmentHeader {
 
     /// Returns whether the body of a record is valid at `offset`.
     pub(super) fn is_valid_body(&self, offset: u64, header: RecordHeader, body: &[u8]) -> bool {
-        header.checksum == self.checksum(offset, header.serial, header.previous_checksum, body)
+        header.checksum == self.record_checksum(offset, header.serial, header.previous_checksum, body)
     }
 }
 
 impl RecordHeader {
     /// Decodes a possible header of a record. Returns `None` if its length is impossible.
     pub(super) fn decode(bytes: &[u8]) -> Option<RecordHeader> {
-        RecordHeader::decode_unchecked(bytes)
-            .filter(|header| header.length > 0 && header.length <= bytes.len() - RECORD_HEADER_BYTES)
+        let header = RecordHeader::decode_unchecked(bytes)?;
+        let body_bytes_max = bytes.len() - RECORD_HEADER_BYTES;
+        let has_possible_length = (1..=body_bytes_max).contains(&header.length);
+        has_possible_length.then_some(header)
     }
 
-    /// Decodes the fields of a header, which may be damaged.
+    /// Decodes the fields of a header without checking them. Returns `None` only if `bytes` is too short.
     pub(super) fn decode_unchecked(bytes: &[u8]) -> Option<RecordHeader> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return None;
         }
-        let length = usize::try_from(u32_at(bytes, 0)).ok()?;
-        let checksum = u32_at(bytes, 4);
-        let serial = u64_at(bytes, 8);
         Some(RecordHeader {
-            length,
-            checksum,
-            serial,
-            previous_checksum: u32_at(bytes, 16),
-            header_checksum: u32_at(bytes, 20),
+            length: usize::try_from(u32_at(bytes, LENGTH_OFFSET)).ok()?,
+            checksum: u32_at(bytes, CHECKSUM_OFFSET),
+            serial: u64_at(bytes, SERIAL_OFFSET),
+            previous_checksum: u32_at(bytes, PREVIOUS_CHECKSUM_OFFSET),
+            header_checksum: u32_at(bytes, HEADER_CHECKSUM_OFFSET),
         })
     }
 
     pub(super) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         let length = u32::try_from(self.length).expect("a batch is smaller than 4 GiB");
-        bytes[0..4].copy_from_slice(&length.to_le_bytes());
-        bytes[4..8].copy_from_slice(&self.checksum.to_le_bytes());
-        bytes[8..16].copy_from_slice(&self.serial.to_le_bytes());
-        bytes[16..20].copy_from_slice(&self.previous_checksum.to_le_bytes());
-        bytes[20..24].copy_from_slice(&self.header_checksum.to_le_bytes());
+        bytes[LENGTH_OFFSET..CHECKSUM_OFFSET].copy_from_slice(&length.to_le_bytes());
+        bytes[CHECKSUM_OFFSET..SERIAL_OFFSET].copy_from_slice(&self.checksum.to_le_bytes());
+        bytes[SERIAL_OFFSET..PREVIOUS_CHECKSUM_OFFSET].copy_from_slice(&self.serial.to_le_bytes());
+        bytes[PREVIOUS_CHECKSUM_OFFSET..HEADER_CHECKSUM_OFFSET]
+            .copy_from_slice(&self.previous_checksum.to_le_bytes());
+        bytes[HEADER_CHECKSUM_OFFSET..].copy_from_slice(&self.header_checksum.to_le_bytes());
         bytes
     }
 
     /// Returns whether one of the two checksums of a damaged header confirms this one.
     pub(super) fn is_confirmed_by(&self, damaged_header: &RecordHeader) -> bool {
-        // With a body as long as the encoded length, the location cancels out of `own`. A stale record would match it.
+        // The header checksum covers the length as 8 bytes, and then the record's checksum. If the body has 8 bytes, too, the
+        // location cancels out of it, and the header of a stale record in a recycled file would match.
+        let header_checksum_covers_location = self.length != size_of::<u64>();
         self.checksum == damaged_header.checksum
-            || (self.header_checksum == damaged_header.header_checksum && self.length != size_of::<u64>())
+            || (self.header_checksum == damaged_header.header_checksum && header_checksum_covers_location)
     }
 
     /// Returns whether a damaged header differs from this one only in the checksum of the record.
@@ -247,7 +284,7 @@ impl RecordHeader {
 ///
 /// A CRC is linear: each bit of its input always makes the same difference.
 struct CrcSolver {
-    /// No two of them have the same highest bit in their checksum.
+    /// Known differences, of which no two have the same highest bit in their checksum.
     basis: Vec<Difference>,
 }
 
@@ -259,11 +296,13 @@ struct Difference {
 }
 
 impl CrcSolver {
-    fn new(checksum: impl Fn(u64) -> u32) -> CrcSolver {
+    /// Creates a solver for the low 32 bits of the argument of `checksum_of`.
+    fn new(checksum_of: impl Fn(u64) -> u32) -> CrcSolver {
         let mut solver = CrcSolver { basis: Vec::new() };
         for input in (0..u32::BITS).map(|bit| 1 << bit) {
-            let reduced = solver.reduce(Difference { checksum: checksum(input) ^ checksum(0), input });
-            solver.basis.push(reduced);
+            let difference = Difference { checksum: checksum_of(input) ^ checksum_of(0), input };
+            let basis_vector = solver.reduce(difference);
+            solver.basis.push(basis_vector);
         }
         solver
     }
@@ -282,8 +321,8 @@ impl CrcSolver {
     }
 
     /// Returns the bits of the input that make this difference to the checksum.
-    fn find(&self, checksum: u32) -> u64 {
-        self.reduce(Difference { checksum, input: 0 }).input
+    fn solve(&self, checksum_difference: u32) -> u64 {
+        self.reduce(Difference { checksum: checksum_difference, input: 0 }).input
     }
 }
 
@@ -295,6 +334,7 @@ pub(super) struct OffsetFinder<'a> {
 
 impl OffsetFinder<'_> {
     pub(super) fn new(segment: &SegmentHeader) -> OffsetFinder<'_> {
+        // The effect of the offset on the checksum is the same for every header.
         let zero_header =
             RecordHeader { length: 0, checksum: 0, serial: 0, previous_checksum: 0, header_checksum: 0 };
         OffsetFinder {
@@ -303,13 +343,14 @@ impl OffsetFinder<'_> {
         }
     }
 
-    /// Returns the offset for which this header was written. For other bytes it is any number.
+    /// Returns the offset for which this header was written. For bytes that are no header, the result is arbitrary.
     pub(super) fn find(&self, header: &RecordHeader) -> u64 {
-        self.solver.find(header.header_checksum ^ self.segment.header_checksum(0, header))
+        let checksum_at_offset_zero = self.segment.header_checksum(0, header);
+        self.solver.solve(header.header_checksum ^ checksum_at_offset_zero)
     }
 }
 
-/// Returns the size of a record with a body of this length, in bytes.
+/// Returns the size of a record with its header and its padding, in bytes.
 pub(super) fn record_bytes(body_bytes: usize) -> u64 {
     let bytes = to_u64(body_bytes + RECORD_HEADER_BYTES);
     bytes.next_multiple_of(ALIGNMENT)

@@ -45,6 +45,9 @@ use crate::partition::log::Logs;
 use crate::raft::Entry;
 use crate::storage::StorageError;
 
+/// Offset of a segment's header in its file.
+const SEGMENT_HEADER_OFFSET: u64 = 0;
+
 /// Progress of reading the segment log at startup.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Progress {
@@ -69,12 +72,13 @@ pub(super) struct RecoveredLog {
     /// Positions of the batches in the current segment.
     pub(super) positions: BatchPositions,
     pub(super) replay: Replay,
+    /// Number of corrections that were applied to the segments in memory.
     pub(super) corrected_bits: usize,
     /// Damage in records of partitions, with which the node continues.
     pub(super) damage: Option<StorageError>,
 }
 
-/// Recovers the log in `folder`, or creates one that begins with the segment `first_header`.
+/// Recovers the log in `folder`, or creates one whose first segment has `first_header`.
 pub(super) fn recover(
     folder: &dyn AnyFolder,
     first_header: SegmentHeader,
@@ -91,7 +95,7 @@ pub(super) fn recover(
     let mut replayed_log =
         replay_log(folder, first_header.owner_hash, &files, scope, ReplayFrom::Checkpoint)?;
     let mut rejects_damage = matches!(scope, Scope::Everything);
-    // Only the end of the log shows whether a request for a verification is still valid.
+    // A request for a verification counts only if it has the log's last boot number, which only the replay has revealed.
     if !rejects_damage && files.contains(&verification::name(replayed_log.replay.state.boot)) {
         replayed_log = replay_log(folder, first_header.owner_hash, &files, scope, ReplayFrom::FirstSegment)?;
         rejects_damage = true;
@@ -142,8 +146,8 @@ impl DirectoryListing {
     fn list(folder: &dyn AnyFolder) -> io::Result<DirectoryListing> {
         let mut names = folder.list()?;
         names.sort();
-        let segments = segment_numbers(&names);
-        Ok(DirectoryListing { names, segment_numbers: segments })
+        let segment_numbers = segment_numbers(&names);
+        Ok(DirectoryListing { names, segment_numbers })
     }
 
     fn contains(&self, name: &str) -> bool {
@@ -194,6 +198,7 @@ fn replay_log(
 ) -> Result<ReplayedLog, StorageError> {
     let mut reader = Reader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
     match scope {
+        // With a batch list, the replay records each batch instead of summaries.
         Scope::Everything => reader.replay.batch_list = Some(Logs::default()),
         Scope::SinceCheckpoint(_) if replay_from == ReplayFrom::Checkpoint => {
             reader.resume_from_checkpoint(&files.segment_numbers)?
@@ -216,7 +221,7 @@ struct Reader<'a> {
 
 /// The result of reading the Raft entries of a segment that the checkpoint covers.
 enum EntryScan {
-    /// All entries were read, and all records are confirmed.
+    /// All entries were read, and a checksum confirms each record.
     Complete,
     /// All entries were read. The record at this offset is the first unconfirmed one, and changes no entries.
     CompleteWithDamage { offset: u64 },
@@ -236,7 +241,9 @@ enum Continuation {
 }
 
 impl Reader<'_> {
-    /// Begins at the checkpoint, if there is one. That has no Raft entries, so they are read from the segments.
+    /// Starts the replay from the checkpoint, if there is one.
+    ///
+    /// A checkpoint has no Raft entries, so those after its snapshot are read from the segments that it covers.
     fn resume_from_checkpoint(&mut self, segment_numbers: &[u64]) -> Result<(), StorageError> {
         let Some(mut replay) = checkpoint::load(self.folder, self.owner_hash, segment_numbers) else {
             return Ok(());
@@ -245,7 +252,7 @@ impl Reader<'_> {
         for segment in replay.full_segments.iter().filter(|segment| segment.highest_index > snapshot_index) {
             let scan = self.read_entries(segment, &mut replay.entries)?;
             if let EntryScan::Incomplete { .. } | EntryScan::ReplacedByGap = scan {
-                // A snapshot after the checkpoint may have replaced these entries.
+                // The entries are lost. That is harmless only if a later snapshot covers them, which step 2 checks.
                 replay.required_snapshot_index = replay.required_snapshot_index.max(segment.highest_index);
             }
             if let EntryScan::CompleteWithDamage { offset } | EntryScan::Incomplete { offset } = scan {
@@ -254,7 +261,7 @@ impl Reader<'_> {
                     .get_or_insert(RecordLocation { segment: segment.number, offset });
             }
         }
-        // A segment that was left out may have truncated the log.
+        // A record in a segment that was not read here may have truncated the Raft log.
         replay.entries.retain(|entry| entry.at.index <= replay.state.last_index);
         self.replay = replay;
         Ok(())
@@ -271,7 +278,9 @@ impl Reader<'_> {
         }
         let mut content = match self.load_with_bad_blocks_zeroed(segment.number) {
             Ok(content) => content,
-            Err(StorageError::Damaged { .. }) => return Ok(EntryScan::Incomplete { offset: 0 }),
+            Err(StorageError::Damaged { .. }) => {
+                return Ok(EntryScan::Incomplete { offset: SEGMENT_HEADER_OFFSET });
+            }
             Err(error) => return Err(error),
         };
         let mut first_unconfirmed_offset = None;
@@ -285,7 +294,9 @@ impl Reader<'_> {
                 Record::Batch(change) if change.changes_entries() => {
                     return Ok(EntryScan::Incomplete { offset });
                 }
-                Record::Batch(_) => first_unconfirmed_offset = first_unconfirmed_offset.or(Some(offset)),
+                Record::Batch(_) => {
+                    first_unconfirmed_offset.get_or_insert(offset);
+                }
                 Record::State(_) => {}
             }
             offset += record_bytes(decoded.header.length);
@@ -321,7 +332,7 @@ impl Reader<'_> {
             if let Some(previous) = last_segment.take() {
                 self.replay.full_segments.push_back(previous.info);
                 let continuation = self.check_continuation(&previous, &mut content, is_last)?;
-                // A checkpoint spares the next start the segments before the last one.
+                // With a checkpoint, the next start need not read the segments before the last one.
                 let is_checkpoint_due = is_last && position >= to_usize(checkpoint::INTERVAL_SEGMENTS_MIN);
                 if continuation == Continuation::Continues
                     && is_checkpoint_due
@@ -332,7 +343,7 @@ impl Reader<'_> {
             }
 
             let ReplayedSegment { info, last_record_offset } = self.replay_segment(&mut content)?;
-            // A torn write is the last one. So a later record shows that the disk has lost synced data.
+            // Only the last write can be torn. So a later record shows that the disk has lost synced data.
             if has_later_record(&content, info.end, self.replay.serial) {
                 return Err(self.damage_error(number, info.end));
             }
@@ -360,19 +371,20 @@ impl Reader<'_> {
         next: &mut LoadedSegment,
         is_last: bool,
     ) -> Result<Continuation, StorageError> {
-        let SegmentInfo { number, end, .. } = previous.info;
+        let SegmentInfo { number: previous_number, end: previous_end, .. } = previous.info;
         let first_record = next.valid_record(SEGMENT_HEADER_BYTES);
-        if next.header.number != number + 1 {
-            return Err(self.damage_error(number, end));
+        if next.header.number != previous_number + 1 {
+            return Err(self.damage_error(previous_number, previous_end));
         }
         if first_record.is_some_and(|header| self.replay.continues_with(header)) {
             return Ok(Continuation::Continues);
         }
-        // A recycled file still has its old records, but their serial numbers are lower.
-        let serial = self.replay.serial;
-        let is_unused = is_last && !has_later_record(next, SEGMENT_HEADER_BYTES, serial);
-        if !is_unused || has_later_record(&previous.content, end, serial) {
-            return Err(self.damage_error(number, end));
+
+        // Only the last segment may be unused. A recycled file still has its old records, but their serial numbers are lower.
+        let last_serial = self.replay.serial;
+        let is_unused = is_last && !has_later_record(next, SEGMENT_HEADER_BYTES, last_serial);
+        if !is_unused || has_later_record(&previous.content, previous_end, last_serial) {
+            return Err(self.damage_error(previous_number, previous_end));
         }
         Ok(Continuation::Unused)
     }
@@ -394,20 +406,21 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Checks that each gap has its successor, and that a state has followed the last one.
+    /// Checks that the segment or gap with the next number follows each gap, and that a record follows the last gap.
     fn check_gaps(&self, last_segment: Option<&LastSegment>) -> Result<(), StorageError> {
         for (position, segment) in self.replay.full_segments.iter().enumerate() {
             if !segment.is_gap() {
                 continue;
             }
-            let successor = match self.replay.full_segments.get(position + 1) {
-                Some(next) => Some(next.number),
+            let successor_number = match self.replay.full_segments.get(position + 1) {
+                Some(next_segment) => Some(next_segment.number),
+                // A gap resets the last record. If one is known, the last segment has supplied it, and with it the state.
                 None if self.replay.knows_last_record() => {
                     last_segment.map(|last_segment| last_segment.info.number)
                 }
                 None => None,
             };
-            if successor != Some(segment.number + 1) {
+            if successor_number != Some(segment.number + 1) {
                 return Err(self.damage_error(segment.number + 1, SEGMENT_HEADER_BYTES));
             }
         }
@@ -415,23 +428,20 @@ impl Reader<'_> {
     }
 
     fn load_gap(&self, number: u64) -> Result<Option<Gap>, StorageError> {
-        Gap::load(self.folder, "", number, self.owner_hash)
+        Gap::load(self.folder, number, self.owner_hash)
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
+    /// Reads a segment. A block that the disk cannot read is an error.
     fn load(&self, number: u64) -> Result<LoadedSegment, StorageError> {
         LoadedSegment::load(self.folder, number, self.owner_hash)
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
+    /// Reads a segment, with zeros in place of the blocks that the disk cannot read.
     fn load_with_bad_blocks_zeroed(&self, number: u64) -> Result<LoadedSegment, StorageError> {
-        LoadedSegment::load_with_bad_blocks_zeroed(
-            self.folder,
-            &segment_name(number),
-            number,
-            self.owner_hash,
-        )
-        .map_err(|error| error.into_storage_error(&self.folder.place(), number))
+        LoadedSegment::load_with_bad_blocks_zeroed(self.folder, number, self.owner_hash)
+            .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
     fn damage_error(&self, segment: u64, offset: u64) -> StorageError {
@@ -461,7 +471,7 @@ fn payload_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
 fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number: u64) -> bool {
     let oldest_number = files.segment_numbers.first().copied();
     let lacks_all_records = match oldest_number {
-        // A segment is released only after a later one has a record.
+        // Earlier segments were released. That happens only after a later one has a record, so the replay must have read one.
         Some(oldest_number) => oldest_number > first_number && !replay.knows_last_record(),
         None => files.has_traces_of_log(),
     };
@@ -477,7 +487,7 @@ fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number:
 /// Removes requests for a verification, and quarantines the segments that a crash has left beside their gaps.
 fn remove_leftovers(folder: &dyn AnyFolder, files: &DirectoryListing, replay: &Replay) -> io::Result<()> {
     for request in files.names.iter().filter(|name| verification::is_request(name)) {
-        // A request that stays is void after this boot.
+        // A request that cannot be removed is harmless, because the next start has another boot number.
         let _ = folder.remove(request);
     }
     for segment in &replay.full_segments {
@@ -521,7 +531,7 @@ fn reopen_last_segment(
 /// Repeats the last write to the segment, and syncs the file and all file names.
 fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last_segment: &LastSegment) -> io::Result<()> {
     // In a segment without a record, the last write was the header.
-    let start = last_segment.last_record_offset.unwrap_or(0);
+    let start = last_segment.last_record_offset.unwrap_or(SEGMENT_HEADER_OFFSET);
     let end = last_segment.info.end.min(last_segment.content.length());
     file.write(start, &last_segment.content.bytes[to_usize(start)..to_usize(end)])?;
     file.sync()?;
@@ -536,8 +546,15 @@ fn create_first_segment(
     segment_bytes: u64,
     replay: &Replay,
 ) -> io::Result<CurrentSegment> {
-    let current =
-        CurrentSegment::start(folder, first_header, segment_bytes, None, replay.serial, replay.checksum)?;
+    let spare_file = None;
+    let current = CurrentSegment::start(
+        folder,
+        first_header,
+        segment_bytes,
+        spare_file,
+        replay.serial,
+        replay.checksum,
+    )?;
     folder.sync_name()?;
     Ok(current)
 }

@@ -27,15 +27,20 @@ use crate::partition::log::{Logs, Stored, Summaries, What};
 use crate::partition::upkeep::Ranges;
 use crate::raft::Entry;
 
+/// A serial number that no record has, because they count from 1.
+const UNKNOWN_SERIAL: u64 = 0;
+
 /// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Replay {
     pub(super) state: State,
     pub(super) index: Index,
     pub(super) summaries: Summaries,
+    /// The segments and gaps before the one that is being replayed, oldest first.
     pub(super) full_segments: VecDeque<SegmentInfo>,
-    /// Serial number and checksum of the last record. The number is 0 at the beginning, and after a gap.
+    /// Serial number of the last record, or [`UNKNOWN_SERIAL`] at the beginning and after a gap.
     pub(super) serial: u64,
+    /// Checksum of the last record.
     pub(super) checksum: u32,
     /// Bytes of partition records that were written after the last snapshot.
     pub(super) payload_bytes_since_snapshot: u64,
@@ -73,9 +78,10 @@ pub(super) struct LostRecords {
 /// State of Raft that was in the damaged records of a segment, and that no valid record has replaced yet.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
 struct SkippedRaftState {
-    hard_state: bool,
-    entries: bool,
-    other: bool,
+    has_hard_state: bool,
+    has_entries: bool,
+    /// A boot number, a formation state or a compaction.
+    has_other_state: bool,
 }
 
 /// What follows a segment.
@@ -88,7 +94,7 @@ pub(super) enum Successor {
 impl Successor {
     /// Reads what follows the segment `number`, if that is valid.
     pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<Successor> {
-        match Gap::load(folder, "", number + 1, owner_hash).ok()? {
+        match Gap::load(folder, number + 1, owner_hash).ok()? {
             Some(gap) => Some(Successor::Gap(gap)),
             None => {
                 first_record(folder, number + 1, owner_hash).map(|first| Successor::Record(Box::new(first)))
@@ -107,7 +113,7 @@ pub(super) struct ReplayedSegment {
 impl Replay {
     /// Returns whether the last record is known. It is not at the beginning, and after a gap.
     pub(super) fn knows_last_record(&self) -> bool {
-        self.serial > 0
+        self.serial != UNKNOWN_SERIAL
     }
 
     /// Returns whether a record continues after the last replayed one.
@@ -128,9 +134,9 @@ impl Replay {
         let mut skipped = SkippedRaftState::default();
         loop {
             // Nothing is known of the record before the first segment that still exists.
-            let valid_header = content
-                .valid_record(end)
-                .filter(|header| !self.knows_last_record() || self.continues_with(*header));
+            let is_next_in_log =
+                |header: &RecordHeader| !self.knows_last_record() || self.continues_with(*header);
+            let valid_header = content.valid_record(end).filter(is_next_in_log);
             let decoded = match valid_header {
                 Some(header) => Some(content.decode(end, header)?),
                 None => self.durable_damaged_record(content, end, &read_successor),
@@ -154,9 +160,12 @@ impl Replay {
                     ));
                 }
                 Record::Batch(change) => {
-                    highest_index =
-                        highest_index.max(change.entries.last().map_or(0, |entry| entry.at.index.value()));
-                    skipped.hard_state &= change.hard_state.is_none();
+                    if let Some(last_entry) = change.entries.last() {
+                        highest_index = highest_index.max(last_entry.at.index.value());
+                    }
+                    if change.hard_state.is_some() {
+                        skipped.has_hard_state = false;
+                    }
                 }
             }
             self.apply(decoded);
@@ -177,7 +186,7 @@ impl Replay {
         for partition in self.index.partitions().collect::<Vec<_>>() {
             self.change_log(&LocatedChange::Changed(partition, &gap.change(partition)));
         }
-        self.serial = 0;
+        self.serial = UNKNOWN_SERIAL;
         self.full_segments.push_back(SegmentInfo::gap(number, gap.highest_index));
     }
 
@@ -190,9 +199,10 @@ impl Replay {
         offset: u64,
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Option<DecodedRecord> {
-        let decoded = content
-            .decode_with_damaged_payload(offset)
-            .filter(|decoded| self.continues_with(decoded.header))?;
+        let decoded = content.decode_with_damaged_payload(offset)?;
+        if !self.continues_with(decoded.header) {
+            return None;
+        }
         let RecordHeader { length, serial, checksum, .. } = decoded.header;
         let is_next_record =
             |header: RecordHeader| (header.serial, header.previous_checksum) == (serial + 1, checksum);
@@ -227,9 +237,10 @@ impl Replay {
             }
         }
         if let Record::Batch(change) = &decoded.record {
-            skipped.hard_state |= change.hard_state.is_some();
-            skipped.entries |= change.changes_entries();
-            skipped.other |= change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
+            skipped.has_hard_state |= change.hard_state.is_some();
+            skipped.has_entries |= change.changes_entries();
+            skipped.has_other_state |=
+                change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
         }
         self.payload_bytes_since_snapshot += decoded.payload_bytes;
         self.serial = decoded.header.serial;
@@ -255,7 +266,7 @@ impl Replay {
                 "a damaged record contains Raft state that is still needed".to_owned(),
             ));
         };
-        if skipped.entries {
+        if skipped.has_entries {
             self.required_snapshot_index = self.required_snapshot_index.max(state.last_index.value());
         }
         Ok(())
@@ -320,7 +331,9 @@ impl Replay {
                 let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
                 self.summaries.add_with_watermark(*partition, entry, high_watermark);
                 // A batch is moved whole, even if its first records were trimmed.
-                if let Some(start) = self.index.start(*partition).filter(|start| entry.first < *start) {
+                if let Some(start) = self.index.start(*partition)
+                    && entry.first < start
+                {
                     self.summaries.change(*partition, &What::Trim(start));
                 }
             }
@@ -350,11 +363,8 @@ impl Replay {
     pub(super) fn lost(&self) -> impl Iterator<Item = LostRecords> {
         self.lost.iter_from(None).filter_map(|(partition, offsets)| {
             let extent = self.index.extents(partition, offsets.start).next()?;
-            (extent.first < offsets.end).then_some(LostRecords {
-                partition,
-                offsets,
-                segment: extent.segment,
-            })
+            let is_still_in_log = extent.first < offsets.end;
+            is_still_in_log.then_some(LostRecords { partition, offsets, segment: extent.segment })
         })
     }
 

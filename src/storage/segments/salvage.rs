@@ -32,7 +32,7 @@ pub struct Salvage<F> {
     entries: Vec<Entry>,
     /// The batches of each partition, with gaps.
     logs: Logs<PayloadLocation>,
-    /// Right values of wrong bytes, by segment and offset.
+    /// The correct values of the bytes that are wrong in the files, by segment and offset.
     corrections: SortedMap<(u64, u64), u8>,
     /// Serial number of the last valid record.
     serial: Option<u64>,
@@ -65,12 +65,14 @@ impl<F: Folder> Salvage<F> {
         };
         let mut has_records = false;
         for number in segment_numbers(&names) {
-            if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, hash_owner(owner)) {
+            if let Ok(Some(gap)) =
+                Gap::load_with_prefix(&salvage.folder, &salvage.prefix, number, hash_owner(owner))
+            {
                 salvage.apply_gap(&gap);
                 continue;
             }
             let name = salvage.file_name(number);
-            match LoadedSegment::load_with_bad_blocks_zeroed(
+            match LoadedSegment::load_file_with_bad_blocks_zeroed(
                 &salvage.folder,
                 &name,
                 number,
@@ -236,6 +238,7 @@ impl<F: Folder> Storage for Salvage<F> {
         let consecutive_entries =
             indexed_entries.take_while(|(entry, index)| entry.at.index.value() == *index);
         let entries: Vec<Entry> = consecutive_entries.map(|(entry, _)| entry.clone()).collect();
+        // The hard state may be older or newer than the entries that are left.
         if let Some(snapshot_position) = snapshot.as_ref().map(|snapshot| snapshot.at) {
             let last_position = entries.last().map_or(snapshot_position, |entry| entry.at);
             hard_state.commit = hard_state.commit.clamp(snapshot_position.index, last_position.index);

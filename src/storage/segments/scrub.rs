@@ -31,7 +31,7 @@ use crate::partition::upkeep::{Scrubbed, UpkeepResult};
 const DAMAGED_RANGES_MAX: usize = 4096;
 
 impl SegmentLog {
-    /// Verifies the next segment. The error is that of a write.
+    /// Verifies the next segment. Fails only if a write fails.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
         let mut report = Scrubbed::default();
         let number = match self.scrub.suspect_queue.pop_first() {
@@ -43,22 +43,23 @@ impl SegmentLog {
         let is_intact = number.is_some_and(|number| {
             self.scrub_ahead.finds_intact(number) && !self.scrub.suspects_of_pass.contains(&number)
         });
-        if let Some(gap) = next_segment.filter(SegmentInfo::is_gap) {
-            self.verify_gap(gap.number)?;
-        } else if is_intact && let Some(segment) = next_segment {
-            report.bytes += segment.length;
-        } else if let Some(segment) = next_segment {
-            report.bytes += segment.length;
-            match scan(&*self.folder, self.owner_hash, &segment) {
-                Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
-                Err(error) => {
-                    tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number))
+        match next_segment {
+            Some(segment) if segment.is_gap() => self.verify_gap(segment.number)?,
+            Some(segment) if is_intact => report.bytes += segment.length,
+            Some(segment) => {
+                report.bytes += segment.length;
+                match scan(&*self.folder, self.owner_hash, &segment) {
+                    Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
+                    Err(error) => {
+                        tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number))
+                    }
                 }
             }
+            None => {}
         }
         if self.scrub.has_holes(self.current.header.number) {
             // Any write begins a new segment now.
-            if self.ensure_spares(0)? {
+            if self.ensure_next_file()? {
                 self.append(&WriteBatch::default())?;
             }
         }
@@ -100,6 +101,7 @@ impl SegmentLog {
             let scrub = &mut self.scrub;
             let first_number = self.full_segments.front().map_or(last_number, |segment| segment.number);
             scrub.pending_segments = (first_number..=last_number).collect();
+            // The salt is random, and differs with each start.
             scrub.pending_segments.rotate_left(to_usize(self.salt % (last_number - first_number + 1)));
             scrub.suspects_of_pass.clear();
             scrub.snapshot_check = self.snapshots.begin_check();
@@ -146,14 +148,18 @@ impl SegmentLog {
         Ok(lost_ranges)
     }
 
-    /// Appends those of these batches that cannot be read. The error is that of the write.
+    /// Appends those of these batches that cannot be read. Fails only if a write fails.
     pub(super) fn repair(&mut self, partition: PartitionId, batches: &[Batch]) -> io::Result<UpkeepResult> {
         let mut log_writes = LogWrites::default();
         let mut repaired_count = 0;
         for batch in batches {
-            let extent = self.index.extents(partition, batch.first).next();
-            let Some(extent) = extent.filter(|extent| extent.first < batch.end()) else { continue };
+            let Some(extent) = self.index.extents(partition, batch.first).next() else { continue };
+            let is_trimmed = batch.end() <= extent.first;
+            if is_trimmed {
+                continue;
+            }
             let from = batch.first.max(extent.first);
+            // A read without a budget returns just the first batch, if that is intact.
             let read_result = self.read_intact(&Read { partition, from, until: from, bytes: 0 });
             if extent.epoch != batch.epoch {
                 return Ok(UpkeepResult::Declined);

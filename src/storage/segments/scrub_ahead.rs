@@ -52,6 +52,7 @@ impl ScrubAhead {
         self.job.as_ref().is_some_and(|job| job.segment == segment)
     }
 
+    /// Waits for the job, and returns whether it has found its segment intact. Returns `None` if no job has run.
     fn finish(&mut self) -> Option<bool> {
         let job = self.job.take()?;
         self.folder.wait_for_jobs();

@@ -16,7 +16,7 @@ pub(super) struct ScrubState {
     pub(super) suspect_queue: BTreeSet<u64>,
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
     pub(super) suspects_of_pass: BTreeSet<u64>,
-    /// Segments with holes, and whether the repair of their batches has had its time.
+    /// Segments with holes. The value says whether a gap may replace the segment now, because the repair has had its chance.
     pub(super) holes: SortedMap<u64, bool>,
 }
 

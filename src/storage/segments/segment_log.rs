@@ -15,7 +15,7 @@ use super::recovery::{self, Scope};
 use super::scrub_ahead::ScrubAhead;
 use super::scrub_state::ScrubState;
 use super::snapshots::{SharedSnapshots, SnapshotFiles, SnapshotState};
-use super::spares::{Preallocator, Spares};
+use super::spares::{FIRST_SEGMENT_NUMBER, LIVE_FILE_PREFIX, Preallocator, Spares};
 use crate::base::knobs::Knob;
 use crate::node::Durable;
 use crate::partition::log::Room;
@@ -47,12 +47,13 @@ pub(super) struct SegmentLog {
     pub(super) is_margin_rationed: bool,
     pub(super) current: CurrentSegment,
     pub(super) state: State,
+    /// The state that was read at the start, until the node takes it.
     pub(super) recovered: Option<Durable>,
     pub(super) snapshots: SnapshotFiles,
     pub(super) snapshot_state: SharedSnapshots,
-    /// Segments that contain each partition's log, and the positions of batches in the segments that were read
-    /// last.
+    /// Segments that contain each partition's log.
     pub(super) index: Index,
+    /// Positions of the batches in the segments that were read last.
     pub(super) position_cache: PositionCache,
     pub(super) mover: Mover,
     pub(super) scrub: ScrubState,
@@ -82,13 +83,9 @@ impl SegmentLog {
         segment_bytes: u64,
         scope: &Scope<'_>,
     ) -> Result<SegmentLog, StorageError> {
-        let owner = record::hash_owner(owner);
-        let recovered = recovery::recover(
-            &*folder,
-            SegmentHeader { number: 1, salt, owner_hash: owner },
-            segment_bytes,
-            scope,
-        )?;
+        let owner_hash = record::hash_owner(owner);
+        let first_header = SegmentHeader { number: FIRST_SEGMENT_NUMBER, salt, owner_hash };
+        let recovered = recovery::recover(&*folder, first_header, segment_bytes, scope)?;
         let mut replay = recovered.replay;
         let logs = replay.take_logs();
         let mut scrub = ScrubState::default();
@@ -101,7 +98,7 @@ impl SegmentLog {
         let snapshots =
             SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_state), recovered.spares.clone());
         let snapshot = match &replay.state.snapshot {
-            Some(metadata) => Some(snapshots.load("", metadata.at, &metadata.membership)?),
+            Some(metadata) => Some(snapshots.load(LIVE_FILE_PREFIX, metadata.at, &metadata.membership)?),
             None => None,
         };
         let State { boot, standing, hard_state, .. } = replay.state.clone();
@@ -111,7 +108,7 @@ impl SegmentLog {
             preallocator: Preallocator::new(folder.share()),
             checkpoints: Checkpoints::new(folder.share(), recovered.current.header.number),
             folder,
-            owner_hash: owner,
+            owner_hash,
             salt,
             segment_bytes,
             full_segments: replay.full_segments,

@@ -26,6 +26,10 @@ use crate::storage::{SnapshotSaver, StorageError};
 const SNAPSHOT_HEADER_BYTES: usize = 16;
 /// Number of bytes that one step of the scrub verifies.
 const SCRUB_STEP_BYTES: u64 = 16 * 1024 * 1024;
+/// Prefix of the names of complete snapshots.
+const COMPLETE_FILES_PREFIX: &str = "snapshot-";
+/// Prefix that also covers [`TEMPORARY_NAME`] and [`DISK_FULL_MARKER`].
+const ALL_FILES_PREFIX: &str = "snapshot";
 /// Name of a file that is not complete yet.
 pub(super) const TEMPORARY_NAME: &str = "snapshot.new";
 
@@ -66,7 +70,9 @@ impl SnapshotFiles {
             let mut bytes = BytesMut::zeroed(to_usize(file.length()?));
             file.read(0, &mut bytes)?;
             let state = bytes.split_off(SNAPSHOT_HEADER_BYTES.min(bytes.len())).freeze();
-            Ok((bytes == header(&state)[..]).then_some(state))
+            // Only the header is left in `bytes`.
+            let is_intact = bytes == header(&state)[..];
+            Ok(is_intact.then_some(state))
         };
         match read() {
             Ok(Some(state)) => Ok(Snapshot { at: position, membership: membership.clone(), state }),
@@ -162,7 +168,7 @@ impl SnapshotFiles {
     ///
     /// No saved snapshot may be waiting for the batch that makes it the current one.
     pub(super) fn remove_obsolete(&self) -> io::Result<()> {
-        self.remove_all_but_current("snapshot-")
+        self.remove_all_but_current(COMPLETE_FILES_PREFIX)
     }
 
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
@@ -183,9 +189,11 @@ impl SnapshotFiles {
             };
             // Only a snapshot allows deleted data to be released, so it is more important than the next
             // segments.
-            if !self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))? {
+            let has_freed_spare =
+                self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))?;
+            if !has_freed_spare {
                 // The space of the unfinished file is free again, so there is space for an empty one.
-                self.remove_all_but_current("snapshot").map_err(|error| self.storage_error(&error))?;
+                self.remove_all_but_current(ALL_FILES_PREFIX).map_err(|error| self.storage_error(&error))?;
                 self.folder.create(DISK_FULL_MARKER).map_err(|error| self.storage_error(&error))?;
                 return Err(StorageError::Failed {
                     place: self.folder.place(),
@@ -196,7 +204,7 @@ impl SnapshotFiles {
     }
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.remove_all_but_current("snapshot")?;
+        self.remove_all_but_current(ALL_FILES_PREFIX)?;
         let mut file = self.folder.create(TEMPORARY_NAME)?;
         file.write(0, &header(&snapshot.state))?;
         let mut offset = to_u64(SNAPSHOT_HEADER_BYTES);

@@ -12,12 +12,13 @@ use crate::partition::upkeep::{Capacity, Shortage, Space};
 const MEASUREMENTS_PER_SEGMENT: u64 = 4;
 
 impl SegmentLog {
-    /// Measures the space for records, and the sizes of these `partitions`. The error is that of a write.
+    /// Measures the space for records, and the sizes of these `partitions`. Fails only if a write fails.
     pub(super) fn measure(&mut self, partitions: &[PartitionId]) -> io::Result<Space> {
         self.is_measured = true;
         // The file of the next segment is created when half of this one is used.
-        let lacks_next_file = self.available_files() <= to_u64(self.reserved_files())
-            && self.current.end > self.current.length / 2;
+        let has_only_reserve = self.available_files() <= to_u64(self.reserved_files());
+        let is_half_used = self.current.end > self.current.length / 2;
+        let lacks_next_file = has_only_reserve && is_half_used;
         let mut missing_space = None;
         if self.is_out_of_space || lacks_next_file {
             let has_next_file = self.reclaim()?;
@@ -32,7 +33,7 @@ impl SegmentLog {
             Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),
             None => self.remaining_segment_bytes().saturating_sub(2 * self.margin_bytes()).max(1),
         };
-        // All of them may come in one write, and one that exceeds a segment cannot use the spare files.
+        // All these bytes may come in one write, and a write that exceeds a segment cannot use the spare files.
         let largest_file_bytes = self.folder.free_bytes().unwrap_or(0).saturating_sub(self.segment_bytes);
         Ok(Space {
             writable_bytes: writable_bytes.min(largest_file_bytes.max(self.segment_bytes / 2)),

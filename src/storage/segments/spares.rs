@@ -10,9 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use super::folder::{AnyFolder, File};
 use crate::base::primitives::{lock, to_u64, to_usize};
 
+/// Number of the first segment of a new log.
+pub(super) const FIRST_SEGMENT_NUMBER: u64 = 1;
 /// Number of spare files that are reserved for data other than records of partitions.
 pub(super) const RESERVED_FILES_MAX: usize = 2;
-/// Lowest maximum number of spare files. Files of released segments beyond the maximum are removed.
+/// Minimum capacity of the pool of spare files. The files of released segments that exceed the capacity are removed.
 const POOL_CAPACITY_MIN: usize = 6;
 /// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
 /// bytes at most.
@@ -124,6 +126,7 @@ impl Spares {
         if pool.is_full() {
             return folder.remove(temporary_name);
         }
+        // Each file of the pool, and the one that was taken last, can occupy one of these names.
         let mut names = (0..pool.files.len() + 2)
             .map(|position| format!("spare-after-{current_segment:016x}-{position}"));
         let is_free = |name: &String| {
@@ -270,6 +273,9 @@ pub(super) fn is_disk_full(error: &io::Error) -> bool {
 pub(super) fn segment_name(number: u64) -> String {
     format!("log-{number:016x}")
 }
+
+/// Prefix of the names of the files that are in use, as opposed to `damaged.<n>.` for quarantined ones.
+pub(super) const LIVE_FILE_PREFIX: &str = "";
 
 /// End of the name of a gap. It begins like the name of its segment, so that every version quarantines it.
 pub(super) const GAP_SUFFIX: &str = ".gap";

@@ -44,6 +44,7 @@ struct ScannedSegment {
     damage: Option<StorageError>,
 }
 
+/// Receives a batch, and returns whether to continue.
 type Visit<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
 
 impl SegmentLog {
@@ -55,13 +56,8 @@ impl SegmentLog {
                 extents_by_segment.entry(extent.segment).or_default().push((partition, extent));
             }
         }
-        for segment in self
-            .full_segments
-            .iter()
-            .copied()
-            .filter(|segment| !segment.is_gap())
-            .chain([self.current.info()])
-        {
+        let full_segments = self.full_segments.iter().copied().filter(|segment| !segment.is_gap());
+        for segment in full_segments.chain([self.current.info()]) {
             let scanned_segment = self.load(&segment)?;
             let mut first_lost = None;
             for (partition, extent) in extents_by_segment.remove(&segment.number).unwrap_or_default() {
@@ -97,16 +93,18 @@ impl SegmentLog {
             }
         }
         let mut segment_number = 0;
+        // Continues with the next segment that is awaited, and wraps around to the lowest one.
         while let Some((number, _)) =
             extents_by_segment.range(segment_number..).next().or_else(|| extents_by_segment.first_key_value())
         {
             segment_number = *number;
             let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
-            let scanned_segment =
-                self.load(&self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info()))?;
+            let segment = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
+            let scanned_segment = self.load(&segment)?;
             while let Some(extents) = extents_by_segment.remove(&segment_number) {
                 for (partition, extent) in extents {
-                    if !scanned_segment.read(partition, &extent, visit) {
+                    let wants_more = scanned_segment.read(partition, &extent, visit);
+                    if !wants_more {
                         return Ok(());
                     }
                     if let Some(later_extent) = next_extent(partition, extent.end) {
@@ -126,7 +124,6 @@ impl SegmentLog {
         let place = self.folder.place();
         let mut content = match LoadedSegment::load_with_bad_blocks_zeroed(
             &*self.folder,
-            &name,
             segment.number,
             self.owner_hash,
         ) {

@@ -49,7 +49,10 @@ pub(super) fn encode(
         bytes.extend_from_slice(&blocks);
     }
     let length = bytes.len() + sections.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES;
-    let start = segment.length.checked_sub(to_u64(length)).filter(|start| *start >= segment.end)?;
+    let start = segment.length.checked_sub(to_u64(length))?;
+    if start < segment.end {
+        return None;
+    }
     for section in &sections {
         Section { offset: start + section.offset, ..*section }.encode_into(&mut bytes);
     }

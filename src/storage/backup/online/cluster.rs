@@ -18,10 +18,12 @@ pub(crate) trait Cluster: Sync {
     fn now(&self) -> Instant;
     /// Returns the timeout of a request.
     fn request_timeout(&self) -> Duration;
+    /// Locks the client's list of the nodes that it may ask.
     fn nodes(&self) -> MutexGuard<'_, Nodes>;
     /// Draws the key of an export.
     fn random_key(&self) -> u64;
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
+    /// Sends a request to one node, once, and waits for the reply for at most `timeout`.
     fn attempt<'a>(
         &'a self,
         address: &'a PeerName,

@@ -31,6 +31,8 @@ const COMMIT_WAIT: Duration = Duration::from_millis(200);
 const PROBES_MAX: u64 = 1024;
 /// Time that the nodes get to repair the first damaged batch of a log.
 const REPAIR_WAIT: Duration = Duration::from_secs(3);
+/// Size of a read that is to return only one batch. A read always returns the first batch whole.
+const SINGLE_BATCH_BYTES: u32 = 1;
 /// The leader epoch of a new partition.
 const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
 /// An offset that no log reaches, and so the upper bound of a log whose end is unknown.
@@ -46,7 +48,7 @@ pub(crate) struct Replicas {
     pub(super) read_bytes: u32,
 }
 
-/// Those replicas, with the client that reaches them.
+/// The replicas of a partition, with the client that reaches them.
 struct ReplicaClient<'a> {
     cluster: &'a dyn Cluster,
     replicas: Replicas,
@@ -84,6 +86,7 @@ pub(crate) struct LogCopy {
     pub(super) step_count: u64,
     /// Offsets of damaged records. Batches without records stand for them.
     pub(super) damaged_ranges: Vec<Range<Offset>>,
+    /// Time of the first failed step since the last successful one.
     pub(super) failing_since: Option<Instant>,
 }
 
@@ -180,7 +183,7 @@ impl LogCopy {
         Ok(vec![What::Restart(leader_offsets.start)])
     }
 
-    /// Returns the offset after the last copied batch, if the leader's `leader_offsets` still has that batch.
+    /// Returns the offset after the last copied batch, if the leader's log still has that batch.
     async fn resume_offset(
         &self,
         client: &ReplicaClient<'_>,
@@ -191,7 +194,8 @@ impl LogCopy {
         if next_offset <= leader_offsets.start || leader_offsets.end < next_offset {
             return Ok(None);
         }
-        let ReadOutcome::Batches(batches) = client.read(Offset::new(next_offset.value() - 1), 1).await?
+        let ReadOutcome::Batches(batches) =
+            client.read(Offset::new(next_offset.value() - 1), SINGLE_BATCH_BYTES).await?
         else {
             return Ok(None);
         };
@@ -218,7 +222,7 @@ impl LogCopy {
         // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
         let mut epoch = if probe_limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
         while end < probe_limit {
-            match client.read(end, 1).await? {
+            match client.read(end, SINGLE_BATCH_BYTES).await? {
                 ReadOutcome::Damaged => end = end.next(),
                 ReadOutcome::Batches(batches) => {
                     let intact_batch = batches.first().filter(|batch| batch.first == end);
@@ -228,10 +232,9 @@ impl LogCopy {
                 ReadOutcome::OutOfRange => return Err(CopyError::Missing),
             }
         }
-        let adjacent_range =
-            self.damaged_ranges.pop_if(|adjacent_range| adjacent_range.end == remaining.start);
-        self.damaged_ranges
-            .push(adjacent_range.map_or(remaining.start, |adjacent_range| adjacent_range.start)..end);
+        let adjacent_range = self.damaged_ranges.pop_if(|range| range.end == remaining.start);
+        let damage_start = adjacent_range.map_or(remaining.start, |range| range.start);
+        self.damaged_ranges.push(damage_start..end);
         let count = saturating_u32(end.value() - remaining.start.value());
         let epoch = self.last_epoch.unwrap_or(epoch);
         let time = WallSeconds::UNKNOWN;

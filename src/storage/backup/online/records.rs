@@ -69,6 +69,7 @@ pub(super) async fn copy(
     output: &mut Output<'_>,
 ) -> Result<CopiedRecords, OnlineBackupError> {
     let (_, metadata) = client.metadata().await?;
+    // The ID of a topic is the index of the entry that created it.
     let is_in_state = |topic: &TopicId| topic.value() <= last_index.value();
     let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_state).collect();
     let partitions: Vec<PartitionId> =
@@ -98,7 +99,8 @@ pub(super) async fn copy(
     for partition in deleted_partitions {
         output.writer.write_change(Change { partition, what: What::Remove })?;
     }
-    let partition_count = kept_partitions.len() - gaps.iter().filter(|gap| gap.first.is_none()).count();
+    let missing_partition_count = gaps.iter().filter(|gap| gap.first.is_none()).count();
+    let partition_count = kept_partitions.len() - missing_partition_count;
     Ok(CopiedRecords { topics, partition_count, gaps })
 }
 
@@ -173,7 +175,8 @@ impl RecordCopier<'_> {
 
     fn on_progress(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
         copy.failing_since = None;
-        if copy.is_complete() || (self.on_gap == OnGap::Fail && !copy.damaged_ranges.is_empty()) {
+        let has_fatal_damage = self.on_gap == OnGap::Fail && !copy.damaged_ranges.is_empty();
+        if copy.is_complete() || has_fatal_damage {
             return self.record_damage(copy);
         }
         self.enqueue(copy);

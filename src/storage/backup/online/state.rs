@@ -88,7 +88,8 @@ impl Export<'_> {
         let snapshot = Snapshot { at: position, membership, state: Bytes::new() };
         let hard_state = HardState { term, vote: None, commit: last_index };
         let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
-        let mut head = Some(BackupFrame::Head(Box::new(head)));
+        // The head is written after the snapshot and the entries, and before the database.
+        let mut pending_head = Some(BackupFrame::Head(Box::new(head)));
         let mut fragment_number = 0;
         output.writer.write_frame(&BackupFrame::OfCluster)?;
         let interrupted_error =
@@ -98,7 +99,7 @@ impl Export<'_> {
                 StatePart::Snapshot(bytes) => BackupFrame::Snapshot(bytes),
                 StatePart::Entries(entries) => BackupFrame::Entries(entries),
                 StatePart::Database(bytes) => {
-                    if let Some(head) = head.take() {
+                    if let Some(head) = pending_head.take() {
                         output.writer.write_frame(&head)?;
                     }
                     BackupFrame::Database(bytes)
@@ -107,7 +108,7 @@ impl Export<'_> {
             output.writer.write_frame(&frame)?;
             output.flush().await?;
         }
-        if let Some(head) = head {
+        if let Some(head) = pending_head {
             output.writer.write_frame(&head)?;
         }
         Ok(())
